@@ -125,24 +125,28 @@ pub fn connection_limits(files: u64, needs: Needs) -> Result<ConnectionLimits, T
     let engines = u64::from(needs.engines);
     let threads = u64::from(needs.threads);
     let links = LINKS_MIN.max(2 * needs.links as u64);
-    let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
+    let per_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
 
     // Count the gateways, the internal clients that forward requests to the cluster. Each gateway
     // thread has one set per port (HTTP, Redis), and the console has one more set. A set has a
     // gateway for each principal, and one for anonymous callers.
     let sets = needs.fronts() * u64::from(gateway_threads(files, needs)) + 1;
     let gateways = sets * (principals(files, needs) + 1);
-    let of_http = u64::from(needs.http) + u64::from(needs.resp) + gateways * needs.of_gateway();
+    let for_gateway_ports =
+        u64::from(needs.http) + u64::from(needs.resp) + gateways * needs.of_gateway();
 
-    let kept = FILES_OF_NODE + of_http + threads * FILES_OF_THREAD + engines * of_engine;
-    let of_thread = files.saturating_sub(kept) / threads;
+    let reserved =
+        FILES_OF_NODE + for_gateway_ports + threads * FILES_OF_THREAD + engines * per_engine;
+    let per_thread = files.saturating_sub(reserved) / threads;
 
     // Reserve a quarter for connections that have not sent their hello yet. Any of them may be a
     // peer, which must be able to connect even when clients are at their limit.
-    let newcomers = (of_thread / 4).min(NEWCOMERS_MAX as u64);
-    let clients = (of_thread - newcomers).min(CLIENTS_MAX as u64);
+    let newcomers = (per_thread / 4).min(NEWCOMERS_MAX as u64);
+    let clients = (per_thread - newcomers).min(CLIENTS_MAX as u64);
     if clients < CLIENTS_MIN {
-        return Err(TooFewFiles { may: files, needs: kept + threads * CLIENTS_MIN * 4 / 3 });
+        // Clients get three quarters of a thread's share.
+        let for_threads = threads * CLIENTS_MIN * 4 / 3;
+        return Err(TooFewFiles { may: files, needs: reserved + for_threads });
     }
 
     let count = |slots: u64| usize::try_from(slots).expect("connection limits are small");

@@ -54,14 +54,14 @@ pub fn sections(bytes: &[u8]) -> Result<Vec<Section>, Error> {
     let mut rest = text.as_str();
     while let Some((_, section)) = rest.split_once("-----BEGIN ") {
         let number = sections.len() + 1;
-        let cut = || {
+        let truncated = || {
             Error::config(format!(
                 "PEM section {number} has no matching END line. The file is truncated, or still being written"
             ))
         };
-        let (label, section) = section.split_once("-----").ok_or_else(cut)?;
+        let (label, section) = section.split_once("-----").ok_or_else(truncated)?;
         let (body, after) =
-            section.split_once(&format!("-----END {label}-----")).ok_or_else(cut)?;
+            section.split_once(&format!("-----END {label}-----")).ok_or_else(truncated)?;
 
         if label == "ENCRYPTED PRIVATE KEY" || body.contains("Proc-Type:") {
             return Err(Error::config(ENCRYPTED));
@@ -77,6 +77,7 @@ pub fn sections(bytes: &[u8]) -> Result<Vec<Section>, Error> {
 
     if sections.is_empty() {
         return Err(Error::config(match bytes {
+            // An ASN.1 sequence starts with its tag, and a length in the long or indefinite form.
             [0x30, 0x80..=0x83, ..] => {
                 "the file is binary (DER or PKCS #12), not PEM. Convert it with openssl"
             }

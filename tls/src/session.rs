@@ -141,30 +141,34 @@ impl Session {
         plaintext: &mut Vec<u8>,
         alert: &mut Vec<u8>,
     ) -> Result<(), Error> {
-        if self.handshake_bytes == 0 && !matches!(ciphertext[0], HANDSHAKE_RECORD | ALERT_RECORD) {
+        // The very first byte shows whether the other side uses TLS at all.
+        let is_first_input = self.handshake_bytes == 0;
+        if is_first_input && !matches!(ciphertext[0], HANDSHAKE_RECORD | ALERT_RECORD) {
             return Err(self.plain_text());
         }
 
-        let read = match &mut self.state {
+        let bytes_read = match &mut self.state {
             State::Accepting { acceptor, .. } => acceptor.read_tls(ciphertext),
             State::Running(connection) => connection.read_tls(ciphertext),
             State::Failed { error, .. } => return Err(error.clone()),
         };
-        let read = read.map_err(|_| oversized())?;
+        let bytes_read = bytes_read.map_err(|_| oversized())?;
 
         self.accept(alert)?;
         if let State::Running(connection) = &mut self.state {
             let state = connection.process_new_packets().map_err(Error::from_rustls)?;
             self.received_close = state.peer_has_closed();
 
+            // Identify the other side once, when the handshake has just finished.
             if !self.is_established && !connection.is_handshaking() {
                 if let Some((identify, chain)) = self.identify.zip(connection.peer_certificates()) {
                     (self.remote, self.issuer) = identify(chain)?;
                 }
                 self.is_established = true;
-                self.handshake_bytes += read;
+                self.handshake_bytes += bytes_read;
             }
 
+            // Collect all the plain text that is available.
             let mut reader = connection.reader();
             while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
                 let length = chunk.len();
@@ -173,8 +177,9 @@ impl Session {
             }
         }
 
+        // Limit the input of a handshake that is still unfinished.
         if !self.is_established {
-            self.handshake_bytes += read;
+            self.handshake_bytes += bytes_read;
             if self.handshake_bytes > HANDSHAKE_BYTES_MAX {
                 return Err(oversized());
             }

@@ -44,15 +44,16 @@ pub fn measure(
     segments::ensure(dir, SEGMENT_BYTES, writer)?;
     let mut wal = Wal::open(dir, writer, SEGMENT_BYTES)?;
     let mut ring = Ring::new(SMALL_SIZES).map_err(|error: RingError| io::Error::other(error))?;
-    let mut page = MmapMut::map_anon(bytes)?;
+    let mut buffer = MmapMut::map_anon(bytes)?;
 
-    let mut taken = Vec::with_capacity(1 << 16);
+    let mut latencies = Vec::with_capacity(1 << 16);
     let mut offset = 0;
     let mut number = 0u64;
     let begun = Instant::now();
     while begun.elapsed() < length {
         number += 1;
-        put_u64_at(&mut page, 0, number);
+        put_u64_at(&mut buffer, 0, number);
+        // Start over at the end of the segment.
         if offset + bytes as u64 > SEGMENT_BYTES {
             offset = 0;
         }
@@ -61,13 +62,14 @@ pub fn measure(
 
         std::thread::sleep(pause);
         let since = Instant::now();
-        append(&mut wal, &mut ring, &write, &page)?;
-        taken.push(since.elapsed());
+        append(&mut wal, &mut ring, &write, &buffer)?;
+        latencies.push(since.elapsed());
         offset += bytes as u64;
     }
-    Ok(taken)
+    Ok(latencies)
 }
 
+/// Writes `page` to the WAL, and waits until it is durable.
 fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, page: &MmapMut) -> io::Result<()> {
     // SAFETY: `page` stays borrowed and unchanged until the loop below receives the write's
     // completion. Each early return from the loop first calls `cancel_all`, after which the write's

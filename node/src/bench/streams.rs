@@ -168,6 +168,7 @@ impl Streams {
         self.ring.stats()
     }
 
+    /// Handles the completion of a receive or a send, and reports the resulting events to `on`.
     fn on_completion(
         &mut self,
         completion: &Completion,
@@ -179,10 +180,15 @@ impl Streams {
                 let bytes = self.buffers.filled(completion).filter(|bytes| !bytes.is_empty());
                 let stream = &mut self.streams[slot];
                 stream.receiving = completion.more();
-                let starved = completion.result == -libc::ENOBUFS;
-                if let Some(bytes) = bytes.filter(|_| !stream.closing) {
+
+                // A receive without bytes means that the stream has ended or failed, unless it only
+                // ran out of buffers.
+                let is_out_of_buffers = completion.result == -libc::ENOBUFS;
+                if let Some(bytes) = bytes
+                    && !stream.closing
+                {
                     on(slot, Event::Received(bytes));
-                } else if !starved {
+                } else if !is_out_of_buffers {
                     self.close(slot)?;
                 }
 
@@ -198,6 +204,7 @@ impl Streams {
                 match usize::try_from(completion.result) {
                     Ok(sent) => stream.sent += sent,
                     Err(_) => {
+                        // The send failed, so give up the rest.
                         stream.sent = stream.in_flight.len();
                         self.close(slot)?;
                     }

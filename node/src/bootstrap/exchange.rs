@@ -89,12 +89,13 @@ impl From<Refusal> for ExchangeError {
 pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option<RollCallReply>) {
     let PeerQuestion { address, hello, .. } = question;
     let has_cluster = hello.cluster != ClusterId::NONE.0;
-    let time = if has_cluster { RESTART_ANSWER_WITHIN } else { ANSWER_WITHIN };
+    let timeout = if has_cluster { RESTART_ANSWER_WITHIN } else { ANSWER_WITHIN };
     let security = driver.security.as_deref();
 
     let greet = || {
-        let mut exchange = Exchange::open(security, address, time)?;
+        let mut exchange = Exchange::open(security, address, timeout)?;
         let answer = exchange.hello(hello)?;
+        // A member follows its hello with the announcement, if this node is to join it.
         if !has_cluster && answer.cluster != ClusterId::NONE.0 {
             exchange.engines = answer.engines;
             // Ignore a missing or truncated announcement, because the peer sends it again when this
@@ -108,14 +109,16 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
         Ok(hello) => PeerAnswer::Hello(hello),
         Err(ExchangeError::Unreachable(_)) => return (PeerAnswer::Silent, None),
         Err(ExchangeError::Refused { code, text }) => {
+            // A new node may have been refused for its engine count, so find out which count the
+            // cluster requires.
             let engines =
-                if has_cluster { None } else { required_engines(security, address, time) };
+                if has_cluster { None } else { required_engines(security, address, timeout) };
             PeerAnswer::Refused { code, text, engines }
         }
     };
 
     let reply = match &question.call {
-        Some(roll_call) => call(security, address, roll_call, time).ok(),
+        Some(roll_call) => call(security, address, roll_call, timeout).ok(),
         None => None,
     };
     (answer, reply)
@@ -422,7 +425,9 @@ impl Exchange {
         // A member's link sends its first messages right after its hello. Its certificate is its
         // credential.
         let is_link = hello.is_none() && matches!(remote, Remote::Node(_));
-        if let Some(security) = driver.security.as_ref().filter(|_| !is_link) {
+        if let Some(security) = &driver.security
+            && !is_link
+        {
             let presented = hello.as_ref().map_or(&[][..], |hello| hello.credentials);
             let credential = match security.credential(remote, presented, clock::unix_ms()) {
                 Ok(credential) => credential,
@@ -438,6 +443,8 @@ impl Exchange {
                     Credential::Initial(_) | Credential::Delegated(PrincipalId::ADMIN)
                 );
 
+            // A hello with this name only carries the credential. The request to answer is in the
+            // next frame.
             if hello.is_some_and(|hello| hello.name == gate::QUESTION_NAME) {
                 let Ok((question, _)) = self.receive()? else {
                     return self.refuse(0, Code::BadFrame);
@@ -458,7 +465,10 @@ impl Exchange {
 
         let mut text = Code::NotReady.advice().to_owned();
         let peers = driver.feed(|it, _| it.waiting_for().to_owned());
-        if let Some(peers) = peers.filter(|peers| may_see_peers && !peers.is_empty()) {
+        if let Some(peers) = peers
+            && may_see_peers
+            && !peers.is_empty()
+        {
             text = format!("{text}. It waits for {peers}");
         }
         self.refuse_with(request, Code::NotReady, &text)
@@ -483,15 +493,18 @@ impl Exchange {
 
         let security = driver.security.as_deref();
         if let Err(refusal) = self.admit(security, kind, &body) {
-            return self.deny(Cause::Identity, &refusal).map(|()| false);
+            self.deny(Cause::Identity, &refusal)?;
+            return Ok(false);
         }
 
-        let hello = self.on_announcement_frame(driver, kind, &body);
+        // Only an announcement has several frames. A roll call or a client gets one reply, which
+        // ends the exchange.
+        let own_hello = self.on_announcement_frame(driver, kind, &body);
         match kind {
             Nodes::KIND => return Ok(true),
             PeerHello::KIND | Birth::KIND => {
-                let Some(hello) = hello else { return Ok(false) };
-                self.send(PeerHello::KIND, |b| hello.encode(b))?;
+                let Some(own_hello) = own_hello else { return Ok(false) };
+                self.send(PeerHello::KIND, |b| own_hello.encode(b))?;
                 return Ok(true);
             }
             RollCall::KIND => {

@@ -189,6 +189,7 @@ impl Driver {
                 Err(error) => return Err(JoinError::Listen(error.into())),
             }
 
+            // Answer each connection on its own thread, and drop one that exceeds the limit.
             // A failed accept is ignored, because the other side retries.
             if let Ok((stream, _)) = listener.accept()
                 && self.exchanges.load(Ordering::Acquire) < EXCHANGES_MAX
@@ -221,6 +222,8 @@ impl Driver {
         Some(output)
     }
 
+    /// Performs one action of the bootstrap state machine. Each network exchange runs on its own
+    /// thread, so that it does not block the caller.
     fn perform(
         self: &Arc<Self>,
         action: BootstrapAction,

@@ -20,8 +20,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs each probe on its own thread.
 pub struct Prober {
-    /// Counts the running probes: each holds a clone, and `send` compares the reference count with
-    /// `PROBES_MAX`.
+    /// Counts the running probes, each of which holds a clone.
     running: Arc<()>,
     security: Option<Arc<Security>>,
 }
@@ -38,7 +37,10 @@ impl Prober {
         // If the socket cannot be set up, drop the request. That only closes the asker's
         // connection.
         let Ok(mut asker) = Exchange::over(asker, PROBE_TIMEOUT) else { return };
-        if Arc::strong_count(&self.running) > PROBES_MAX {
+
+        // Every reference except `self.running` itself belongs to a running probe.
+        let probes = Arc::strong_count(&self.running) - 1;
+        if probes >= PROBES_MAX {
             let _ = asker.refuse(request, Code::Busy);
             return;
         }

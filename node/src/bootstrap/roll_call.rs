@@ -124,8 +124,12 @@ fn call_periodically(
     while ended.recv_deadline(next) == Err(RecvTimeoutError::Timeout) {
         next = Instant::now() + CALL_EVERY;
 
-        resolved.take_if(|(at, _)| at.elapsed() >= RESOLVE_EVERY);
+        let is_stale = resolved.as_ref().is_some_and(|(at, _)| at.elapsed() >= RESOLVE_EVERY);
+        if is_stale {
+            resolved = None;
+        }
         let (_, targets) = resolved.get_or_insert_with(|| {
+            // A name that cannot be resolved has no targets, so the call below fails.
             let targets = address.to_socket_addrs().into_iter().flatten().collect();
             (Instant::now(), targets)
         });
@@ -133,7 +137,9 @@ fn call_periodically(
         let Ok(reply) = exchange::call(security, &targets[..], call, CALL_TIMEOUT) else {
             continue;
         };
-        if reply.restored_from == call.cluster && !has_warned {
+
+        let is_restored_copy = reply.restored_from == call.cluster;
+        if is_restored_copy && !has_warned {
             has_warned = true;
             let node = call.to;
             let restored = ClusterId(reply.cluster);

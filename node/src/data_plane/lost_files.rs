@@ -26,6 +26,7 @@ impl DataPlane {
         let mut folders = dirs.iter().flat_map(|dir| [snapshots::dir(dir), pages::dir(dir)]);
         let created = folders.try_for_each(std::fs::create_dir_all);
 
+        // Record the loss once, and wake the data threads so that they notice it.
         let Some(dir) = lost else { return true };
         let reason = Fatal::FilesLost(format!("the WAL in {dir:?}"));
         let is_first_report = common.lost_files.set(reason.clone()).is_ok();

@@ -68,32 +68,34 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
     assert!(plan.threads > 0, "a node has at least one thread");
     assert!(plan.threads <= plan.engines, "a thread without an engine has nothing to do");
     let backend = backend::current()?.backend;
-    let io = |what: &str| {
+    let io_failed = |what: &str| {
         let what = what.to_owned();
         move |error| StartError::Io { what, error }
     };
-    let count = plan.threads as usize;
+    let thread_count = plan.threads as usize;
     if let Some(cpus) = &plan.cpus {
-        assert!(cpus.len() >= count, "every thread has a CPU, or none has");
+        assert!(cpus.len() >= thread_count, "every thread has a CPU, or none has");
     }
 
-    let mut posts = Vec::with_capacity(count);
-    let mut inboxes = Vec::with_capacity(count);
-    for _ in 0..count {
-        let (post, inbox) = mailbox(CORE_MAILBOX_MAX).map_err(io("creating a thread's mailbox"))?;
+    let mut posts = Vec::with_capacity(thread_count);
+    let mut inboxes = Vec::with_capacity(thread_count);
+    for _ in 0..thread_count {
+        let (post, inbox) =
+            mailbox(CORE_MAILBOX_MAX).map_err(io_failed("creating a thread's mailbox"))?;
         posts.push(post);
         inboxes.push(inbox);
     }
 
     let identity = Identity::of(&(plan.make_config)(0));
     let addresses = AddressBook::new(&plan.peers, identity.addresses());
-    let addresses = addresses.map_err(io("starting the resolver"))?;
+    let addresses = addresses.map_err(io_failed("starting the resolver"))?;
 
-    let counters = (0..count).map(|_| Arc::default()).collect();
+    let counters = (0..thread_count).map(|_| Arc::default()).collect();
     let timings = ArrayQueue::new(TIMINGS_MAX);
     let broken = Latch::default();
-    let (stamps, stamper) = stamps::start(&plan.data_dir).map_err(io("starting a thread"))?;
-    let across = (0..count).map(|_| Default::default()).collect();
+    let (stamps, stamper) =
+        stamps::start(&plan.data_dir).map_err(io_failed("starting a thread"))?;
+    let across = (0..thread_count).map(|_| Default::default()).collect();
     let footprints = (0..plan.engines).map(|_| Default::default()).collect();
     let common = Common {
         plan,
@@ -111,8 +113,11 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
     let common = Arc::new(common);
 
     let (ready, opened) = mpsc::channel();
-    let mut plane =
-        DataPlane { common: Arc::clone(&common), threads: Vec::with_capacity(count), stamper };
+    let mut plane = DataPlane {
+        common: Arc::clone(&common),
+        threads: Vec::with_capacity(thread_count),
+        stamper,
+    };
     for (thread, inbox) in inboxes.into_iter().enumerate() {
         let common = Arc::clone(&common);
         let make_front = make_front.clone();
@@ -120,25 +125,37 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
         let report = ready.clone();
         let builder = thread::Builder::new().name(format!("tercet-core-{thread}"));
         match builder.spawn(move || run_thread(backend, setup, report)) {
-            Ok(thread) => plane.threads.push(thread),
+            Ok(handle) => plane.threads.push(handle),
             Err(error) => _ = ready.send(Err(StartError::Executor(error.to_string()))),
         }
     }
     drop(ready);
 
-    // Wait until every thread has reported whether its engines opened. A thread that panicked drops
-    // its sender without a report.
-    let reports: Vec<Result<(), StartError>> = opened.iter().collect();
-    let complete = reports.len() == count;
-    let panicked = || (!complete).then(|| StartError::Executor("a thread panicked".into()));
-    let Some(failed) = reports.into_iter().find_map(Result::err).or_else(panicked) else {
-        return Ok(plane);
-    };
+    if let Err(error) = await_reports(&opened, thread_count) {
+        plane.stop();
+        // Ignore the threads' exit results, because the startup error is the one to report.
+        let _ = plane.join();
+        return Err(error);
+    }
+    Ok(plane)
+}
 
-    plane.stop();
-    // Ignore the threads' exit results, because the startup error is the one to report.
-    let _ = plane.join();
-    Err(failed)
+/// Waits until every thread has reported whether its engines opened, and returns the first error.
+fn await_reports(
+    opened: &mpsc::Receiver<Result<(), StartError>>,
+    thread_count: usize,
+) -> Result<(), StartError> {
+    let reports: Vec<Result<(), StartError>> = opened.iter().collect();
+    let report_count = reports.len();
+    for report in reports {
+        report?;
+    }
+
+    // A thread that panicked has dropped its sender without a report.
+    if report_count != thread_count {
+        return Err(StartError::Executor("a thread panicked".into()));
+    }
+    Ok(())
 }
 
 /// The channel on which a thread reports whether its engines opened. A failed send means that the
@@ -149,7 +166,7 @@ type Ready = mpsc::Sender<Result<(), StartError>>;
 /// under io_uring, and directly on the thread under epoll.
 fn run_thread(backend: Backend, setup: WorkerSetup, ready: Ready) -> Result<(), Fatal> {
     let cpu = setup.common.plan.cpus.as_ref().map(|cpus| cpus[setup.thread]);
-    let failed = match backend {
+    let why_not_started = match backend {
         Backend::Uring => {
             let builder =
                 LocalExecutorBuilder::new(cpu.map_or(Placement::Unbound, Placement::Fixed))
@@ -171,7 +188,8 @@ fn run_thread(backend: Backend, setup: WorkerSetup, ready: Ready) -> Result<(), 
         },
     };
 
-    let _ = ready.send(Err(StartError::Executor(failed)));
+    // The engines never ran. `start_with` returns that error, so the thread itself ends normally.
+    let _ = ready.send(Err(StartError::Executor(why_not_started)));
     Ok(())
 }
 
@@ -195,6 +213,8 @@ async fn serve<F: Future>(
         Ok(worker) => (Ok(()), Some(worker)),
         Err(error) => (Err(error), None),
     };
+
+    // `start_with` waits until every thread has dropped its sender.
     let _ = ready.send(report);
     drop(ready);
 

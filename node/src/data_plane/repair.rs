@@ -97,6 +97,7 @@ impl Repair {
         snapshots::prepare(&dir).map_err(failed(format!("creating {}", dir.display())))
     }
 
+    /// Performs one step of an engine's repair. `manifest` changes only once the new one is saved.
     fn perform(
         &self,
         manifest: &mut Manifest,

@@ -133,13 +133,15 @@ unsafe impl GlobalAlloc for Allocator {
         let old_size = layout.size();
         let align = layout.align();
 
+        // `alloc` and `dealloc` treat some blocks specially, which mimalloc's `realloc` would skip.
+        let is_special = is_glommio_buffer(old_size, align)
+            || is_glommio_buffer(size, align)
+            || is_purged(old_size);
+
         // SAFETY: the caller passes the layout of `memory`, and a size that is valid with its
         // alignment.
         unsafe {
-            if !is_glommio_buffer(old_size, align)
-                && !is_glommio_buffer(size, align)
-                && !is_purged(old_size)
-            {
+            if !is_special {
                 return MiMalloc.realloc(memory, layout, size);
             }
 
@@ -181,14 +183,15 @@ fn disable_huge_pages() {
 /// Any error from the operating system.
 pub fn start(budget: u64) -> io::Result<()> {
     // SAFETY: the call takes no pointers, and mimalloc's options may be read at any time.
-    let was = unsafe { mi_option_get(PURGE_DELAY) };
-    if was != 1000 {
+    let purge_delay_ms = unsafe { mi_option_get(PURGE_DELAY) };
+    if purge_delay_ms != 1000 {
         // Leave purging to mimalloc, because the option does not have mimalloc 3's default purge
         // delay of 1000 ms. Either the user has set the delay, or `PURGE_DELAY` is the number of a
         // different option in this version of mimalloc.
         return Ok(());
     }
 
+    // With little memory, purge at once instead of periodically.
     if budget < SMALL_BUDGET_BYTES {
         IS_EAGER.store(true, Relaxed);
         disable_huge_pages();
@@ -197,19 +200,20 @@ pub fn start(budget: u64) -> io::Result<()> {
         return Ok(());
     }
 
-    let give_back = || {
+    let purge_periodically = || {
         // Allocate once before calling `mi_collect`, because mimalloc initializes a thread only on
         // its first allocation.
-        let mut known = Vec::with_capacity(1);
+        let mut dummy = Vec::with_capacity(1);
         loop {
-            known.push(0_u8);
-            known.clear();
+            dummy.push(0_u8);
+            dummy.clear();
             std::thread::park_timeout(PERIOD);
             // SAFETY: the call touches only free memory and this thread's own heap.
             unsafe { mi_collect(true) }
         }
     };
-    let thread = std::thread::Builder::new().name("tercet-memory".into()).spawn(give_back)?;
+    let thread =
+        std::thread::Builder::new().name("tercet-memory".into()).spawn(purge_periodically)?;
     PURGER.get_or_init(|| thread.thread().clone());
 
     // Disable automatic purging only now, so that it stays on if the thread could not be started.

@@ -93,6 +93,7 @@ extern "C" fn flush() {
     }
 }
 
+/// Writes the queued lines to standard error, and logs how many had to be dropped.
 fn drain(jobs: &Receiver<Job>) {
     let mut reported = 0;
     for job in jobs {

@@ -253,6 +253,9 @@ impl Conn {
 
         self.in_flight.clear();
         self.sent = 0;
+
+        // Keep the buffer for reuse, unless it has grown too large. A peer's buffer may also be no
+        // larger than 1/16 of the thread's limit.
         let kept_max = match self.role {
             Role::Peer { .. } => PEER_KEPT_BYTES_MAX.min(output_max / 16),
             _ => CLIENT_KEPT_BYTES_MAX,
@@ -261,6 +264,7 @@ impl Conn {
             self.in_flight = Vec::new();
         }
 
+        // The output that was queued meanwhile is sent next.
         std::mem::swap(&mut self.in_flight, &mut self.pending);
         !self.in_flight.is_empty()
     }

@@ -171,6 +171,7 @@ pub struct Net {
     client_buffers: BufferRing,
     peer_buffers: BufferRing,
     listener: RawFd,
+    /// The time at which to submit the accept again; `Time::MAX` if none is scheduled.
     accept_at: Time,
     limits: ConnectionLimits,
     buffer_limits: BufferLimits,
@@ -188,7 +189,9 @@ pub struct Net {
     to_arm: Vec<u32>,
     sends_under_way: u32,
     with_deadline: usize,
+    /// The time of the next search for missed deadlines; `Time::MAX` if none is scheduled.
     sweep_at: Time,
+    /// The time of the next `check_timeouts`; `Time::MAX` if none is scheduled.
     check_at: Time,
     checked_at: Time,
     bytes_out: u64,
@@ -365,6 +368,7 @@ impl Net {
         self.occupy(now, Some(fd), role)
     }
 
+    /// Puts a new connection into a free slot, and returns the index of that slot.
     fn occupy(&mut self, now: Time, fd: Option<OwnedFd>, role: Role) -> u32 {
         let index = self.free.pop().unwrap_or_else(|| {
             self.conns.push(Conn::free());
@@ -378,10 +382,14 @@ impl Net {
         conn.progressed_at = now;
         self.set_role(now, index, role);
 
+        // `set_role` does not start the receive for this role.
         if role == Role::Greeting {
             self.to_arm.push(index);
         }
-        if self.check_at == Time::MAX {
+
+        // The periodic checks pause while there are no connections.
+        let are_checks_paused = self.check_at == Time::MAX;
+        if are_checks_paused {
             self.check_at = now + sweep::CHECK_EVERY;
             self.checked_at = now;
         }
@@ -426,6 +434,7 @@ impl Net {
             self.to_arm.push(index);
         }
 
+        // Record the order of arrival, because the oldest newcomer is closed at their limit.
         if conn.is_newcomer() {
             let arrived = ConnId { index, generation: conn.generation };
             self.prune_arrivals();
@@ -457,6 +466,7 @@ impl Net {
             Some(bytes) if conn.tls.is_some() => self.tls.receive(now, conn, index, bytes, each),
             Some(bytes) => match conn.role {
                 Role::Client { .. } | Role::Peer { .. } => conn.split(now, bytes, each),
+                // The connection's very first byte starts a TLS handshake.
                 Role::Greeting
                     if bytes[0] == tls::HANDSHAKE_RECORD && conn.splitter.held().is_empty() =>
                 {
@@ -471,6 +481,7 @@ impl Net {
         };
         buffers.give_back(completion);
 
+        // On a dialled connection, the bytes may have advanced the TLS handshake. Send its output.
         if matches!(conn.role, Role::Dialed { .. }) {
             self.flush_session(now, index);
         }
@@ -578,25 +589,28 @@ impl Net {
         self.sends_under_way == 0 && self.to_send.is_empty()
     }
 
+    /// Submits the receive that suits a connection's role, unless one is pending or none is wanted.
     fn arm(&mut self, ring: &mut Ring, index: u32) -> io::Result<()> {
         let conn = &mut self.conns[index as usize];
         if conn.receiving {
             return Ok(());
         }
 
-        let low = u64::from(index);
+        let slot = u64::from(index);
         match conn.role {
             Role::Free | Role::Closing | Role::Dialing { .. } | Role::Local { .. } => return Ok(()),
             Role::Stream if conn.is_paused => return Ok(()),
+            // `advance_handshake` arms the connection once it has processed the buffered input.
             Role::Greeting if conn.tls.as_ref().is_some_and(|it| it.is_waiting()) => return Ok(()),
+            // Receive only once, because the hello may move the connection to another thread.
             Role::Greeting => {
-                ring.recv_once(conn.raw(), &self.client_buffers, token(Op::Receive, low))?;
+                ring.recv_once(conn.raw(), &self.client_buffers, token(Op::Receive, slot))?;
             }
             Role::Client { .. } | Role::Stream | Role::Lingering => {
-                ring.recv_multi(conn.raw(), &self.client_buffers, token(Op::Receive, low))?;
+                ring.recv_multi(conn.raw(), &self.client_buffers, token(Op::Receive, slot))?;
             }
             Role::Dialed { .. } | Role::Peer { .. } => {
-                ring.recv_multi(conn.raw(), &self.peer_buffers, token(Op::ReceivePeer, low))?;
+                ring.recv_multi(conn.raw(), &self.peer_buffers, token(Op::ReceivePeer, slot))?;
             }
         }
 

@@ -80,6 +80,7 @@ impl Net {
             return;
         }
 
+        // A connection without a socket has nothing to send, so it ends at once.
         if self.conns[index as usize].fd.is_none() {
             self.set_role(now, index, Role::Closing);
             self.release(index);
@@ -134,9 +135,9 @@ impl Net {
         let Ok(sent) = usize::try_from(completion.result) else { return Received::Gone };
 
         self.bytes_out += sent as u64;
-        let counted = sent.min(conn.queued_bytes);
-        conn.queued_bytes -= counted;
-        self.queued_bytes -= counted;
+        let dequeued = sent.min(conn.queued_bytes);
+        conn.queued_bytes -= dequeued;
+        self.queued_bytes -= dequeued;
         conn.progressed_at = now;
 
         let has_more = conn.on_sent(sent, self.buffer_limits.output);
@@ -155,7 +156,7 @@ impl Net {
     /// # Errors
     /// When the ring is broken.
     pub fn flush(&mut self, now: Time, ring: &mut Ring) -> io::Result<u32> {
-        let before = self.sends_under_way;
+        let has_older_send = self.sends_under_way > 0;
         for at in 0..self.to_send.len() {
             self.send(ring, self.to_send[at])?;
         }
@@ -171,13 +172,14 @@ impl Net {
             ring.accept_multi(self.listener, token(Op::Accept, 0))?;
         }
 
+        // The slots that this iteration has freed may be reused from the next one on.
         self.free.append(&mut self.released);
 
         // New sends normally complete at once, so `Ring::wait` ignores as many completions as this
         // function returns. It only counts them, so it could also ignore the completion of an older
         // send to a slow reader, which must wake the thread. Therefore return 0 if an older send is
-        // still in flight (`before > 0`).
-        Ok(if before == 0 { self.sends_under_way } else { 0 })
+        // still in flight.
+        Ok(if has_older_send { 0 } else { self.sends_under_way })
     }
 
     fn send(&mut self, ring: &mut Ring, index: u32) -> io::Result<()> {

@@ -221,6 +221,8 @@ impl Net {
         let queue = if *served_urgent { urgent } else { fresh };
         let id = queue.pop_front()?;
         let index = id.index;
+
+        // The connection may have been closed while it was queued.
         if !self.is(id) || self.role(index) != Role::Greeting {
             return Some((index, Received::Nothing));
         }

@@ -64,6 +64,7 @@ impl Splitter {
         mut each: impl FnMut(CompleteFrame<'_>),
     ) -> Result<(), WireError> {
         while !bytes.is_empty() {
+            // With nothing carried over, parse the next frame in place.
             if self.carry.is_empty() {
                 let Some(frame) = wire::split(bytes, limits.bytes_max)? else {
                     self.carry.extend_from_slice(bytes);

@@ -36,12 +36,13 @@ impl Net {
 
         let conn = &mut self.conns[index as usize];
         let continues = match self.client_buffers.filled(completion) {
+            // A receive that ran out of buffers or was cancelled does not end the stream.
             None if matches!(-completion.result, libc::ENOBUFS | libc::ECANCELED) => true,
             None | Some([]) => false,
             Some(bytes) if conn.tls.is_some() => {
                 let is_closed = self.tls.decrypt(conn, bytes);
                 each(&self.tls.plaintext);
-                is_closed.is_ok_and(|it| !it)
+                matches!(is_closed, Ok(false))
             }
             Some(bytes) => {
                 each(bytes);

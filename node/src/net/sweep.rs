@@ -79,13 +79,16 @@ impl Net {
         if now >= self.sweep_at {
             let all = (0..).zip(&self.conns);
             let mut late = all.filter(|(_, conn)| conn.has_deadline() && conn.deadline <= now);
-            let closed = late.by_ref().take(CLOSES_MAX);
-            overdue.extend(closed.map(|(index, conn)| (conn.id(index), Overdue::Deadline)));
+            let reported = late.by_ref().take(CLOSES_MAX);
+            overdue.extend(reported.map(|(index, conn)| (conn.id(index), Overdue::Deadline)));
 
-            self.sweep_at = match late.next() {
-                Some(_) => now,
-                None if self.with_deadline > 0 => now + SWEEP,
-                None => Time::MAX,
+            let has_more_late = late.next().is_some();
+            self.sweep_at = if has_more_late {
+                now
+            } else if self.with_deadline > 0 {
+                now + SWEEP
+            } else {
+                Time::MAX
             };
         }
 
@@ -97,21 +100,24 @@ impl Net {
         }
     }
 
+    /// Appends to `overdue` the clients and peers that are silent, stuck or no longer trusted, and
+    /// schedules the next check.
     fn check_timeouts(&mut self, now: Time, overdue: &mut Vec<(ConnId, Overdue)>) {
         let was_stalled = now.since(self.checked_at) > STALLED_AFTER;
         self.checked_at = now;
         self.check_at = if self.count() > 0 { now + CHECK_EVERY } else { Time::MAX };
+        // After a stall of this thread, connections look silent only because their input is unread.
         if was_stalled {
             return;
         }
 
         for (index, conn) in (0..).zip(&self.conns) {
-            let silent = now.since(conn.received_at);
+            let silent_for = now.since(conn.received_at);
             let why = match conn.role {
-                Role::Peer { .. } if conn.sends_heartbeats && silent > PEER_SILENT_MAX => {
+                Role::Peer { .. } if conn.sends_heartbeats && silent_for > PEER_SILENT_MAX => {
                     Overdue::Silent
                 }
-                Role::Client { .. } if silent > CLIENT_IDLE_MAX => Overdue::Idle,
+                Role::Client { .. } if silent_for > CLIENT_IDLE_MAX => Overdue::Idle,
                 Role::Client { .. } if conn.splitter.age(now) > FRAME_MAX => Overdue::Unfinished,
                 Role::Client { .. }
                     if self.is_backpressured

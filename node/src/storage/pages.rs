@@ -68,17 +68,17 @@ pub fn prepare(engine_dir: &Path) -> io::Result<Vec<PageFile>> {
     fs::create_dir_all(dir(engine_dir))?;
 
     let mut found = Vec::new();
-    for row in fs::read_dir(dir(engine_dir))? {
-        let row = row?;
-        let name = row.file_name().to_string_lossy().into_owned();
+    for entry in fs::read_dir(dir(engine_dir))? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
         if let Some((group, page)) = parse_name(&name) {
             found.push(PageFile {
                 group,
                 page,
-                bytes: row.metadata()?.len().try_into().unwrap_or(u32::MAX),
+                bytes: entry.metadata()?.len().try_into().unwrap_or(u32::MAX),
             });
         } else if name.ends_with(EXTENSION_NEW) {
-            fs::remove_file(row.path())?;
+            fs::remove_file(entry.path())?;
         }
     }
 

@@ -52,6 +52,14 @@ pub const HEADER_BYTES: usize = 64;
 const MAGIC: &[u8; 8] = b"TCTSNAP1";
 const VERSION: u32 = 1;
 const CHECKED_FROM: usize = 12;
+// The offsets of the header's fields.
+const CHECKSUM_AT: usize = 8;
+const VERSION_AT: usize = 12;
+const GROUP_AT: usize = 16;
+const STATE_SUM_AT: usize = 20;
+const INDEX_AT: usize = 24;
+const TERM_AT: usize = 32;
+const LENGTH_AT: usize = 40;
 /// The size of one read or write, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 /// The alignment of direct I/O.
@@ -209,7 +217,7 @@ pub fn find_intact(engine_dir: &Path) -> Result<BTreeMap<GroupId, (Index, Term)>
         let mut head = [0; HEADER_BYTES];
         let read = fs::File::open(&path).and_then(|file| file.read_exact_at(&mut head, 0));
         read.map_err(|why| LoadError::Io { path, why })?;
-        newest.insert(group, (index, Term(u64_at(&head, 32))));
+        newest.insert(group, (index, Term(u64_at(&head, TERM_AT))));
     }
     Ok(newest)
 }
@@ -250,9 +258,9 @@ pub fn load(
     let length = file.metadata().map_err(failed)?.len();
 
     let verify_only: &mut dyn FnMut(&[u8]) = &mut |_| ();
-    for each in [verify_only, each] {
+    for consumer in [verify_only, each] {
         file.rewind().map_err(failed)?;
-        match read_through(&mut file, length, group, index, each).map_err(failed)? {
+        match read_through(&mut file, length, group, index, consumer).map_err(failed)? {
             Ok(VERSION) => {}
             Ok(got) => return Err(LoadError::OtherVersion { path, got }),
             Err(why) => return Err(LoadError::Damaged { path, why }),
@@ -302,19 +310,19 @@ fn read_through(
     if head_length < HEADER_BYTES {
         return Ok(Err("it is shorter than a header"));
     }
-    if head[..8] != *MAGIC {
+    if head[..MAGIC.len()] != *MAGIC {
         return Ok(Err("it does not begin with \"TCTSNAP1\""));
     }
-    if u32_at(&head, 8) != wire::crc::sum(&head[CHECKED_FROM..]) {
+    if u32_at(&head, CHECKSUM_AT) != wire::crc::sum(&head[CHECKED_FROM..]) {
         return Ok(Err("the header's checksum does not match"));
     }
-    if u32_at(&head, 12) != VERSION {
-        return Ok(Ok(u32_at(&head, 12)));
+    if u32_at(&head, VERSION_AT) != VERSION {
+        return Ok(Ok(u32_at(&head, VERSION_AT)));
     }
-    if u32_at(&head, 16) != group.0 || u64_at(&head, 24) != index.0 {
+    if u32_at(&head, GROUP_AT) != group.0 || u64_at(&head, INDEX_AT) != index.0 {
         return Ok(Err("it is a snapshot of something else"));
     }
-    if file_length.checked_sub(HEADER_BYTES as u64) != Some(u64_at(&head, 40)) {
+    if file_length.checked_sub(HEADER_BYTES as u64) != Some(u64_at(&head, LENGTH_AT)) {
         return Ok(Err("its length does not match its header"));
     }
 
@@ -331,7 +339,7 @@ fn read_through(
         each(&piece[..read]);
     }
 
-    if length != u64_at(&head, 40) || sum != u32_at(&head, 20) {
+    if length != u64_at(&head, LENGTH_AT) || sum != u32_at(&head, STATE_SUM_AT) {
         return Ok(Err("the state's checksum does not match"));
     }
     Ok(Ok(VERSION))
@@ -453,16 +461,16 @@ impl Writing {
 
     fn header(&self) -> [u8; HEADER_BYTES] {
         let mut head = [0; HEADER_BYTES];
-        head[..8].copy_from_slice(MAGIC);
-        put_u32_at(&mut head, 12, VERSION);
-        put_u32_at(&mut head, 16, self.group.0);
-        put_u32_at(&mut head, 20, self.sum);
-        put_u64_at(&mut head, 24, self.index.0);
-        put_u64_at(&mut head, 32, self.term.0);
-        put_u64_at(&mut head, 40, self.length);
+        head[..MAGIC.len()].copy_from_slice(MAGIC);
+        put_u32_at(&mut head, VERSION_AT, VERSION);
+        put_u32_at(&mut head, GROUP_AT, self.group.0);
+        put_u32_at(&mut head, STATE_SUM_AT, self.sum);
+        put_u64_at(&mut head, INDEX_AT, self.index.0);
+        put_u64_at(&mut head, TERM_AT, self.term.0);
+        put_u64_at(&mut head, LENGTH_AT, self.length);
 
         let sum = wire::crc::sum(&head[CHECKED_FROM..]);
-        put_u32_at(&mut head, 8, sum);
+        put_u32_at(&mut head, CHECKSUM_AT, sum);
         head
     }
 }

@@ -61,23 +61,20 @@ pub fn start(data_dir: &Path) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
     Ok((sender, thread.spawn(move || write_stamps(&data_dir, &jobs))?))
 }
 
+/// Saves the stamps that arrive as `jobs`, until it is told to stop. A failed write is retried.
 fn write_stamps(data_dir: &Path, jobs: &Receiver<Job>) {
     let mut unwritten = BTreeMap::new();
     let mut is_ending = false;
     while !is_ending {
-        // Wait for a job, but only until the retry if a write has failed. A closed channel counts
-        // as the job `None`, which stops the thread.
-        let first: Option<Job> = if unwritten.is_empty() {
-            Some(jobs.recv().unwrap_or(None))
+        // Wait for a job, but only until the retry if a write has failed.
+        let first = if unwritten.is_empty() {
+            jobs.recv().map_err(|_| RecvTimeoutError::Disconnected)
         } else {
-            match jobs.recv_timeout(RETRY) {
-                Ok(job) => Some(job),
-                Err(RecvTimeoutError::Disconnected) => Some(None),
-                Err(RecvTimeoutError::Timeout) => None,
-            }
+            jobs.recv_timeout(RETRY)
         };
+        is_ending = matches!(first, Err(RecvTimeoutError::Disconnected));
 
-        // Only an engine's newest stamp is kept.
+        // Take all waiting jobs. Only an engine's newest stamp is kept.
         for job in first.into_iter().chain(jobs.try_iter()) {
             match job {
                 Some((engine, stamp)) => _ = unwritten.insert(engine, stamp),
@@ -86,15 +83,18 @@ fn write_stamps(data_dir: &Path, jobs: &Receiver<Job>) {
         }
 
         // Write the stamps, and keep those that fail for the retry.
-        unwritten.retain(|engine, stamp| {
-            let dir = engine_dir(data_dir, *engine);
-            let Err(error) = save(&dir, stamp) else { return false };
-            tracing::warn!(
-                "cannot write the stamp in {}, so TTLs may not count an outage: {error}",
-                dir.display()
-            );
-            true
-        });
+        let mut failed = BTreeMap::new();
+        for (engine, stamp) in unwritten {
+            let dir = engine_dir(data_dir, engine);
+            if let Err(error) = save(&dir, &stamp) {
+                tracing::warn!(
+                    "cannot write the stamp in {}, so TTLs may not count an outage: {error}",
+                    dir.display()
+                );
+                failed.insert(engine, stamp);
+            }
+        }
+        unwritten = failed;
     }
 }
 

@@ -21,18 +21,21 @@ impl Addresses {
         warnings: &mut Vec<String>,
     ) -> Result<Addresses, ConfigError> {
         // Without an advertised address or peers, the node listens only on loopback.
-        let is_local = s.advertise.is_none() && peers.is_empty();
-        let ip = default_ip(s.advertise.as_deref().or(peers.address(node)), is_local);
+        let is_standalone = s.advertise.is_none() && peers.is_empty();
+        let ip = default_ip(s.advertise.as_deref().or(peers.address(node)), is_standalone);
         let listen = s.listen.unwrap_or_else(|| SocketAddr::from((ip, PORT)));
 
+        // `advertise` may omit its port. It then gets that of `listen`, unless that is 0 (any
+        // port).
         let port = if listen.port() == 0 { PORT } else { listen.port() };
         let advertise =
             s.advertise.as_ref().map(|text| wire::text::address(text, port)).transpose();
         let advertise =
             advertise.map_err(|why| invalid("advertise", format!("advertise: {why}")))?;
 
-        let is_unknown = is_local && listen.ip().is_unspecified();
-        let detected = is_unknown.then(|| interfaces::detect(listen.ip()));
+        // A wildcard address cannot be advertised, so detect a real one if no setting names any.
+        let needs_detection = is_standalone && listen.ip().is_unspecified();
+        let detected = needs_detection.then(|| interfaces::detect(listen.ip()));
         if let Some(ip) = detected {
             warnings.push(format!(
                 "listen is {listen}, and neither advertise nor peers is set, so this node advertises the detected address {ip}, and the cluster stores it. If that address is wrong or can change, set --advertise HOST:{port}"

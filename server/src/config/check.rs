@@ -12,6 +12,7 @@ use std::time::Duration;
 use wire::text::{Address, PORT};
 
 impl Config {
+    /// Checks the range of each setting, and the conflicts between settings.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         self.check_ranges()?;
 
@@ -68,6 +69,7 @@ impl Config {
         within("segment-size", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
         within("segments-max", u64::from(self.segments_max), u64::from(SEGMENTS_MIN), 4096)?;
 
+        // An optional limit that is not set is checked with a value that passes.
         let http = self.http_connections.unwrap_or(CONNECTIONS_MIN);
         within("http-connections", http.into(), CONNECTIONS_MIN.into(), 1_000_000)?;
         within("resp-connections", self.resp_connections.unwrap_or(1).into(), 1, 1_000_000)?;
@@ -81,6 +83,7 @@ impl Config {
         within("state-check-ms", millis(self.check_every), 1_000, u32::MAX.into())?;
         let min = millis(self.election_timeout_min);
         let max = millis(self.election_timeout_max);
+        // An election timeout spans at least two heartbeats, and its maximum exceeds its minimum.
         within("election-timeout-min-ms", min, 2 * millis(self.heartbeat), 600_000)?;
         within("election-timeout-max-ms", max, min + 1, 1_200_000)?;
 
@@ -88,6 +91,7 @@ impl Config {
         within("level-max", u64::from(self.level_max.0), u64::from(Level::OLDEST.0), newest)
     }
 
+    /// Checks the list of peers, that the ports differ, and that the advertised address is usable.
     fn check_addresses(&self) -> Result<(), ConfigError> {
         let refuse = |key, why| Err(invalid(key, why));
 
@@ -110,6 +114,7 @@ impl Config {
             );
         }
 
+        // Port 0 stands for any free port, so it never conflicts.
         if self.listen == self.http && self.listen.port() != 0 {
             return refuse(
                 "http",

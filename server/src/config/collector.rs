@@ -32,8 +32,10 @@ impl FromStr for Collector {
         let host = authority.host();
         let port = authority.port_u16();
         let address = format!("{host}:{}", port.unwrap_or(PORT));
-        // Credentials or an invalid port make the authority differ from both forms.
-        if host.is_empty() || ![host, &address].contains(&authority.as_str()) {
+
+        // With credentials or an invalid port, the authority is neither `HOST` nor `HOST:PORT`.
+        let is_plain_authority = [host, &address].contains(&authority.as_str());
+        if host.is_empty() || !is_plain_authority {
             return Err(wrong("must have a host, an optional valid port and no credentials"));
         }
         if uri.query().is_some() {
@@ -42,8 +44,8 @@ impl FromStr for Collector {
             ));
         }
 
-        let path = Some(uri.path()).filter(|path| *path != "/");
-        Ok(Collector { address, path: path.unwrap_or(PATH).to_owned() })
+        let path = if uri.path() == "/" { PATH } else { uri.path() };
+        Ok(Collector { address, path: path.to_owned() })
     }
 }
 

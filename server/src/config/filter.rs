@@ -14,23 +14,15 @@ const ROOTS: [&str; 3] = ["engine", "tercetd", "glommio"];
 
 /// Parses `text` into a log filter. A directive that can match nothing is left out, with a warning.
 pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<String, String> {
-    let level = |word: &str| match word.trim().to_ascii_lowercase().as_str() {
-        "warning" => Some(String::from("warn")),
-        word => word.parse::<LevelFilter>().is_ok().then(|| word.to_owned()),
-    };
-
     let mut kept = Vec::new();
     let mut unknown = Vec::new();
     let mut has_level = false;
     for directive in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
-        let target = directive.split([':', '=', '[']).next().unwrap_or_default().trim();
-        if let Some(level) = level(directive) {
+        if let Some(level) = parse_level(directive) {
             kept.push(level);
             has_level = true;
-        } else if CRATES.contains(&target) || ROOTS.iter().any(|name| name.starts_with(target)) {
-            let parts = directive.rsplit_once('=').and_then(|(of, word)| Some((of, level(word)?)));
-            let respelt = parts.map(|(of, level)| format!("{}={level}", of.trim()));
-            kept.push(respelt.unwrap_or_else(|| directive.to_owned()));
+        } else if has_known_target(directive) {
+            kept.push(respell_level(directive));
         } else {
             unknown.push(directive);
         }
@@ -51,6 +43,30 @@ pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<String, St
         )
     }));
     Ok(filter)
+}
+
+/// Returns the level that `word` names, spelt as `tracing` expects it.
+fn parse_level(word: &str) -> Option<String> {
+    match word.trim().to_ascii_lowercase().as_str() {
+        "warning" => Some(String::from("warn")),
+        word => word.parse::<LevelFilter>().is_ok().then(|| word.to_owned()),
+    }
+}
+
+/// True if a directive such as `node::net=debug` starts with one of `CRATES` or `ROOTS`.
+fn has_known_target(directive: &str) -> bool {
+    let target = directive.split([':', '=', '[']).next().unwrap_or_default().trim();
+    CRATES.contains(&target) || ROOTS.iter().any(|name| name.starts_with(target))
+}
+
+/// Normalizes the level in `TARGET=LEVEL`. Any other directive is returned unchanged.
+fn respell_level(directive: &str) -> String {
+    if let Some((target, word)) = directive.rsplit_once('=')
+        && let Some(level) = parse_level(word)
+    {
+        return format!("{}={level}", target.trim());
+    }
+    directive.to_owned()
 }
 
 #[cfg(test)]

@@ -612,6 +612,7 @@ impl Config {
         Config::resolve_on(&Host::of_process().with_disk_of(data_dir), s)
     }
 
+    /// Fills in the defaults, some of which depend on `host`, and validates the result.
     fn resolve_on(host: &Host, s: Settings) -> Result<Config, ConfigError> {
         let security = SecurityConfig::resolve(&s)?;
         let mut warnings = Vec::from_iter(security.ignored());
@@ -627,7 +628,10 @@ impl Config {
         let node = NodeId(s.node.unwrap_or(1));
         let peers = s.peers.clone().unwrap_or_default();
         let members = u32::try_from(peers.len()).unwrap_or(u32::MAX);
-        let shards = || engines.saturating_mul(SHARDS_PER_ENGINE.max(members)).min(SHARDS_MAX);
+
+        // With a shard per engine and member, every engine of every member can lead one.
+        let default_shards =
+            || engines.saturating_mul(SHARDS_PER_ENGINE.max(members)).min(SHARDS_MAX);
 
         let ms = |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));
         let log = filter::parse(s.log.as_deref().unwrap_or("info"), &mut warnings);
@@ -643,7 +647,7 @@ impl Config {
             data_dir: s.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
             engines,
             engines_asked: s.engines,
-            shards: s.shards.unwrap_or_else(shards),
+            shards: s.shards.unwrap_or_else(default_shards),
             shards_asked: s.shards,
             zone: s.zone,
             is_voting: s.non_voting != Some(true),

@@ -30,8 +30,10 @@ pub struct SecurityConfig {
 }
 
 impl SecurityConfig {
+    /// Collects the security settings, and checks that those which belong together are all set.
     pub(super) fn resolve(s: &Settings) -> Result<SecurityConfig, ConfigError> {
-        let default = s.node_secret.as_ref().map_or(SecurityMode::Open, |_| SecurityMode::Required);
+        let default =
+            if s.node_secret.is_some() { SecurityMode::Required } else { SecurityMode::Open };
         let config = SecurityConfig {
             mode: s.security.unwrap_or(default),
             is_explicit: s.security.is_some(),
@@ -57,14 +59,14 @@ impl SecurityConfig {
         all_or_none(&pair)?;
         all_or_none(&jwt)?;
 
+        // Refuse TLS settings without a node secret, unless `--security open` is explicit.
+        // Otherwise a forgotten secret would silently switch TLS off.
         let needs_secret = [
             ("security", config.mode != SecurityMode::Open),
             ("client-ca", s.client_ca.is_some()),
-            pair[0],
-            jwt[0],
+            ("tls-cert", s.tls_cert.is_some()),
+            ("jwt-keys", s.jwt_keys.is_some()),
         ];
-        // Refuse TLS settings without a node secret, unless `--security open` is explicit.
-        // Otherwise a forgotten secret would silently switch TLS off.
         if s.node_secret.is_none()
             && s.security != Some(SecurityMode::Open)
             && let Some((key, _)) = needs_secret.into_iter().find(|(_, is_set)| *is_set)

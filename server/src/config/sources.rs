@@ -96,21 +96,24 @@ impl Config {
         let mut sources = arguments.sources.clone();
         let mut warnings = super::misspelt::warnings();
 
+        // Each file supplies only the settings that are still unset.
         for path in files.into_iter().flatten() {
             let text = std::fs::read_to_string(path)
                 .map_err(|why| ConfigError::Unreadable { path: path.clone(), why })?;
-            let mut below = read_file(path, &text, &mut sources)?;
+            let mut from_file = read_file(path, &text, &mut sources)?;
 
+            // The container image's default for `advertise` suits only a node without network
+            // settings of its own.
             let has_network = settings.peers.is_some() || settings.listen.is_some();
             let is_image_default = Some(path) == defaults.as_ref()
-                && below.advertise.as_deref() == Some(IMAGE_ADVERTISE);
+                && from_file.advertise.as_deref() == Some(IMAGE_ADVERTISE);
             if is_image_default && has_network && settings.advertise.is_none() {
-                below.advertise = None;
+                from_file.advertise = None;
                 sources.remove("advertise");
             }
 
             if settings.peers.as_ref().is_some_and(|peers| peers.is_empty())
-                && below.peers.as_ref().is_some_and(|peers| !peers.is_empty())
+                && from_file.peers.as_ref().is_some_and(|peers| !peers.is_empty())
             {
                 warnings.push(format!(
                     "peers is set to an empty list, which overrides the peers in {}. With an empty data directory this node bootstraps a separate cluster",
@@ -118,7 +121,7 @@ impl Config {
                 ));
             }
 
-            settings = settings.over(below);
+            settings = settings.over(from_file);
         }
 
         let mut config = Config::resolve(settings).map_err(|error| match error {

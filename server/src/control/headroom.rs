@@ -24,32 +24,34 @@ const DISK_ATTEMPTS_MAX: usize = 3;
 /// Sends measurements to all data threads. Returns once the data plane has been dropped.
 pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudget) {
     let memory = environment::memory_max().min(memory.0);
-    let unknown = Measurement::UNLIMITED;
-    let disk_free = || environment::disk_free_bytes(&data_dir).unwrap_or(unknown.disk_free);
-    let disk_own = || segments::allocated_bytes(&data_dir, &["wal", "snapshots"]);
+    let unlimited = Measurement::UNLIMITED;
+    let read_disk_free = || environment::disk_free_bytes(&data_dir).unwrap_or(unlimited.disk_free);
+    let read_disk_own = || segments::allocated_bytes(&data_dir, &["wal", "snapshots"]);
 
-    let mut last = unknown;
+    let mut last = unlimited;
     let mut due = Instant::now();
     while let Some(threads) = cores.0.upgrade().map(|plane| plane.threads() as u32) {
+        // Poll two figures, and take a full measurement early if either has changed much.
         let resident = environment::resident_bytes();
-        let has_moved = resident.abs_diff(last.resident) > last.memory_free / CHANGE_PART
-            || disk_free().abs_diff(last.disk_free) > last.disk_free / CHANGE_PART;
+        let has_changed = resident.abs_diff(last.resident) > last.memory_free / CHANGE_PART
+            || read_disk_free().abs_diff(last.disk_free) > last.disk_free / CHANGE_PART;
 
-        if has_moved || Instant::now() >= due {
+        if has_changed || Instant::now() >= due {
             allocator::conserve(resident, memory);
 
-            let (disk_own, disk_free) = measure_disk(disk_own, disk_free);
+            let (disk_own, disk_free) = measure_disk(read_disk_own, read_disk_free);
             last = Measurement {
                 memory,
                 resident,
                 memory_free: environment::memory_free_bytes(memory),
-                disk: environment::disk_bytes(&data_dir).min(unknown.disk),
+                disk: environment::disk_bytes(&data_dir).min(unlimited.disk),
                 disk_own,
                 disk_free,
             };
             due = Instant::now() + MEASURE_EVERY;
 
-            // If a mailbox is full, drop this measurement: another follows soon.
+            // The first `threads` engines run on different threads, so this reaches each thread
+            // once. If a mailbox is full, drop this measurement: another follows soon.
             for engine in 0..threads {
                 let _ = cores.try_send(engine, ToCore::Measured(last));
             }

@@ -41,6 +41,7 @@ impl Leaders {
     /// Logs the changes since the last call.
     pub fn log_changes(&mut self, me: NodeId) {
         while let Some(((leader, term), changed)) = self.changes.pop_first() {
+            // Both log fields list the same changes: one by group number, the other by shard.
             let list = |name: fn(GroupId) -> String| {
                 Vec::from_iter(changed.iter().map(|group| format!("{}@{term}", name(*group))))
                     .join(" ")

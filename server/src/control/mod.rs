@@ -201,6 +201,8 @@ async fn reload(guard: Arc<Guard>) {
     }
 }
 
+/// Starts the control plane's threads and tasks, and handles the data threads' messages until the
+/// node has resigned or failed. Then stops the data plane, and waits for the threads.
 async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let tls = site.guard.tls().cloned();
     let mut roll = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers, tls);
@@ -225,12 +227,12 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         .map_err(|e| Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}")))?;
 
     let facts = Arc::clone(&state.facts);
-    let gather = gather(&state);
+    let gather = start_gathering(&state);
     site.serving.get_or_init(|| Serving { facts, gather, gateway_threads, principals_max });
     publish_members(site, &state, &setup.on_members);
 
     http::spawn(await_policy(Rc::clone(&state)));
-    let observer = timings::observe(&state);
+    let finish_timings = timings::observe(&state);
     http::spawn(headroom::measure(cores.clone(), dir.path().to_owned(), site.memory));
     http::spawn(watch_files(cores.clone()));
     http::spawn(leaders::watch(Rc::clone(&state)));
@@ -248,6 +250,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         on_members: &setup.on_members,
     };
     while state.shutdown.get() != Shutdown::Done && state.fatal.borrow().is_none() {
+        // Resign only once, although the request to stop stays set.
         if stop.is_asked() {
             let before = state.shutdown.replace(Shutdown::Resigning);
             if before == Shutdown::Running {
@@ -270,16 +273,18 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
 
     start_watchdog();
     cores.stop();
-    observer.await;
+    finish_timings.await;
 
     snapshots.join();
+    // Dropping its sender ends the manifest's writer.
     drop(manifests);
     segments.join();
     // The panic hook has already reported any panic.
     let _ = manifest_writer.join();
     pagers.join();
 
-    state.fatal.take().or_else(|| cores.lost_files()).map_or(Ok(()), Err)
+    let fatal = state.fatal.take().or_else(|| cores.lost_files());
+    fatal.map_or(Ok(()), Err)
 }
 
 /// The parts of the control plane that act on the engines' messages.
@@ -421,7 +426,9 @@ async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration)
     systemd::notify_stopping();
     site.stop();
 
-    let stays_until = Instant::now() + REDIRECTS_FOR;
+    // Even if the transfers finish at once, keep redirecting clients to the new leaders for a
+    // while.
+    let redirects_until = Instant::now() + REDIRECTS_FOR;
     let handed_over = async {
         for engine in 0..state.facts.engines {
             state.send_to_engine(engine, ToCore::Resign { engine }).await;
@@ -435,7 +442,7 @@ async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration)
                 |engine: &&EngineStatus| !engine.groups.iter().any(|it| it.awaits_new_leader);
             let are_all_done =
                 engines.iter().filter(is_done).count() == state.facts.engines as usize;
-            if are_all_done && Instant::now() >= stays_until {
+            if are_all_done && Instant::now() >= redirects_until {
                 return;
             }
             executor::sleep(POLL_EVERY).await;
@@ -449,6 +456,7 @@ async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration)
         );
     }
 
+    // Let the HTTP requests in progress finish.
     let answers_until = Instant::now() + ANSWERS_FOR;
     while site.is_answering() && Instant::now() < answers_until {
         executor::sleep(POLL_EVERY).await;
@@ -590,10 +598,10 @@ impl State {
 
     /// Adopts a snapshot of the meta shard's state if it is newer than the current state. Returns
     /// true if it was adopted.
-    fn adopt_members(&self, nodes: &[u8]) -> bool {
-        let Ok(newer) = Meta::restore(nodes) else { return false };
-        let mut nodes = self.nodes.borrow_mut();
-        if newer.epoch() <= nodes.epoch() {
+    fn adopt_members(&self, snapshot: &[u8]) -> bool {
+        let Ok(newer) = Meta::restore(snapshot) else { return false };
+        let mut current = self.nodes.borrow_mut();
+        if newer.epoch() <= current.epoch() {
             return false;
         }
 
@@ -604,16 +612,18 @@ impl State {
         let rows: Vec<String> = newer.nodes().map(row).collect();
 
         // A change of only the policy or the Redis layout is not logged as one of the nodes.
-        let is_other_change = newer.policy().version != nodes.policy().version
-            || newer.resp_layout() != nodes.resp_layout();
-        if !is_other_change || !newer.nodes().eq(nodes.nodes()) {
+        let has_other_change = newer.policy().version != current.policy().version
+            || newer.resp_layout() != current.resp_layout();
+        let is_only_other_change = has_other_change && newer.nodes().eq(current.nodes());
+        if !is_only_other_change {
             info!(epoch = newer.epoch(), "the cluster's nodes are {}", rows.join(", "));
         }
 
+        // The first policy is set by `await_policy`.
         if !self.guard.awaits_policy() {
             self.guard.set_policy(newer.policy());
         }
-        *nodes = newer;
+        *current = newer;
         true
     }
 
@@ -641,6 +651,7 @@ impl State {
         }
     }
 
+    /// Collects the node's state from the engines, the counters and the control plane.
     async fn gathered(&self) -> Gathered {
         let mut engines = self.queries.ask(&self.cores, self.facts.engines).await;
         // Skip shards that a split is still creating: they have no leader yet, which is not an
@@ -649,18 +660,21 @@ impl State {
             engine.groups.retain(|group| !group.is_forming);
         }
 
-        let behind =
+        // `lacking` counts the replicas that are missing or catching up, and makes the node
+        // unready. That is wanted only during startup. Once the node has had all its replicas, 0 is
+        // reported, so that moving another replica here does not fail the readiness probe.
+        let catching_up =
             |engine: &EngineStatus| engine.groups.iter().filter(|it| !it.has_caught_up).count();
-        let lacking = engines.iter().map(|engine| engine.lacking.max(behind(engine))).sum();
+        let lacking = engines.iter().map(|engine| engine.lacking.max(catching_up(engine))).sum();
         if lacking == 0 && engines.len() == self.facts.engines as usize {
             self.had_all_replicas.set(true);
         }
 
         let counters = self.cores.counters();
-        let at_cores: u64 = counters.iter().map(|it| it.spans_dropped.get()).sum();
+        let dropped_by_data_threads: u64 = counters.iter().map(|it| it.spans_dropped.get()).sum();
         let segments_made = self.segments_made.load(Ordering::Relaxed);
         let spans_exported = self.spans.exported();
-        let spans_dropped = self.spans.dropped() + at_cores;
+        let spans_dropped = self.spans.dropped() + dropped_by_data_threads;
         let damaged_files = self.manifests_damaged.load(Ordering::Relaxed)
             + engines.iter().map(|it| it.scrub.damaged).sum::<u64>();
 
@@ -668,9 +682,6 @@ impl State {
         let is_stopping = fatal.is_some() || self.shutdown.get() != Shutdown::Running;
         Gathered {
             damaged_files,
-            // `lacking` counts the replicas that are missing or catching up, and makes the node
-            // unready. That is wanted only during startup. Once the node has had all its replicas,
-            // report 0, so that moving another replica here does not fail the readiness probe.
             lacking: if self.had_all_replicas.get() { 0 } else { lacking },
             engines,
             counters,
@@ -697,13 +708,14 @@ fn report(state: &Rc<State>, engine: u32) {
 
 /// Returns a function with which any thread can fetch the node's state, and starts the task that
 /// answers those calls. The channel needs no limit, because each caller waits for its reply.
-fn gather(state: &Rc<State>) -> http::Gather {
+fn start_gathering(state: &Rc<State>) -> http::Gather {
     let (ask, asked) = async_channel::unbounded::<async_channel::Sender<Gathered>>();
     let state = Rc::clone(state);
     http::spawn(async move {
         while let Ok(reply) = asked.recv().await {
             let state = Rc::clone(&state);
             http::spawn(async move {
+                // Give up as soon as the caller no longer waits for the reply.
                 let gather = async { drop(reply.try_send(state.gathered().await)) };
                 futures_lite::future::or(reply.closed(), gather).await;
             });

@@ -51,14 +51,14 @@ impl Pagers {
 /// an engine saves in one batch share a directory sync. An error includes the index of the affected
 /// engine.
 fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32, io::Error)> {
-    let tell = |engine, mut message| {
+    let send_to_engine = |engine, mut message| {
         while let Err(back) = cores.try_send(engine, message) {
             message = back;
             std::thread::sleep(FULL_RETRY);
         }
     };
 
-    let mut failing = BTreeSet::new();
+    let mut logged_failures = BTreeSet::new();
     for first in jobs {
         let mut saved = Vec::new();
         let batch = [first].into_iter().chain(jobs.try_iter()).take(PAGES_AT_ONCE_MAX);
@@ -71,8 +71,8 @@ fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32
                     saved.push((engine, ToCore::PageSaved { engine, group, page }));
                 }
                 PageJob::Load { group, page } => {
-                    let file = load(&dir, (group, page), &mut failing);
-                    tell(engine, ToCore::PageLoaded { engine, group, page, file });
+                    let file = load(&dir, (group, page), &mut logged_failures);
+                    send_to_engine(engine, ToCore::PageLoaded { engine, group, page, file });
                 }
                 PageJob::SetAside { group, page } => {
                     if let Err(why) = pages::quarantine(&dir, group, page) {
@@ -96,7 +96,7 @@ fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32
             cores.unless_files_lost(synced).map_err(|why| (engine, why))?;
         }
         for (engine, message) in saved {
-            tell(engine, message);
+            send_to_engine(engine, message);
         }
     }
     Ok(())

@@ -83,6 +83,7 @@ struct Writer {
 }
 
 impl Writer {
+    /// Runs snapshot jobs until the channel closes, or until an error stops the node.
     fn run(mut self, jobs: impl IntoIterator<Item = (u32, Job)>) {
         for (engine, job) in jobs {
             let dir = segments::engine_dir(&self.data_dir, engine);

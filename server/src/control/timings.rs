@@ -29,22 +29,22 @@ pub fn observe(state: &State) -> impl Future<Output = ()> + use<> {
     let cores = state.cores.clone();
     let observer = Observer { cores, exporter, slowest: None, logged_at: None, logged: 0 };
     let observer = Rc::new(RefCell::new(observer));
-    let fetching = executor::spawn(fetch_for_ever(Rc::clone(&observer)));
+    let periodic = executor::spawn(process_periodically(Rc::clone(&observer)));
 
     async move {
-        fetching.cancel().await;
+        periodic.cancel().await;
         let mut observer = observer.borrow_mut();
-        observer.fetch();
+        observer.process_timings();
         if let Some(exporter) = observer.exporter.take() {
             exporter.finish();
         }
     }
 }
 
-async fn fetch_for_ever(observer: Rc<RefCell<Observer>>) {
+async fn process_periodically(observer: Rc<RefCell<Observer>>) {
     loop {
         executor::sleep(FETCH_EVERY).await;
-        observer.borrow_mut().fetch();
+        observer.borrow_mut().process_timings();
     }
 }
 
@@ -62,7 +62,9 @@ struct Observer {
 }
 
 impl Observer {
-    fn fetch(&mut self) {
+    /// Takes the waiting timings from the data threads, and passes them to the exporter. Logs the
+    /// slowest request, at most once per `SLOW_LOGGED_EVERY`.
+    fn process_timings(&mut self) {
         let Some(plane) = self.cores.0.upgrade() else { return };
 
         for (engine, timing) in plane.take_timings() {

@@ -49,6 +49,8 @@ impl Writers {
         })
     }
 
+    /// Prepares or removes the WAL segments in `wanted`, and notifies the engine of each that is
+    /// ready. Counts those in `made`.
     fn make_segments(&self, wanted: &Jobs<Slot>, cores: &Cores, made: &AtomicU64) {
         for (engine, (job, slot)) in wanted {
             let path = segments::path(&segments::engine_dir(&self.data_dir, engine), slot);
@@ -65,6 +67,8 @@ impl Writers {
             let pace = Pace::Throttled { written, is_urgent: &|| self.is_urgent(slot, wanted) };
             let prepare = || segments::prepare(&path, self.segment_bytes, self.writer, pace);
             if let Err(e) = files::retry_for_descriptor("a segment", prepare) {
+                // If the data directory was deleted, keep running: memory may have the only copy of
+                // the data.
                 if cores.has_lost_files() {
                     continue;
                 }
@@ -110,7 +114,7 @@ pub(super) fn start_manifest(
     let damaged = Arc::clone(&state.manifests_damaged);
     let (sender, receiver) = crossbeam::channel::bounded::<Nodes>(NODES_WAITING_MAX);
 
-    let keep = move || {
+    let maintain = move || {
         loop {
             match receiver.recv_timeout(check_every) {
                 Ok(nodes) => manifest.nodes = nodes.to_vec(),
@@ -129,7 +133,7 @@ pub(super) fn start_manifest(
         }
     };
 
-    let thread = std::thread::Builder::new().name("tercet-manifest".into()).spawn(keep)?;
+    let thread = std::thread::Builder::new().name("tercet-manifest".into()).spawn(maintain)?;
     Ok((sender, thread))
 }
 

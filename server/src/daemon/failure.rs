@@ -16,6 +16,15 @@ use std::net::SocketAddr;
 /// The exit code for a full disk. It equals ENOSPC.
 const EXIT_DISK_FULL: u8 = 28;
 
+// These exit codes are those of `sysexits.h`.
+const EXIT_BAD_DATA: u8 = 65;
+const EXIT_NO_INPUT: u8 = 66;
+const EXIT_UNAVAILABLE: u8 = 69;
+const EXIT_SYSTEM: u8 = 71;
+const EXIT_CANNOT_CREATE: u8 = 73;
+const EXIT_IO: u8 = 74;
+const EXIT_CONFIG: u8 = 78;
+
 /// An error that makes the server exit.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
@@ -52,32 +61,34 @@ pub(super) enum Failure {
 impl Failure {
     pub(super) fn exit_code(&self) -> u8 {
         match self {
-            Failure::Bind { .. } | Failure::Join(JoinError::Listen(_)) => 69,
-            Failure::Machine(_) | Failure::Files(_) | Failure::System(_) => 71,
-            Failure::Start(StartError::Ring(_) | StartError::Executor(_)) => 71,
+            Failure::Bind { .. } | Failure::Join(JoinError::Listen(_)) => EXIT_UNAVAILABLE,
+            Failure::Machine(_) | Failure::Files(_) | Failure::System(_) => EXIT_SYSTEM,
+            Failure::Start(StartError::Ring(_) | StartError::Executor(_)) => EXIT_SYSTEM,
             Failure::Start(StartError::Io { error, .. }) if is_disk_full(error) => EXIT_DISK_FULL,
             Failure::Restore(RestoreError::Write { why, .. }) if is_disk_full(why) => {
                 EXIT_DISK_FULL
             }
             Failure::Restore(RestoreError::Damaged { .. } | RestoreError::OtherVersion { .. }) => {
-                65
+                EXIT_BAD_DATA
             }
             Failure::Restore(RestoreError::Unreadable { .. } | RestoreError::Encrypted { .. }) => {
-                66
+                EXIT_NO_INPUT
             }
-            Failure::Restore(RestoreError::Dir(_)) => 73,
-            Failure::Restore(RestoreError::Write { .. }) => 74,
+            Failure::Restore(RestoreError::Dir(_)) => EXIT_CANNOT_CREATE,
+            Failure::Restore(RestoreError::Write { .. }) => EXIT_IO,
             Failure::Recover(RecoverError::Io { why, .. }) if is_disk_full(why) => EXIT_DISK_FULL,
-            Failure::Recover(RecoverError::Io { .. }) => 74,
+            Failure::Recover(RecoverError::Io { .. }) => EXIT_IO,
             Failure::Recover(RecoverError::With(
                 RestoreError::Unreadable { .. } | RestoreError::Encrypted { .. },
-            )) => 66,
-            Failure::Recover(RecoverError::With(_) | RecoverError::OtherCluster { .. }) => 65,
-            Failure::Recover(_) => 73,
-            Failure::Dir(_) | Failure::Join(_) | Failure::Start(_) => 73,
+            )) => EXIT_NO_INPUT,
+            Failure::Recover(RecoverError::With(_) | RecoverError::OtherCluster { .. }) => {
+                EXIT_BAD_DATA
+            }
+            Failure::Recover(_) => EXIT_CANNOT_CREATE,
+            Failure::Dir(_) | Failure::Join(_) | Failure::Start(_) => EXIT_CANNOT_CREATE,
             Failure::Fatal(Fatal::DiskFull(_)) => EXIT_DISK_FULL,
-            Failure::Fatal(_) => 74,
-            Failure::Config(_) => 78,
+            Failure::Fatal(_) => EXIT_IO,
+            Failure::Config(_) => EXIT_CONFIG,
             Failure::Unready(_) | Failure::Unwritten(_) => 1,
         }
     }

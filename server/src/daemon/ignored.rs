@@ -32,9 +32,11 @@ pub(super) fn cache_bytes(manifest: &Manifest, meta: &Meta) -> u64 {
     }
 }
 
+/// Returns warnings about the flags that the cluster's state overrides, and about a cache or queues
+/// that can outgrow this node's memory.
 fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> {
     let shards = meta.target_shards();
-    let cache = cache_bytes(manifest, meta);
+    let cache_per_shard = cache_bytes(manifest, meta);
     let mut warnings = Vec::new();
 
     if let Some(asked) = config.shards_asked.filter(|asked| *asked != shards) {
@@ -43,10 +45,11 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
         ));
     }
 
-    if let Some(asked) = config.cache_bytes_max.filter(|asked| *asked != cache).map(Bytes) {
+    if let Some(asked) = config.cache_bytes_max.filter(|asked| *asked != cache_per_shard).map(Bytes)
+    {
         warnings.push(format!(
             "ignoring --cache-size {asked}: the cluster has {} per shard. To change it, run `tercet cluster config set cache-size {asked}`",
-            Bytes(cache)
+            Bytes(cache_per_shard)
         ));
     }
 
@@ -54,7 +57,9 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
     // cluster (`meta.epoch()` is 0) is about to raise its level automatically, so assume that it
     // reaches `level_max`.
     let level = if meta.epoch() > 0 { meta.level() } else { config.level_max };
-    if let Some(zone) = config.zone.as_ref().filter(|_| !level.rules().scaling) {
+    if let Some(zone) = &config.zone
+        && !level.rules().scaling
+    {
         let role = if config.is_voting { "" } else { " and --non-voting" };
         warnings.push(format!(
             "ignoring --zone {zone}{role} until the cluster has feature level {}. Upgrade every node, and remove any lower --level-max",
@@ -62,18 +67,18 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
         ));
     }
 
-    let needs = cache.saturating_mul(shards_here(manifest, meta));
-    if needs > config.memory.0 / 100 * CACHE_MEMORY_PERCENT_MAX {
+    let cache_here = cache_per_shard.saturating_mul(shards_here(manifest, meta));
+    if cache_here > config.memory.0 / 100 * CACHE_MEMORY_PERCENT_MAX {
         warnings.push(format!(
             "this node's share of the cache can grow to {} MiB, and it has {} MiB of memory. Add memory, or run `tercet cluster config set cache-size` with a smaller size",
-            needs >> 20,
+            cache_here >> 20,
             config.memory.0 >> 20
         ));
-    } else if needs.saturating_add(config.queue_bytes()) > config.memory.0 {
+    } else if cache_here.saturating_add(config.queue_bytes()) > config.memory.0 {
         warnings.push(format!(
             "queues can grow to {} MiB and this node's share of the cache to {} MiB, and it has {} MiB of memory. Add memory, or lower --queue-memory",
             config.queue_bytes() >> 20,
-            needs >> 20,
+            cache_here >> 20,
             config.memory.0 >> 20
         ));
     }
@@ -90,6 +95,7 @@ fn shards_here(manifest: &Manifest, meta: &Meta) -> u64 {
     })
 }
 
+/// Returns warnings about the flags whose values were fixed when the data directory was created.
 fn of_data_dir(config: &Config, manifest: &Manifest) -> Vec<String> {
     let mut warnings = Vec::new();
     if config.has_segment_size && config.segment_bytes != manifest.segment_bytes {

@@ -58,7 +58,7 @@ pub(super) fn join(
     guard: Guard,
     started: Instant,
 ) -> Result<Option<Node>, Failure> {
-    let take = || -> Result<_, Failure> {
+    let lock_dir = || -> Result<_, Failure> {
         let dir = DataDir::take(&config.data_dir, CODEC)?;
         let manifest = dir.read(config.node)?;
         Ok((Arc::new(dir), manifest))
@@ -67,21 +67,26 @@ pub(super) fn join(
     // Lock an existing directory before binding the ports. If the node is started twice, the error
     // then names the running process instead of a busy port. Create a new directory only after
     // binding, so that a busy port leaves no directory behind.
-    let existing = if DataDir::exists(&config.data_dir) { Some(take()?) } else { None };
+    let existing = if DataDir::exists(&config.data_dir) { Some(lock_dir()?) } else { None };
 
     let listener = bind("the data plane", "listen", config.listen)?;
-    let asked = bind("HTTP", "http", config.http)?;
-    let redis = config.resp.map(|address| bind("Redis clients", "resp", address)).transpose()?;
-    let resp = redis.as_ref().and_then(|it| it.local_addr().ok());
+    let http_listener = bind("HTTP", "http", config.http)?;
+    let redis_listener =
+        config.resp.map(|address| bind("Redis clients", "resp", address)).transpose()?;
+    let resp = redis_listener.as_ref().and_then(|it| it.local_addr().ok());
 
-    let (dir, manifest) = existing.map_or_else(take, Ok)?;
+    let (dir, manifest) = match existing {
+        Some(locked) => locked,
+        None => lock_dir()?,
+    };
     let manifest = prepare(&config, &dir, manifest)?;
 
-    let http = asked.local_addr().unwrap_or(config.http);
+    let http = http_listener.local_addr().unwrap_or(config.http);
     let startup = Startup::default();
     startup.set("it is contacting its peers to find its cluster");
     let security = guard.tls().cloned();
-    let (control, redis) = start_control(&config, asked, redis, startup.clone(), guard)?;
+    let (control, redis) =
+        start_control(&config, http_listener, redis_listener, startup.clone(), guard)?;
 
     let (post, inbox) = mailbox(CONTROL_MAILBOX_MAX)
         .map_err(|e| Failure::System(format!("cannot create the control plane's mailbox: {e}")))?;

@@ -70,6 +70,7 @@ fn choose_backend(config: &Config) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Runs the command that the arguments select, or else the node itself.
 fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
     match &arguments.command {
         Some(Command::Completions { shell }) => return Ok(manual::completions(*shell)?),

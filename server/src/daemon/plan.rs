@@ -98,7 +98,8 @@ pub(super) fn divide_files(config: &Config, manifest: &Manifest) -> Result<FileS
     })
 }
 
-/// `segment_limits` has the maximum number of WAL segments of each engine.
+/// Returns a function that builds an engine's configuration from its number. `segment_limits` has
+/// the maximum number of WAL segments of each engine.
 pub(super) fn make_config(
     config: &Config,
     manifest: &Manifest,
@@ -118,6 +119,7 @@ pub(super) fn make_config(
         engines: manifest.engines,
         is_voting: config.is_voting,
         memory_bytes: config.memory.0,
+        // An unknown size is `u64::MAX` here, but 0 in a profile.
         disk_bytes: if disk_bytes < u64::MAX { disk_bytes } else { 0 },
         zone: config.zone.clone().unwrap_or_default(),
     };

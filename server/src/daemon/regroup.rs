@@ -26,24 +26,27 @@ pub(super) fn regroup(
     let cores = config.threads(config.cores);
     let wanted = config.engines_asked.map_or(Wanted::Cores(cores), Wanted::Exactly);
     let asked = config.engines_asked.unwrap_or(cores);
-    let keep = |why: &dyn std::fmt::Display| {
+    let warn_unchanged = |why: &dyn std::fmt::Display| {
         warn!(target: LOG_TARGET, "keeping {old} engines instead of {asked}: {why}");
     };
 
+    // `record` is `None` if the count stays. `limit` says why the count is not the one asked for.
     let Decision { record, limit } = decide(&manifest.record(), wanted);
     let Some(record) = record else {
         if let Some(limit) = &limit {
-            keep(limit);
+            warn_unchanged(limit);
         }
         return Ok(manifest);
     };
 
     let engines = record.engines;
     let began = Instant::now();
+
+    // The new engines must leave enough file descriptors for clients.
     let limits =
         descriptors::connection_limits(descriptors::files_max(), file_needs(config, &record));
     if let Err(why) = limits {
-        keep(&why);
+        warn_unchanged(&why);
         return Ok(manifest);
     }
 
@@ -59,7 +62,7 @@ pub(super) fn regroup(
     let regrouped = match dir.regroup(&manifest, record, segments_max)? {
         Ok(regrouped) => regrouped,
         Err(why) => {
-            keep(&format_args!("{why}. The next start tries again"));
+            warn_unchanged(&format_args!("{why}. The next start tries again"));
             return Ok(manifest);
         }
     };

@@ -43,7 +43,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     let cpus = place(&node.config.pin, threads);
     let mut facts = facts(&node, threads, cpus.clone(), backend::current()?);
 
-    let named = Named::default();
+    let loaded_snapshots = Named::default();
     let data_dir = node.dir.path().to_owned();
     let engine_dirs = prepare_engine_dirs(&data_dir, node.manifest.engines)?;
     let make_config = make_config(&node.config, &node.manifest, segment_limits);
@@ -66,18 +66,20 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         to_control: node.post.clone(),
         connection_limits,
         buffer_limits: node.config.memory.wire_buffers(threads),
-        load_snapshot: load_snapshot(&data_dir, Arc::clone(&named)),
+        load_snapshot: load_snapshot(&data_dir, Arc::clone(&loaded_snapshots)),
         repair: Some(Arc::clone(&repair)),
         security: node.security,
     };
 
-    // Fewer gateway threads mean that descriptors are scarce.
+    // The data threads also serve Redis connections (as fronts), unless file descriptors are
+    // scarce. They are scarce if there are fewer gateway threads than data threads.
     let has_fronts = node.resp.is_some() && gateway_threads == threads as usize;
     let make_front = has_fronts.then(|| node.redis.make_front(threads).into());
     let plane = Arc::new(data_plane::start_with(plan, make_front).map_err(Failure::Start)?);
     node.redis.attach(&plane);
-    remove_unnamed_snapshots(&engine_dirs, &named)?;
+    remove_unnamed_snapshots(&engine_dirs, &loaded_snapshots)?;
 
+    // Opening the engines may have repaired some of them, which changes the manifest.
     let manifest = repair.manifest();
     facts.renewed = manifest.renewed.clone();
     facts.startup = node.started.elapsed();
@@ -104,6 +106,8 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     });
 
     finish(ended, plane)?;
+
+    // A node that has halted itself exits with the reason, which is stored in its data directory.
     if let Some(halt) = node.dir.halt()? {
         return Err(node.dir.explain_halt(halt, &manifest).into());
     }
@@ -154,6 +158,7 @@ fn snapshots_failed(engine_dir: &Path, e: &io::Error) -> Failure {
     Failure::Dir(DirError::Io { path, what: format!("its snapshots: {e}") })
 }
 
+/// Collects the facts about this node that do not change while it runs.
 fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chosen) -> Facts {
     let Node { config, manifest, .. } = node;
 

@@ -10,6 +10,7 @@ use tracing::warn;
 /// Returns the maximum number of segments in each engine's WAL, and warns if they do not fit the
 /// disk.
 pub(super) fn fit(config: &Config, manifest: &Manifest) -> Vec<u32> {
+    // Count each engine's existing segments, without the sparse ones.
     let mut existing = Vec::with_capacity(manifest.engines as usize);
     for engine in 0..manifest.engines {
         // A new engine has no directory yet. Other errors are reported when the engine opens.

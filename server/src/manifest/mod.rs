@@ -68,10 +68,11 @@ fn cache_bytes_default() -> u64 {
 }
 
 impl Form {
+    /// Converts the TOML form. Returns `None` if a field is malformed.
     fn manifest(self) -> Option<Manifest> {
-        let member = |f: InitialMemberForm| {
-            let incarnation = Incarnation(unhex(&f.incarnation)?);
-            Some(InitialMember { node: NodeId(f.node), incarnation, address: f.address })
+        let member = |form: InitialMemberForm| {
+            let incarnation = Incarnation(unhex(&form.incarnation)?);
+            Some(InitialMember { node: NodeId(form.node), incarnation, address: form.address })
         };
 
         let nodes = unhex_all(&self.nodes)?;
@@ -96,31 +97,34 @@ impl Form {
     }
 }
 
-fn print(m: &Manifest) -> String {
-    let initial_member = |f: &InitialMember| InitialMemberForm {
-        node: f.node.0,
-        incarnation: f.incarnation.to_string(),
-        address: f.address.clone(),
+/// Encodes a manifest, and appends its checksum.
+fn print(manifest: &Manifest) -> String {
+    let initial_member = |member: &InitialMember| InitialMemberForm {
+        node: member.node.0,
+        incarnation: member.incarnation.to_string(),
+        address: member.address.clone(),
     };
 
     let form = Form {
-        format: match m.known_nodes().map(|nodes| nodes.level()) {
+        // Use the oldest format that the cluster's feature level allows, so that an older release
+        // can read the file after a rollback.
+        format: match manifest.known_nodes().map(|nodes| nodes.level()) {
             Some(level) if level.rules().lending => FORMAT,
             Some(level) if level.rules().stored_level => FORMAT_LEVELS,
             _ => FORMAT_OLDEST,
         },
-        cluster: m.cluster.to_string(),
-        node: m.node.0,
-        incarnation: m.incarnation.to_string(),
-        engines: m.engines,
-        shards: m.shards,
-        cache_bytes_max: m.cache_bytes_max,
-        segment_bytes: m.segment_bytes,
-        writer: m.writer.name().to_owned(),
-        writer_why: m.writer_why.clone(),
-        nodes: hex(&m.nodes),
-        renewed: m.renewed.clone(),
-        founders: m.initial_members.iter().map(initial_member).collect(),
+        cluster: manifest.cluster.to_string(),
+        node: manifest.node.0,
+        incarnation: manifest.incarnation.to_string(),
+        engines: manifest.engines,
+        shards: manifest.shards,
+        cache_bytes_max: manifest.cache_bytes_max,
+        segment_bytes: manifest.segment_bytes,
+        writer: manifest.writer.name().to_owned(),
+        writer_why: manifest.writer_why.clone(),
+        nodes: hex(&manifest.nodes),
+        renewed: manifest.renewed.clone(),
+        founders: manifest.initial_members.iter().map(initial_member).collect(),
     };
 
     let body = toml::to_string(&form).expect("numbers and texts are all that it holds");

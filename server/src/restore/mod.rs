@@ -132,15 +132,15 @@ impl Backup {
     pub fn open(file: &Path, identities: &[PathBuf]) -> Result<Backup, RestoreError> {
         let mut head = None;
         let mut bytes = 0;
-        let mut group = 0;
+        let mut current_group = 0;
         let mut meta = Vec::new();
         read(file, identities, &mut |part| {
             match part {
                 Part::Head(it) => head = Some(it),
-                Part::Section(it) => group = it.group,
+                Part::Section(it) => current_group = it.group,
                 Part::Bytes(piece) => {
                     bytes += piece.len() as u64;
-                    if group == GroupId::META.0 {
+                    if current_group == GroupId::META.0 {
                         meta.extend_from_slice(piece);
                     }
                 }
@@ -214,11 +214,11 @@ impl Backup {
         let (groups, nodes) = self.restore_groups(&conversion, &engine_dirs, &failed)?;
 
         for (engine, engine_dir) in (0..).zip(&engine_dirs.0) {
-            let here =
+            let is_here =
                 |restored: &&Restored| engine_of_group(restored.group.0, blank.engines) == engine;
-            let here: Vec<&Restored> = groups.iter().filter(here).collect();
-            let begun = create_wal(engine_dir, &blank, incarnation, &here).map_err(failed)?;
-            high_water::create(dir.path(), engine, begun).map_err(failed)?;
+            let groups_here: Vec<&Restored> = groups.iter().filter(is_here).collect();
+            let mark = create_wal(engine_dir, &blank, incarnation, &groups_here).map_err(failed)?;
+            high_water::create(dir.path(), engine, mark).map_err(failed)?;
         }
         sync_dir(dir.path()).map_err(failed)?;
 
@@ -271,7 +271,8 @@ impl Backup {
                     let group = GroupId(section.as_ref().expect("bytes are a section's").group);
                     bytes.extend_from_slice(piece);
 
-                    // Pages come first in a section. The bytes that remain at its end are the snapshot.
+                    // Pages come first in a section, so save each as soon as it is complete. The
+                    // bytes that remain at the section's end are the snapshot.
                     while let Some((page, length)) =
                         carried.take(&bytes).map_err(|why| unknown(&self.file, group, why))?
                     {
@@ -290,10 +291,12 @@ impl Backup {
                         return Err(self.damaged("a group's snapshot has log index 0"));
                     }
 
-                    let bytes = take(&mut bytes);
+                    // With more shards than the backup has, one group becomes several.
+                    let snapshot = take(&mut bytes);
                     let carried = take(&mut carried);
                     for group in conversion.successors(source) {
-                        let restored = self.convert(conversion, source, group, &bytes, &carried)?;
+                        let restored =
+                            self.convert(conversion, source, group, &snapshot, &carried)?;
                         if group == GroupId::META {
                             nodes =
                                 Restoration::state(&restored.snapshot).unwrap_or_default().to_vec();
@@ -403,6 +406,7 @@ fn create_wal(
         maps.push((slot, map));
     }
 
+    // Recovering from blank segments yields an empty WAL.
     let blank: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();
     let of_engine = groups.iter().map(|restored| restored.group).collect();
     let config = WalConfig { segment_bytes, segments_max: SEGMENTS_MIN, groups: of_engine };
@@ -417,6 +421,7 @@ fn create_wal(
         wal.append(Record::Snapshot { group, index, term });
     }
 
+    // Closing the WAL yields its writes one at a time, and finally its high-water mark.
     loop {
         let Write { slot, offset, position, .. } = match wal.close() {
             Closing::Write(write) => write,

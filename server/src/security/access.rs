@@ -101,12 +101,14 @@ impl Guard {
         };
 
         let count = match refusal.code {
+            // A node that is still starting has not judged the caller, so this is not counted.
             Code::NotReady => return Err(refusal),
             Code::NotAllowed => &self.counts.denials,
             _ => &self.counts.credentials_refused,
         };
         count.fetch_add(1, Relaxed);
 
+        // The client chooses the method, so limit its length.
         let route = format!("{method:.16} {path}", method = method.as_str());
         self.audit.http_denied(caller, &route, refusal.code);
         Err(refusal)

@@ -134,6 +134,8 @@ impl Audit {
         }
     }
 
+    /// Sends an event to the configured sink. A record that does not fit the queue of the audit
+    /// file is counted as lost.
     fn write(&self, event: &Event, address: Option<SocketAddr>) {
         let principal = &*event.principal;
         let action = event.action;
@@ -237,10 +239,11 @@ impl Writer {
         }
     }
 
+    /// Appends a record to the audit file. Only the first of consecutive failures is logged.
     fn write(&mut self, line: &str) {
-        let identity = |it: std::fs::Metadata| (it.dev(), it.ino());
-        let named = std::fs::metadata(&self.path).map(identity).ok();
-        let is_rotated = named != self.file.metadata().map(identity).ok();
+        let inode = |it: std::fs::Metadata| (it.dev(), it.ino());
+        let inode_at_path = std::fs::metadata(&self.path).map(inode).ok();
+        let is_rotated = inode_at_path != self.file.metadata().map(inode).ok();
 
         // Reopen the path if log rotation has moved the file. If that fails, keep writing to the
         // rotated file.
@@ -248,6 +251,7 @@ impl Writer {
             self.file = file;
         }
 
+        // A failed write may have left a partial line, so start a new one.
         let line = [if self.has_failed { "\n" } else { "" }, line].concat();
         let written = self.file.write_all(line.as_bytes());
         if let Err(why) = &written {

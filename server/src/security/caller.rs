@@ -134,12 +134,15 @@ impl Guard {
         let identify = || {
             let policy = self.policy.load_full().ok_or((Code::NotReady, STARTING.to_owned()))?;
             let (credential, login_expires) = match scheme {
+                // Only a login has an expiry besides that of its credential.
                 Scheme::Bearer => (tls.verify(handshake, presented, now)?.credential, u64::MAX),
                 Scheme::Cookie => {
                     let login = tls.verify_login(presented, now)?;
                     (login.verified.credential, login.expires_unix_ms)
                 }
             };
+
+            // A caller needs a credential of its own here. Delegation is only for a node's gateway.
             if matches!(credential, Credential::Anonymous | Credential::Delegated(_)) {
                 return Err((Code::CredentialMissing, MISSING.to_owned()));
             }

@@ -147,6 +147,7 @@ impl Guard {
     /// stays in use.
     pub fn reload(&self) {
         let Some(tls) = &self.tls else { return };
+        // The result is `Ok(true)` if a file has changed.
         let reloaded = tls.reload().map_err(|why| why.to_string());
 
         // Advance `generation`, which makes connections verify their credentials again. Do so after
@@ -155,18 +156,20 @@ impl Guard {
             self.generation.fetch_add(1, Release);
         }
 
-        let before = std::mem::replace(&mut *lock(&self.reload_error), reloaded.clone().err());
+        let previous_error =
+            std::mem::replace(&mut *lock(&self.reload_error), reloaded.clone().err());
         match reloaded {
-            Err(why) if before.as_ref() != Some(&why) => {
+            Err(why) if previous_error.as_ref() != Some(&why) => {
                 warn!(
                     "cannot reload a security file, so its last valid content stays in use: {why}"
                 );
             }
             Ok(true) => info!("reloaded the certificates and keys"),
-            Ok(false) if before.is_some() => info!("the security files are valid again"),
+            Ok(false) if previous_error.is_some() => info!("the security files are valid again"),
             _ => {}
         }
 
+        // Log only the warnings that are new.
         let warnings = tls.warnings();
         let logged = std::mem::replace(&mut *lock(&self.file_warnings), warnings.clone());
         for warning in warnings.iter().filter(|it| !logged.contains(it)) {

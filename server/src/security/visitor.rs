@@ -89,12 +89,18 @@ impl<'a> Visitor<'a> {
 
         let standing = match bearer(headers) {
             Some(token) => self.authenticate(Scheme::Bearer, token),
-            None => match browser::login(headers).filter(|_| browser::is_console(method, path)) {
-                Some(_) if !method.is_safe() && !browser::is_same_origin(headers) => {
-                    Standing::Refused(Refusal::new(Code::NotAllowed, FORGED))
+            // The login cookie counts only on the console's pages.
+            None => match browser::login(headers) {
+                Some(login) if browser::is_console(method, path) => {
+                    let may_be_forged = !method.is_safe() && !browser::is_same_origin(headers);
+                    if may_be_forged {
+                        Standing::Refused(Refusal::new(Code::NotAllowed, FORGED))
+                    } else {
+                        self.authenticate(Scheme::Cookie, login)
+                    }
                 }
-                Some(login) => self.authenticate(Scheme::Cookie, login),
-                None => self.authenticate(Scheme::Bearer, b""),
+                // A client certificate may still identify the caller.
+                _ => self.authenticate(Scheme::Bearer, b""),
             },
         };
 
@@ -183,21 +189,25 @@ impl<'a> Visitor<'a> {
         standing
     }
 
+    /// Counts the connection against the quota of `identity`, instead of any earlier principal's.
+    /// Fails with `Busy` at the quota, unless the request `renews` or releases something.
     fn count_for(&self, identity: &Identity, renews: impl Fn() -> bool) -> Result<(), Refusal> {
+        // A connection that was admitted above the quota is checked again for each request.
         if self.counted.get() == Some(identity.principal) && !self.exceeds_quota.get() {
             return Ok(());
         }
         self.uncount();
 
         let mut all = lock(&self.guard.connections);
-        let most = identity.connections_max;
+        let quota = identity.connections_max;
+        let has_quota = quota != 0;
         let open = all.entry(identity.principal).or_default();
-        self.exceeds_quota.set(most != 0 && *open >= most);
+        self.exceeds_quota.set(has_quota && *open >= quota);
         if self.exceeds_quota.get() && !renews() {
             self.guard.counts.quota_refusals.fetch_add(1, Relaxed);
             let name = &identity.name;
             let why = format!(
-                "\"{name}\" is at its quota of {most} HTTP connections to this node. Reuse a connection, or raise the quota with `tercet auth quota`"
+                "\"{name}\" is at its quota of {quota} HTTP connections to this node. Reuse a connection, or raise the quota with `tercet auth quota`"
             );
             return Err(Refusal::new(Code::Busy, why));
         }

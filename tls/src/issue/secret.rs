@@ -47,6 +47,8 @@ impl NodeSecret {
     /// # Errors
     /// As [`NodeSecret::parse`].
     pub fn from_bytes(bytes: &[u8]) -> Result<NodeSecret, Error> {
+        // The file has a certificate and a key for each CA, and then one section with the hashes of
+        // the initial admin tokens.
         let sections = pem::sections(bytes)?;
         let split = sections.split_last().filter(|(last, _)| last.label == ADMIN_HASHES);
         let Some((hashes, pairs)) = split else {

@@ -18,6 +18,8 @@ const JWT_STARTS: [&[u8]; 3] = [b"ey", b"ewo", b"ew0K"];
 const CA_REMOVED: &str = "the CA of the client certificate is no longer in the node's --client-ca. Get a new certificate";
 const MISSING: &str = "this node requires a credential. Use a connection string with a token, or a client certificate";
 
+/// Determines the credential of a client that has `presented` a token, a JWT, a delegation or
+/// nothing. Its certificate identifies it only in the last case.
 pub fn identify(
     state: &State,
     is_required: bool,
@@ -25,33 +27,15 @@ pub fn identify(
     presented: &[u8],
     unix_ms: u64,
 ) -> Result<Verified, (Code, String)> {
-    let remote = &handshake.remote;
-    let anchor = handshake.anchor;
-
     // Strip a byte order mark and surrounding whitespace, which a token may have if it was read
     // from a file.
     let presented = presented.strip_prefix("\u{feff}".as_bytes()).unwrap_or(presented).trim_ascii();
     if presented.is_empty() {
-        return match remote {
-            Remote::Client { expires_unix_ms, .. } if *expires_unix_ms <= unix_ms => Err((
-                Code::CredentialExpired,
-                "the client certificate has expired. Renew it".into(),
-            )),
-            Remote::Client { .. } if anchor.is_some_and(|it| !state.anchors.contains(&it)) => {
-                Err((Code::CredentialRevoked, CA_REMOVED.into()))
-            }
-            Remote::Client { name, expires_unix_ms } => {
-                let credential =
-                    Credential::Named { name: name.clone(), expires_unix_ms: *expires_unix_ms };
-                Ok(Verified { credential, anchor })
-            }
-            _ if is_required => Err((Code::CredentialMissing, MISSING.into())),
-            _ => Ok(Credential::Anonymous.into()),
-        };
+        return identify_by_certificate(state, is_required, handshake, unix_ms);
     }
 
     if let Some(number) = presented.strip_prefix(DELEGATION) {
-        return delegated(remote, number).map(Verified::from);
+        return delegated(&handshake.remote, number).map(Verified::from);
     }
 
     let starts_like_jwt = JWT_STARTS.iter().any(|it| presented.starts_with(it));
@@ -72,6 +56,32 @@ pub fn identify(
         });
     }
     Ok(Credential::Token(hash).into())
+}
+
+/// Identifies a client by its certificate. A client without one is anonymous, unless a credential
+/// `is_required`.
+fn identify_by_certificate(
+    state: &State,
+    is_required: bool,
+    handshake: &Handshake,
+    unix_ms: u64,
+) -> Result<Verified, (Code, String)> {
+    let anchor = handshake.anchor;
+    match &handshake.remote {
+        Remote::Client { expires_unix_ms, .. } if *expires_unix_ms <= unix_ms => {
+            Err((Code::CredentialExpired, "the client certificate has expired. Renew it".into()))
+        }
+        Remote::Client { .. } if anchor.is_some_and(|it| !state.anchors.contains(&it)) => {
+            Err((Code::CredentialRevoked, CA_REMOVED.into()))
+        }
+        Remote::Client { name, expires_unix_ms } => {
+            let credential =
+                Credential::Named { name: name.clone(), expires_unix_ms: *expires_unix_ms };
+            Ok(Verified { credential, anchor })
+        }
+        _ if is_required => Err((Code::CredentialMissing, MISSING.into())),
+        _ => Ok(Credential::Anonymous.into()),
+    }
 }
 
 fn delegated(remote: &Remote, number: &[u8]) -> Result<Credential, (Code, String)> {

@@ -81,8 +81,9 @@ impl Files {
     /// Reloads each file that has changed and is usable. Returns the error of the first unusable
     /// file.
     pub fn refresh(&mut self, settings: &Settings, unix_ms: u64) -> Result<(), Error> {
-        let client_cas = self.client_cas.as_ref().map_or(&[][..], |cas| &cas.value);
-        let secret = match read_secret(settings, Some(&self.secret), client_cas) {
+        // Adopt the secret first, because the client CAs are checked against it below.
+        let old_client_cas = self.client_cas.as_ref().map_or(&[][..], |cas| &cas.value);
+        let secret = match read_secret(settings, Some(&self.secret), old_client_cas) {
             Ok(Some(new)) => {
                 self.secret = new;
                 self.version += 1;
@@ -92,6 +93,7 @@ impl Files {
             Err(error) => Err(error),
         };
 
+        // Each of these is `Ok(None)` if its file is not configured, or has not changed.
         let certificate = settings.certificate.as_ref().map_or(Ok(None), |(chain, key)| {
             let files = [("--tls-cert", chain.as_path()), ("--tls-key", key)];
             Parsed::read(files, self.certificate.as_ref(), |contents| {
@@ -102,6 +104,7 @@ impl Files {
         let client_cas = settings.client_ca.as_ref().map_or(Ok(None), |path| {
             Parsed::read([("--client-ca", path)], self.client_cas.as_ref(), |contents| {
                 let cas = pem::certificates(&contents[0])?;
+                // Only check that the certificates are usable as roots.
                 pem::roots(&cas)?;
                 require_distinct(&self.secret.value, &cas).map(|()| cas)
             })
@@ -112,6 +115,7 @@ impl Files {
             Parsed::read([("--jwt-keys", &jwt.keys)], self.jwt.as_ref(), parse)
         });
 
+        // Adopt every usable file, even if another one has failed.
         let results = [
             secret,
             adopt(certificate, &mut self.certificate, &mut self.version),

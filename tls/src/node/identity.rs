@@ -38,7 +38,8 @@ pub fn node(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
     Ok((Remote::Node(id), certificate.issuer().as_raw().to_vec()))
 }
 
-/// Identifies a client by the common name of its certificate.
+/// Identifies a client by the common name of its certificate. The second value is the name of the
+/// issuer, which is empty for a client.
 pub fn client(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
     let Some(certificate) = chain.first() else { return Ok((Remote::Unknown, Vec::new())) };
     let certificate = parse(certificate).map_err(|_| untrusted("is malformed"))?;
@@ -52,8 +53,8 @@ pub fn client(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> 
 
     let mut names = certificate.subject().iter_common_name().map(|name| name.as_str());
     let first = names.next();
-    let has_more = names.next().is_some();
-    let Some(Ok(name)) = first.filter(|_| !has_more) else {
+    let second = names.next();
+    let (Some(Ok(name)), None) = (first, second) else {
         return Err(untrusted("needs exactly one common name (CN): the name of its principal"));
     };
 

@@ -56,8 +56,9 @@ pub fn read(file: &[u8]) -> Result<(Vec<Key>, Vec<String>), Error> {
     Ok((keys, warnings))
 }
 
+/// Parses one JWK. The error says why the key is unusable.
 fn read_key(jwk: &Value) -> Result<Key, String> {
-    let (key, bytes, mut algorithms) = match (jwk["kty"].as_str(), jwk["crv"].as_str()) {
+    let (key, public_bytes, mut algorithms) = match (jwk["kty"].as_str(), jwk["crv"].as_str()) {
         (Some("RSA"), _) => {
             let modulus = integer(jwk, "n")?;
             let exponent = integer(jwk, "e")?;
@@ -82,6 +83,7 @@ fn read_key(jwk: &Value) -> Result<Key, String> {
         _ => return Err("it is not an RSA, P-256, P-384 or Ed25519 key".into()),
     };
 
+    // A key that names its algorithm may be used only with that one.
     if let Some(name) = jwk["alg"].as_str() {
         match name.parse::<Algorithm>() {
             Ok(named) if algorithms.contains(&named) => algorithms = vec![named],
@@ -90,7 +92,7 @@ fn read_key(jwk: &Value) -> Result<Key, String> {
     }
 
     let id = jwk["kid"].as_str().map(str::to_owned);
-    Ok(Key { id, key, algorithms, anchor: Anchor::of(&[b"jwk", &bytes]) })
+    Ok(Key { id, key, algorithms, anchor: Anchor::of(&[b"jwk", &public_bytes]) })
 }
 
 /// Decodes a base64url field. Padding and the standard base64 alphabet are accepted too, because

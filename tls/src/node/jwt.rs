@@ -42,14 +42,18 @@ impl Verifier {
         self.keys.iter().map(|key| key.anchor)
     }
 
+    /// Checks a JWT's signature and claims, and returns the credential that it names.
     pub fn verify(&self, jwt: &[u8], unix_ms: u64) -> Result<Verified, (Code, String)> {
         let header = jsonwebtoken::decode_header(jwt)
             .map_err(|_| invalid("is malformed, or is not signed"))?;
+
+        // Key ids are compared only if both the JWT and the key have one.
         let fits = |key: &&Key| {
             key.algorithms.contains(&header.alg)
                 && (header.kid.is_none() || key.id.is_none() || key.id == header.kid)
         };
 
+        // Try the keys that fit. Only a wrong signature is a reason to try the next one.
         let mut refusal =
             invalid("names a key or an algorithm that is not in the node's --jwt-keys");
         for key in self.keys.iter().filter(fits).take(TRIED_MAX) {

@@ -52,6 +52,8 @@ pub struct State {
 }
 
 impl State {
+    /// Issues this node's certificate from the first node CA, and builds the TLS configurations and
+    /// the trusted credentials from `files`.
     pub fn new(
         settings: &Settings,
         node: u32,
@@ -68,6 +70,7 @@ impl State {
         let own = issue(&secret.cas[0], node, &settings.names, unix_ms)?;
         let with_ca = CertifiedKey::new(vec![own.cert[0].clone(), cas[0].clone()], own.key.clone());
 
+        // A certificate is optional for a client, and required of a peer.
         let client_cas = files.client_cas.as_ref().map_or(&[][..], |cas| &cas.value);
         let by_client_ca = if client_cas.is_empty() {
             WebPkiClientVerifier::no_client_auth()
@@ -80,9 +83,11 @@ impl State {
             WebPkiClientVerifier::builder_with_provider(roots.clone().into(), provider());
         let by_node_ca = by_node_ca.build().expect("a node secret has at least one CA");
 
-        let operators = files.certificate.as_ref().map(|pair| &pair.value);
+        // A client that pins the CA's fingerprint always gets the node's certificate. The others
+        // get the one from `--tls-cert`, if it is set.
+        let operator_certificate = files.certificate.as_ref().map(|pair| &pair.value);
         let pinning_clients = server_config(with_ca.into(), by_client_ca.clone(), None);
-        let clients = match operators {
+        let clients = match operator_certificate {
             Some(pair) => server_config(Arc::clone(pair), by_client_ca, None),
             None => Arc::clone(&pinning_clients),
         };
@@ -90,8 +95,10 @@ impl State {
         let name = identity::node_name(node);
         let expires = identity::expires_unix_ms(&parse(&own.cert[0])?);
         let mut expiries = vec![Expiry { kind: "node", name, unix_ms: expires }];
-        let chain = operators.map_or(&[][..], |pair| &pair.cert);
-        for (kind, all) in [("node-ca", &cas[..]), ("server", chain), ("client-ca", client_cas)] {
+        let operator_chain = operator_certificate.map_or(&[][..], |pair| &pair.cert);
+        for (kind, all) in
+            [("node-ca", &cas[..]), ("server", operator_chain), ("client-ca", client_cas)]
+        {
             add_expiries(&mut expiries, kind, all)?;
         }
 

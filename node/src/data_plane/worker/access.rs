@@ -70,6 +70,8 @@ impl Worker {
         let may_fall_back = !self.security().is_some_and(Security::is_required);
 
         match self.net.role(index) {
+            // The peer does not use TLS, and this node does not insist on it, so dial again
+            // without.
             Role::Dialed { link } if error.kind() == ErrorKind::PlainText && may_fall_back => {
                 self.links.fall_back(now, link, self.net.id(index));
                 return self.net.close(now, &mut self.ring, index);
@@ -79,7 +81,8 @@ impl Worker {
                 self.note_refusal(link, &error.to_string());
             }
             role => {
-                self.counters.tls_handshakes_failed.add(u64::from(role == Role::Greeting));
+                let was_in_handshake = role == Role::Greeting;
+                self.counters.tls_handshakes_failed.add(u64::from(was_in_handshake));
                 self.counters.connections_bad.add(1);
                 gate::log(Cause::Handshake, || self.net.address(index), &error.to_string());
             }

@@ -75,6 +75,7 @@ impl Worker {
         let unwritten = counters.snapshot_bytes_sent.get() - counters.snapshot_bytes_written.get();
         self.halted = false;
 
+        // All engines get the same slice. It is computed only once an engine has work.
         let mut slice = None;
         for hosted in &mut self.engines {
             if !hosted.engine.has_work() {
@@ -109,6 +110,8 @@ impl Worker {
         self.again = true;
     }
 
+    /// Queues the frames of `self.engines[at]` on its links. Frames are dropped if their link is
+    /// down or its output buffer is full.
     fn queue_peers(&mut self, now: Time, at: usize) {
         let Worker { net, links, counters, routed, .. } = self;
         let mut queue = |link: Option<&Link>, bytes: &mut Vec<u8>| {
@@ -125,9 +128,13 @@ impl Worker {
 
         self.engines[at].effects.peers.drain(|node, bytes| {
             let first = links.to(at, NodeId(node)).next();
-            let Some(pairing) = first.map(|link| link.pairing).filter(|it| !it.is_single()) else {
-                queue(first, bytes);
-                return;
+            let pairing = match first {
+                Some(link) if !link.pairing.is_single() => link.pairing,
+                // There is at most one link to this peer.
+                _ => {
+                    queue(first, bytes);
+                    return;
+                }
             };
 
             // This engine is linked to several of the peer's engines, so split the frames among
@@ -142,11 +149,14 @@ impl Worker {
         });
     }
 
+    /// Queues the replies of `self.engines[at]` on their connections, or passes them to the front.
+    /// Closes each connection whose output buffer has no room for its replies.
     fn queue_clients(&mut self, now: Time, at: usize) -> std::io::Result<()> {
         let mut slow = std::mem::take(&mut self.indices);
         let Worker { net, front, .. } = self;
         let Hosted { engine, effects, .. } = &mut self.engines[at];
 
+        // Take the replies out of `effects`, which `engine.on` borrows below.
         let mut clients = std::mem::take(&mut effects.clients);
         clients.drain(|index, bytes| {
             match (net.role(index), &mut *front) {
@@ -155,6 +165,7 @@ impl Worker {
                     front.on_input(now, net.id(index), bytes);
                     return;
                 }
+                // The connection is no longer this engine's client, so drop its replies.
                 _ => return,
             }
 
@@ -198,8 +209,8 @@ impl Worker {
             // After a stall, every request counts as slow and produces a timing. Queue the timing
             // of an untraced request (`spans` is 0) only while `waiting` is less than half full, to
             // keep room for traced requests.
-            let may_wait = spans > 0 || waiting.len() < TIMINGS_MAX / 2;
-            if !may_wait {
+            let has_room = spans > 0 || waiting.len() < TIMINGS_MAX / 2;
+            if !has_room {
                 continue;
             }
 
@@ -298,6 +309,7 @@ impl Worker {
             return;
         }
 
+        // The engine runs on this thread.
         let split = wire::split(&frame, PEER_FRAME_BYTES_MAX);
         let split = split.expect("an engine sends frames").expect("the frame is complete");
         self.hosted(engine).on(now, Input::Across { header: split.header, body: split.body });

@@ -97,6 +97,7 @@ pub(super) struct Worker {
     completions: Vec<Completion>,
     /// Sockets that the kernel has accepted, but that have not been added to `net` yet.
     accepted: VecDeque<OwnedFd>,
+    /// True if the mailbox's doorbell was signalled.
     rung: bool,
     /// True if work is left over, so the next iteration must start without sleeping.
     again: bool,
@@ -131,11 +132,11 @@ impl Worker {
         let ring_failed =
             |error| StartError::Io { what: "setting up a data thread's I/O".to_owned(), error };
 
-        let engines: Vec<u32> =
-            (0..plan.engines).filter(|e| thread_of(*e, plan.threads) == thread).collect();
-        let identity = Identity::of(&(plan.make_config)(engines[0]));
-        let links = Links::new(identity.node, &engines, identity.engines, identity.peers());
-        let engines = engines.iter().map(|engine| Hosted::open(plan, *engine));
+        let engine_numbers: Vec<u32> =
+            (0..plan.engines).filter(|engine| thread_of(*engine, plan.threads) == thread).collect();
+        let identity = Identity::of(&(plan.make_config)(engine_numbers[0]));
+        let links = Links::new(identity.node, &engine_numbers, identity.engines, identity.peers());
+        let engines = engine_numbers.iter().map(|engine| Hosted::open(plan, *engine));
         let engines = engines.collect::<Result<Vec<Hosted>, StartError>>()?;
 
         let mut ring = Ring::new(CORE_SIZES)?;
@@ -152,7 +153,7 @@ impl Worker {
         net.set_buffer_limits(plan.buffer_limits);
         net.set_security(plan.security.clone());
 
-        let mut core = Worker {
+        let mut worker = Worker {
             ring,
             thread,
             inbox,
@@ -179,8 +180,8 @@ impl Worker {
             stop_by: None,
             common: Arc::clone(&common),
         };
-        core.arm_bell().map_err(ring_failed)?;
-        Ok(core)
+        worker.arm_bell().map_err(ring_failed)?;
+        Ok(worker)
     }
 
     /// Runs the event loop until the thread's doorbell (its wake-up signal) rings, or the thread
@@ -214,7 +215,7 @@ impl Worker {
         for completion in &completions {
             self.on_completion(now, completion)?;
         }
-        let brought = completions.len();
+        let completion_count = completions.len();
         self.completions = completions;
 
         if self.rung {
@@ -232,15 +233,18 @@ impl Worker {
 
         self.control.flush(&self.counters);
         self.broadcast_members();
-        let inline = self.net.flush(now, &mut self.ring);
-        let inline = inline.map_err(|error| self.ring_failed(error))?;
+        let inline_sends = self.net.flush(now, &mut self.ring);
+        let inline_sends = inline_sends.map_err(|error| self.ring_failed(error))?;
 
         self.work(now);
-        self.count(brought);
-        let park = if brought == 0 { Park::Block } else { Park::Watch };
-        Ok((park, inline, self.sleep_max(now)))
+        self.count(completion_count);
+        // After an iteration with completions, poll briefly for more before sleeping.
+        let park = if completion_count == 0 { Park::Block } else { Park::Watch };
+        Ok((park, inline_sends, self.sleep_max(now)))
     }
 
+    /// Dispatches a completion by its token. The token's index is a position in `self.engines` for
+    /// a WAL write, and a connection's slot for a receive, a send or a connect.
     fn on_completion(&mut self, now: Time, completion: &Completion) -> Result<(), Broken> {
         let (op, index) = read_token(completion.token);
         let done = match op {
@@ -272,6 +276,7 @@ impl Worker {
         done.map_err(|error| self.ring_failed(error))
     }
 
+    /// Handles the messages and the flags with which other threads signal this one.
     fn drain_mailbox(&mut self, now: Time) -> Result<(), Broken> {
         while let Some(message) = self.inbox.take() {
             match message {

@@ -63,9 +63,12 @@ impl Opening<'_> {
         let Opening { plan, index, ref dir } = *self;
         let marks = high_water::load(&plan.data_dir, index)
             .map_err(self.failed("reading the WAL's high-water mark"))?;
-        let is_new = segments::list(dir).map_or(true, |segments| segments.is_empty());
-        let may_be_new = plan.repair.as_ref().is_none_or(|repair| repair.may_be_new(index));
-        if is_new && !(may_be_new && marks.allow_new()) {
+
+        // An engine without a WAL is either new, or has lost its data and must not start.
+        let has_no_wal = segments::list(dir).map_or(true, |segments| segments.is_empty());
+        let repair_allows_new = plan.repair.as_ref().is_none_or(|repair| repair.may_be_new(index));
+        let is_wal_missing = has_no_wal && !(repair_allows_new && marks.allow_new());
+        if is_wal_missing {
             return Err(StartError::Missing {
                 engine: index,
                 dir: dir.clone(),
@@ -105,6 +108,7 @@ impl Opening<'_> {
         Ok(Opened { engine, effects, wal })
     }
 
+    /// Maps the WAL's segments for recovery. Files that are too short are listed separately.
     fn map_segments(&self, marks: &high_water::Found) -> Result<Segments, StartError> {
         let mut found = Segments::default();
         let listed = segments::list(&self.dir).map_err(self.failed("listing WAL segments"))?;
@@ -113,8 +117,9 @@ impl Opening<'_> {
             let length = fs::metadata(&path).map_err(self.failed("listing WAL segments"))?.len();
             if length < self.plan.segment_bytes {
                 // Only a high-water mark can show that the newest segment is not among the short
-                // ones.
-                if marks.allow_new() {
+                // ones. Without a mark, a short file therefore counts as damage.
+                let has_no_mark = marks.allow_new();
+                if has_no_mark {
                     return Err(damaged(length, "the file was cut short"));
                 }
                 tracing::warn!(
@@ -144,12 +149,17 @@ impl Opening<'_> {
     ) -> Result<Engine, StartError> {
         let Opening { plan, index, ref dir } = *self;
         let mut config = (plan.make_config)(index);
+
+        // An engine that a repair has reset has forgotten its votes. Without an incarnation, it
+        // does not create its initial Raft groups again.
         if plan.repair.as_ref().is_some_and(|repair| repair.was_reset(index)) {
             config.incarnation = Incarnation::NONE;
         }
 
+        // The engine learns only that a snapshot did not load. If the file may be intact, keep the
+        // first such error, and refuse to start instead of treating it as damage.
         let mut refusal = None;
-        let mut snapshot = |group: GroupId, at: Index, each: &mut dyn FnMut(&[u8])| {
+        let mut load_snapshot = |group: GroupId, at: Index, each: &mut dyn FnMut(&[u8])| {
             (plan.load_snapshot)(index, group, at, each).unwrap_or_else(|error| {
                 tracing::error!("{error}");
                 refusal = refusal.take().or_else(|| self.unless_damage(group, at, error));
@@ -162,7 +172,7 @@ impl Opening<'_> {
             high_water_mark: marks.copies(),
             pages: &pages::prepare(dir).map_err(self.failed("listing pages"))?,
             page_files: Some(&mut pages::Opening(dir)),
-            snapshot: &mut snapshot,
+            snapshot: &mut load_snapshot,
         };
         let opened = Engine::open(config, clock::now(), disk, effects);
         if let Some(refusal) = refusal {
@@ -173,6 +183,8 @@ impl Opening<'_> {
             OpenError::Wal(damage) if damage.is_damage() => self.damaged(damage),
             error => StartError::Open { engine: index, error },
         })?;
+
+        // A damaged replica is tolerated only if the other nodes form a majority without this one.
         match engine.damaged().first() {
             Some(replica) if self.peers() != Peers::Majority => Err(self.damaged(replica.clone())),
             _ => Ok(engine),

@@ -90,7 +90,8 @@ impl Worker {
         }
     }
 
-    /// Handles a peer's hello.
+    /// Handles a peer's hello, on a connection that either side has dialled. `used` is the length
+    /// of the hello's frame.
     pub(super) fn on_hello(
         &mut self,
         now: Time,
@@ -99,26 +100,29 @@ impl Worker {
         hello: &PeerHello,
         used: usize,
     ) -> io::Result<()> {
-        let dialed = match self.net.role(index) {
+        let dialed_link = match self.net.role(index) {
             Role::Dialed { link } => Some(link),
             _ => None,
         };
 
-        // `link` serves only to avoid repeated log lines: a link remembers why its last hello was
-        // refused. An incoming connection belongs to no link yet, so use the first engine's link to
-        // the same peer.
-        let link = dialed.or_else(|| self.links.find(self.engines[0].index, NodeId(hello.node)));
+        // `log_link` serves only to avoid repeated log lines: a link remembers why its last hello
+        // was refused. An incoming connection belongs to no link yet, so use the first engine's
+        // link to the same peer.
+        let log_link =
+            dialed_link.or_else(|| self.links.find(self.engines[0].index, NodeId(hello.node)));
 
-        match (self.identity.check_hello(hello), dialed) {
+        match (self.identity.check_hello(hello), dialed_link) {
             (Verdict::Welcome(_), Some(link)) => self.on_answer(now, index, link, hello, used),
             (Verdict::Welcome(_), None) => self.on_call(now, index, header, hello, used),
             (Verdict::Uninformed(node), _) => {
-                let is_news = link.is_none_or(|link| self.links.is_new_refusal(link, "unborn"));
+                let is_news = log_link.is_none_or(|link| self.links.is_new_refusal(link, "unborn"));
                 if is_news {
                     tracing::info!(%node, "telling a bootstrapping node that it is a member of this cluster");
                 }
 
-                if dialed.is_none() {
+                // The announcement follows this node's hello, which was already sent if this node
+                // dialled.
+                if dialed_link.is_none() {
                     self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
                 }
                 self.queue_handshake(now, index, |identity, out| identity.write_announcement(out));
@@ -133,13 +137,15 @@ impl Worker {
                 );
                 self.close_now(now, index)
             }
+            // The caller has this node's own id. Answer it without linking, so that it can tell
+            // whether it is a copy.
             (Verdict::Twin, None) => {
                 self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
                 self.net.close_gracefully(now, index);
                 Ok(())
             }
             (Verdict::Refused(code, text), _) => {
-                if let Some(link) = link {
+                if let Some(link) = log_link {
                     self.note_refusal(link, &text);
                 }
                 self.notify_closed(now, index);
@@ -199,8 +205,9 @@ impl Worker {
         // The hello may give a new engine count for the peer, which replaces this engine's links to
         // it.
         let peer = NodeId(hello.node);
-        let any = self.links.find(engine, peer).expect("every engine has links to every member");
-        let gone = self.links.resize(any, hello.engines);
+        let any_link =
+            self.links.find(engine, peer).expect("every engine has links to every member");
+        let gone = self.links.resize(any_link, hello.engines);
         self.close_links(now, gone, RESIZED)?;
 
         let link = self.links.find_to(engine, peer, hello.engine).expect("linking is symmetric");
@@ -222,6 +229,8 @@ impl Worker {
     /// connection.
     fn link_up(&mut self, now: Time, index: u32, link: usize) -> io::Result<()> {
         let Link { local, peer, engine, .. } = *self.links.get(link);
+        // If the engine sees the peer as up, this connection replaces a working one. Report the
+        // peer as down first, because frames on the old connection may be lost.
         if self.links.are_all_up(link) {
             self.engines[local].on(now, Input::PeerDown { peer });
         }
@@ -250,9 +259,9 @@ impl Worker {
         from: Option<usize>,
         nodes: &Arc<[u8]>,
     ) -> io::Result<()> {
-        let Ok(newer) = Meta::restore(nodes) else { return Ok(()) };
-        let belonged = self.identity.is_member();
-        let is_newer = self.identity.update_members(newer);
+        let Ok(meta) = Meta::restore(nodes) else { return Ok(()) };
+        let was_member = self.identity.is_member();
+        let is_newer = self.identity.update_members(meta);
         if !is_newer {
             return Ok(());
         }
@@ -267,13 +276,15 @@ impl Worker {
         // Only the thread whose engine reported the list passes it on.
         if from.is_some() {
             self.control.send(ToControl::Nodes { nodes: Arc::clone(nodes) });
-            let others = self.unsent_members.iter_mut().enumerate();
-            for (_, unsent_members) in others.filter(|(thread, _)| *thread != self.thread) {
-                *unsent_members = Some(Arc::clone(nodes));
+            for (thread, unsent) in self.unsent_members.iter_mut().enumerate() {
+                if thread != self.thread {
+                    *unsent = Some(Arc::clone(nodes));
+                }
             }
         }
 
-        if belonged && !self.identity.is_member() && self.thread == 0 {
+        // Every thread notices a removal, but only the first one logs it.
+        if was_member && !self.identity.is_member() && self.thread == 0 {
             tracing::warn!(
                 "this node is no longer a member of the cluster: it was removed, or replaced by a node with another data directory. Stop this node"
             );

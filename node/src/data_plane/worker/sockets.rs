@@ -155,6 +155,8 @@ impl Worker {
         Ok(self.net.insert(now, fd, Role::Greeting))
     }
 
+    /// Handles the completion of a receive, and feeds its complete frames to the connection's
+    /// engine.
     pub(super) fn on_receive(
         &mut self,
         now: Time,
@@ -165,22 +167,25 @@ impl Worker {
         let role = self.net.role(index);
         let conn = self.net.id(index);
         let mut frames = 0;
-        let mut pulsed = false;
+        let mut has_pulse = false;
         let engines = &mut self.engines;
         let counters = &self.counters;
         let is_stopping = self.stop_by.is_some();
 
         let received = self.net.on_receive(now, completion, index, group, |frame| {
             frames += 1;
-            pulsed |= frame.header.kind == Pulse::KIND;
+            has_pulse |= frame.header.kind == Pulse::KIND;
             counters.frames_in[family(frame.header.kind)].add(1);
-            if !(is_stopping && matches!(role, Role::Client { .. })) {
+
+            // A stopping node takes no more requests from clients, but still serves its peers.
+            let is_ignored = is_stopping && matches!(role, Role::Client { .. });
+            if !is_ignored {
                 feed(engines, now, role, conn, frame);
             }
         });
 
         self.frames += frames;
-        if pulsed {
+        if has_pulse {
             self.net.on_pulse(index);
         }
         if completion.result > 0 {
@@ -226,6 +231,7 @@ impl Worker {
         self.net.refuse(now, index, net::code_of(error), &error.to_string());
     }
 
+    /// Acts on a connection's first frame, or does nothing if that frame is still incomplete.
     fn on_greeting(&mut self, now: Time, index: u32) -> io::Result<()> {
         if self.net.session(index).is_none() && self.security().is_some_and(Security::is_required) {
             self.deny(now, index, Cause::Mode, &Refusal::plain_text());
@@ -320,10 +326,12 @@ impl Worker {
         // parsed.
         let greeting = match frame.header.kind {
             Hello::KIND if !dialed => match Hello::view(frame.body) {
+                // This hello only carries the credential for a `Reach`, which is the next frame.
                 Ok(hello) if hello.name == gate::QUESTION_NAME && self.security().is_some() => {
                     match self.net.greeting(index, frame.used) {
                         Ok(Some(reach)) => Ok(self.read_reach(index, &reach, hello.credentials)?),
-                        other => other.map(|_| Greeting::Incomplete),
+                        Ok(None) => Ok(Greeting::Incomplete),
+                        Err(error) => Err(error),
                     }
                 }
                 Ok(hello) => Ok(self.validate_hello(index, &hello, frame.header.request)?),
@@ -417,6 +425,7 @@ impl Worker {
             return Ok(Greeting::Elsewhere(thread));
         }
 
+        // A refusal must use an error code that the client's protocol version knows.
         let credential = self.credential(index, hello.credentials).map_err(|refusal| Refusal {
             code: refusal.code.for_client(version, Hello::KIND),
             ..refusal
@@ -501,6 +510,7 @@ impl Worker {
         Ok(())
     }
 
+    /// Counts or logs the reason why a sweep has reported a connection, and closes the connection.
     fn close_overdue(&mut self, now: Time, index: u32, why: Overdue) -> io::Result<()> {
         // Arms that return close the connection gracefully. The others close it at once, below.
         match (why, self.net.role(index)) {

@@ -107,6 +107,8 @@ impl BufferRing {
         }
     }
 
+    /// Makes a buffer available to receives: through the ring that is shared with the kernel under
+    /// io_uring, and through the pool's free list under epoll.
     fn give(&mut self, buffer: u16) {
         let Some(SharedRing { entries, count, tail }) = &mut self.shared else {
             self.pool.free.borrow_mut().push(buffer);

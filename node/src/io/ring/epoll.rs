@@ -172,6 +172,7 @@ impl Epoll {
         self.files.finish(&mut self.done);
     }
 
+    /// Implements `Ring::wait`. With `Park::Watch`, it polls for a short time before it blocks.
     pub fn wait(&mut self, park: Park, inline: u32, timeout: Duration) -> io::Result<()> {
         let since = Instant::now();
         let watch = if park == Park::Watch { WATCH_MAX.min(timeout) } else { Duration::ZERO };
@@ -214,12 +215,15 @@ impl Epoll {
         // SAFETY: `events` has room for EVENTS_MAX events.
         let wait = || (unsafe { libc::epoll_wait(epoll, events, EVENTS_MAX as i32, 0) }) as isize;
         let count = check(retrying(wait))?;
+        // Count one system call for the wait, and one for each ready descriptor.
         self.stats.enters += 1 + count as u64;
 
         for at in 0..count {
             let event = self.events[at];
             let fd = event.u64 as RawFd;
             let ready = event.events.cast_signed();
+            // The only descriptor without pending operations is the one that signals finished file
+            // operations.
             let Some(pending) = self.pending.get_mut(&fd) else {
                 assert_eq!(
                     fd,
@@ -242,7 +246,8 @@ impl Epoll {
             if ready & (EPOLLIN | EPOLLERR | EPOLLHUP) != 0
                 && let Some((input, token)) = &pending.input
             {
-                let stays_armed = input.run(fd, *token, count - at, &mut self.done);
+                let unserved = count - at;
+                let stays_armed = input.run(fd, *token, unserved, &mut self.done);
                 if !stays_armed {
                     pending.input = None;
                 }
@@ -414,11 +419,17 @@ impl Output {
                     || unsafe { libc::send(fd, rest.cast(), left, MSG_DONTWAIT | MSG_NOSIGNAL) };
                 let result = retrying(send);
 
-                let Ok(more) = usize::try_from(result) else {
-                    return (result != -EAGAIN).then_some(result);
-                };
-                *sent += more;
-                (more == left).then(|| i32::try_from(*sent).expect("a send is far below 2 GiB"))
+                if result == -EAGAIN {
+                    return None;
+                }
+                let Ok(sent_now) = usize::try_from(result) else { return Some(result) };
+
+                // After a short send, wait for room in the socket.
+                *sent += sent_now;
+                if sent_now != left {
+                    return None;
+                }
+                Some(i32::try_from(*sent).expect("a send is far below 2 GiB"))
             }
             Output::Connect => {
                 // SAFETY: the descriptor stays open until the completion.

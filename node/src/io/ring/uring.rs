@@ -70,6 +70,9 @@ impl Uring {
             .build(sizes.submissions)
             .map_err(RingError::of)?;
 
+        // Register the ring's descriptor. The offset `u32::MAX` asks the kernel to choose a free
+        // slot, which it stores in `update.offset`. The call returns the number of descriptors that
+        // it registered.
         let raw = ring.as_raw_fd();
         let mut update =
             ResourceUpdate { offset: u32::MAX, reserved: 0, data: u64::from(raw.cast_unsigned()) };
@@ -218,6 +221,7 @@ impl Uring {
         self.ring.submitter().register_iowq_aff(&set)
     }
 
+    /// Implements `Ring::wait`. With `Park::Watch`, it polls for a short time before it blocks.
     pub fn wait(&mut self, park: Park, inline: u32, timeout: Duration) -> io::Result<()> {
         if timeout.is_zero() {
             return self.enter(0, None);
@@ -248,6 +252,7 @@ impl Uring {
             }
         }
 
+        // Sleep until there is one completion besides those of the inline sends.
         self.stats.sleeps += 1;
         self.enter(inline + 1, Some(block_max(inline, timeout)))
     }
@@ -269,6 +274,8 @@ impl Uring {
         u32::try_from(self.ring.completion().len()).expect("the queue's size is a u32")
     }
 
+    /// Submits the queued entries, and waits until `want` completions are ready or `timeout` has
+    /// passed.
     fn enter(&mut self, want: u32, timeout: Option<Duration>) -> io::Result<()> {
         let submit = self.ring.submission().len();
         let timespec = timeout.map(|timeout| libc::timespec {
@@ -300,6 +307,7 @@ impl Uring {
             return Ok(());
         }
 
+        // A timeout, a signal or a temporary lack of resources only ends the wait early.
         let error = io::Error::last_os_error();
         match error.raw_os_error() {
             Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => Ok(()),

@@ -219,6 +219,8 @@ impl Links {
         }
     }
 
+    /// Adds a link that is not connected yet. It takes the place of a removed link, if there is
+    /// one.
     fn add(
         &mut self,
         local: usize,
@@ -227,11 +229,11 @@ impl Links {
         peer_engine: u32,
         pairing: Pairing,
     ) {
-        let at = self.links.iter().position(|link| !link.is_live);
-        if let Some(at) = at {
+        let vacant = self.links.iter().position(|link| !link.is_live);
+        if let Some(vacant) = vacant {
             // The kernel may still read the old link's socket address, so keep that allocation
             // alive.
-            self.retired.push(std::mem::take(&mut self.links[at].address));
+            self.retired.push(std::mem::take(&mut self.links[vacant].address));
         }
 
         let address = Box::default();
@@ -254,8 +256,8 @@ impl Links {
             last_refusal: String::new(),
         };
 
-        match at {
-            Some(at) => self.links[at] = link,
+        match vacant {
+            Some(vacant) => self.links[vacant] = link,
             None => self.links.push(link),
         }
     }
@@ -428,6 +430,7 @@ impl Default for Address {
 }
 
 impl Address {
+    /// Stores `to` in the kernel's format, and returns the pointer and the length for `connect`.
     fn set(&mut self, to: SocketAddr) -> (*const libc::sockaddr, libc::socklen_t) {
         let storage: *mut libc::sockaddr_storage = &raw mut self.0;
         let length = match to {

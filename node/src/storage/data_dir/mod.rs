@@ -355,6 +355,8 @@ impl DataDir {
             Err(e) => return Err(refused(e, "reading its metadata")),
         }
 
+        // The lock file contains its holder's process id, so truncate it only once the lock is
+        // held.
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let mut lock = options.open(path.join(LOCK)).map_err(|e| refused(e, "opening LOCK"))?;
@@ -411,6 +413,7 @@ impl DataDir {
             .and_then(|f| f.take(MANIFEST_BYTES_MAX).read_to_string(&mut text));
         match read {
             Err(e) if e.kind() == ErrorKind::NotFound => {
+                // Without a manifest the directory is new, unless it shows signs of earlier use.
                 if self.path.join(RESTORING).exists() {
                     return Err(DirError::Unfinished { path: self.path.clone() });
                 }
@@ -479,15 +482,19 @@ impl DataDir {
     /// [`DirError::Permission`] if a file operation fails.
     pub fn begin_restore(&self) -> Result<(), DirError> {
         let names = self.names()?;
-        let interrupted = names.iter().any(|name| name == RESTORING);
-        let mut left = Vec::new();
+        let was_interrupted = names.iter().any(|name| name == RESTORING);
+        let is_written_by_restore = |name: &str| {
+            name == NAME_NEW
+                || name.starts_with(ENGINE)
+                || name.starts_with(markers::ORIGIN)
+                || name.starts_with(markers::SECURITY)
+        };
+
+        let mut leftovers = Vec::new();
         for name in names {
             match name.as_str() {
                 LOCK | RESTORING | LOST_AND_FOUND => {}
-                NAME_NEW if interrupted => left.push(name),
-                _ if interrupted && name.starts_with(ENGINE) => left.push(name),
-                _ if interrupted && name.starts_with(markers::ORIGIN) => left.push(name),
-                _ if interrupted && name.starts_with(markers::SECURITY) => left.push(name),
+                _ if was_interrupted && is_written_by_restore(&name) => leftovers.push(name),
                 _ => return Err(DirError::NotEmpty { path: self.path.clone(), what: name }),
             }
         }
@@ -496,7 +503,7 @@ impl DataDir {
         std::fs::write(self.path.join(RESTORING), "").map_err(failed)?;
         sync_dir(&self.path).map_err(failed)?;
 
-        for name in left {
+        for name in leftovers {
             let path = self.path.join(&name);
             let removed = match path.is_dir() {
                 true => std::fs::remove_dir_all(path),

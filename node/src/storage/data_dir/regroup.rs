@@ -144,6 +144,8 @@ impl DataDir {
         self.path.join(format!("{STAGING}{engines}"))
     }
 
+    /// Builds the directories of `engines` new engines in the staging directory, and syncs them.
+    /// `free` is the free disk space, in bytes.
     fn stage(
         &self,
         manifest: &Manifest,
@@ -183,13 +185,16 @@ impl DataDir {
             pages::prepare(&dir)?;
         }
 
+        // Rewrite the WALs again, this time into files. The callback cannot fail, so it keeps the
+        // first error and skips the later writes.
         let mut files = SegmentFiles { staging: &staging, manifest, open: BTreeMap::new() };
         let mut written = Ok(());
-        let wals = regroup::rewrite_wals(&record, &old, engines, shape, &mut |to, at, bytes| {
-            if written.is_ok() {
-                written = files.write(to, at, bytes);
-            }
-        })?;
+        let wals =
+            regroup::rewrite_wals(&record, &old, engines, shape, &mut |engine, at, bytes| {
+                if written.is_ok() {
+                    written = files.write(engine, at, bytes);
+                }
+            })?;
         written?;
         for segment in files.open.values() {
             segment.file.sync_all()?;
@@ -306,6 +311,7 @@ struct OpenSegment {
 }
 
 impl SegmentFiles<'_> {
+    /// Performs one write of a new engine's WAL.
     fn write(&mut self, engine: u32, at: Write, bytes: &[u8]) -> io::Result<()> {
         // Sync and close the engine's previous segment when its WAL moves on to another.
         if let Entry::Occupied(open) = self.open.entry(engine)
@@ -318,6 +324,8 @@ impl SegmentFiles<'_> {
             Entry::Occupied(open) => open.into_mut(),
             Entry::Vacant(place) => {
                 let dir = engine_dir(self.staging, engine);
+
+                // `stage` has created only the first `SEGMENTS_MIN` segments.
                 if at.slot >= segments::SEGMENTS_MIN {
                     let Manifest { segment_bytes, writer, .. } = *self.manifest;
                     segments::create_sparse(&dir, at.slot, segment_bytes, writer)?;

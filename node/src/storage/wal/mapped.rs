@@ -17,19 +17,21 @@ const CHECKED_PAGES: usize = 256;
 pub(super) fn store(file: &File, map: &MmapRaw, offset: usize, bytes: &[u8]) -> io::Result<()> {
     assert!(offset + bytes.len() <= map.len(), "the map covers the segment");
 
-    let placed = |offset: usize, size| (offset..).step_by(size);
-    let size = CHECKED_PAGES * PAGE_BYTES;
-    for (offset, bytes) in placed(offset, size).zip(bytes.chunks(size)) {
-        if is_cached(map, offset, bytes.len()) {
+    let chunk_bytes = CHECKED_PAGES * PAGE_BYTES;
+    let chunk_offsets = (offset..).step_by(chunk_bytes);
+    for (chunk_at, chunk) in chunk_offsets.zip(bytes.chunks(chunk_bytes)) {
+        if is_cached(map, chunk_at, chunk.len()) {
             // SAFETY: the destination lies inside `map`, as asserted above, and nothing else in
-            // this process refers to `map`, so it does not overlap `bytes`.
+            // this process refers to `map`, so it does not overlap `chunk`.
             unsafe {
-                map.as_mut_ptr().add(offset).copy_from_nonoverlapping(bytes.as_ptr(), bytes.len())
+                map.as_mut_ptr().add(chunk_at).copy_from_nonoverlapping(chunk.as_ptr(), chunk.len())
             };
         } else {
-            // A larger write would create large folios.
-            for (at, page) in placed(offset, PAGE_BYTES).zip(bytes.chunks(PAGE_BYTES)) {
-                file.write_all_at(page, at as u64)?;
+            // A store would first read the evicted pages from the disk, so use `pwrite`. Write one
+            // page at a time, because a larger write would create large folios.
+            let page_offsets = (chunk_at..).step_by(PAGE_BYTES);
+            for (page_at, page) in page_offsets.zip(chunk.chunks(PAGE_BYTES)) {
+                file.write_all_at(page, page_at as u64)?;
             }
         }
     }

@@ -183,6 +183,7 @@ impl Wal {
         let is_sparse = segments::is_sparse(&file.metadata()?);
         let map = match self.writer {
             Writer::Direct => None,
+            // On a full disk, a store to the mapping of a sparse file would raise SIGBUS.
             Writer::Mapped if is_sparse => None,
             Writer::Mapped => {
                 let map = MmapOptions::new().map_raw(&file)?;
@@ -289,16 +290,20 @@ impl Wal {
             return Err(self.fail(&error));
         }
 
-        let unwritten = in_flight.high_water.filter(|_| in_flight.copies < HIGH_WATER_MARK_COPIES);
-        let Some(high_water) = unwritten else { return Ok(Some(in_flight.position)) };
+        // The write is complete, unless it has a high-water mark of which a copy is still missing.
+        let high_water = match in_flight.high_water {
+            Some(mark) if in_flight.copies < HIGH_WATER_MARK_COPIES => mark,
+            _ => return Ok(Some(in_flight.position)),
+        };
 
         // Write one copy of the high-water mark at a time, so that a torn write leaves the other
         // copy intact.
         let files = self.high_water_files.as_ref().expect("the high-water mark's files are set");
         let file = &files[in_flight.copies];
-        let kept = file.write_all_at(&high_water.to_bytes(), 0);
-        match kept.and_then(|()| ring.fdatasync(file.as_raw_fd(), in_flight.token)) {
+        let written = file.write_all_at(&high_water.to_bytes(), 0);
+        match written.and_then(|()| ring.fdatasync(file.as_raw_fd(), in_flight.token)) {
             Ok(()) => {
+                // The next completion is that of the sync, whose result is 0 on success.
                 let copies = in_flight.copies + 1;
                 self.in_flight = Some(InFlight { expected: 0, copies, ..in_flight });
                 Ok(None)

@@ -42,19 +42,22 @@ impl Pace<'_> {
         let mut at = 0;
         // The offset that filling should have reached, at 1.5 times the speed of the WAL.
         let mut due = 0;
-        let mut last_written = None;
+        let mut last_wal_bytes = None;
         let mut idle_pieces = 0;
 
         while at < bytes {
             let mut piece = PIECE_BYTES_MAX;
             if let Pace::Throttled { written, is_urgent } = self {
-                let now = written();
-                let grown = now - last_written.unwrap_or(now);
-                last_written = Some(now);
+                let wal_bytes = written();
+                let grown = wal_bytes - last_wal_bytes.unwrap_or(wal_bytes);
+                last_wal_bytes = Some(wal_bytes);
                 due += grown + grown / 2;
                 idle_pieces = if grown == 0 { idle_pieces + 1 } else { 0 };
 
-                if idle_pieces <= IDLE_AFTER_PIECES || !is_urgent() {
+                // An idle WAL that needs this segment next may be waiting for it, so the piece then
+                // keeps its full size.
+                let wal_may_be_waiting = idle_pieces > IDLE_AFTER_PIECES && is_urgent();
+                if !wal_may_be_waiting {
                     let owed = due.saturating_sub(at).next_multiple_of(PAGE_BYTES as u64);
                     piece = owed.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
                 }
@@ -62,6 +65,8 @@ impl Pace<'_> {
 
             write(at, piece.min(bytes - at) as usize)?;
             at += piece;
+
+            // Pause only after a throttled piece. A full one means that filling has to hurry.
             if piece < PIECE_BYTES_MAX {
                 std::thread::sleep(PAUSE);
             }

@@ -159,20 +159,21 @@ fn choose(mapped: Duration, direct: Duration) -> Writer {
 /// The writers take turns, one round each, so that other disk activity affects both. Each round
 /// yields a median sync time. A writer's result is the median over its rounds, which discards a
 /// disturbed round.
-fn measure(place: &Path, direct_may_be: bool) -> [io::Result<Duration>; 2] {
+fn measure(place: &Path, is_direct_allowed: bool) -> [io::Result<Duration>; 2] {
     let began = Instant::now();
-    let mut rounds = [Writer::Mapped, Writer::Direct].map(|writer| {
-        if writer == Writer::Direct && !direct_may_be {
+    let mut writers = [Writer::Mapped, Writer::Direct].map(|writer| {
+        if writer == Writer::Direct && !is_direct_allowed {
             return Err(io::Error::other("this file system is not known to sync such writes"));
         }
         Rounds::open(place, writer)
     });
 
     for round in 1..=ROUNDS {
-        for rounds in &mut rounds {
-            let Ok(open) = rounds else { continue };
-            if let Err(error) = open.run() {
-                *rounds = Err(error);
+        // A writer that fails keeps its error, and takes no further turns.
+        for writer in &mut writers {
+            let Ok(rounds) = writer else { continue };
+            if let Err(error) = rounds.run() {
+                *writer = Err(error);
             }
         }
         if !has_time_for_another(round, began.elapsed()) {
@@ -180,7 +181,7 @@ fn measure(place: &Path, direct_may_be: bool) -> [io::Result<Duration>; 2] {
         }
     }
 
-    rounds.map(|rounds| rounds.map(|rounds| median(rounds.medians)))
+    writers.map(|writer| writer.map(|rounds| median(rounds.medians)))
 }
 
 /// Returns true if one more round of average length ends within [`TRIAL_MAX`].
@@ -227,6 +228,7 @@ impl Rounds {
     }
 }
 
+/// Writes `page` as page `number` of the first segment, and waits until it is durable.
 fn append(wal: &mut Wal, ring: &mut Ring, page: &MmapMut, number: u32) -> io::Result<()> {
     let write = Write {
         slot: 0,

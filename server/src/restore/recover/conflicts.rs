@@ -65,15 +65,20 @@ impl Survivor {
     pub(super) fn compare_last_file(&mut self) {
         let Survivor { data_dir, groups, others, conflicts, .. } = self;
         let Some((added, earlier)) = others.split_last() else { return };
+
+        // The groups are the meta shard's, and one for each shard.
         for group in (0..=added.head.shards).map(GroupId) {
             let Some(theirs) = added.last(group).map(history_of_file) else { continue };
 
+            // A source is `None` for this node, or else the file's position in `others`.
             let own = groups.get(&group).map(|it| (None, data_dir.as_path(), it.history()));
             let files = earlier.iter().enumerate().filter_map(|(at, file)| {
                 Some((Some(at), file.path.as_path(), history_of_file(file.last(group)?)))
             });
 
             for (source, path, history) in own.into_iter().chain(files) {
+                // If this node's replica had committed entries that its leader lacked, a newer
+                // history counts as a fork too.
                 let is_ahead = source.is_none() && conflicts.ahead.contains(&group);
                 let has_forked =
                     history.conflicts_with(&theirs) || (is_ahead && history.last < theirs.last);
@@ -82,7 +87,9 @@ impl Survivor {
                 }
 
                 if let Some(chosen) = conflicts.choose(group, [path, &added.path]) {
-                    let loser = if chosen == 0 { Some(earlier.len()) } else { source };
+                    let has_added_lost = chosen == 0;
+                    let added_source = Some(earlier.len());
+                    let loser = if has_added_lost { added_source } else { source };
                     conflicts.rejected.insert((loser, group));
                 }
             }

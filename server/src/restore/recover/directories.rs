@@ -84,14 +84,14 @@ impl Directory {
         }
         let segments = Vec::from_iter(maps.iter().map(|(slot, map)| (*slot, &map[..])));
 
-        let damage = match damage {
-            Some(damage) => damage,
-            None => match self.open_intact(config.clone(), &segments)? {
+        // Even with intact files, opening the engine can reveal damage.
+        if damage.is_none() {
+            match self.open_intact(config.clone(), &segments)? {
                 Ok(engine) => return Ok((engine, None)),
-                Err(damage) => damage,
-            },
-        };
-        Ok((self.open_damaged(config, &segments)?, Some(damage)))
+                Err(found) => damage = Some(found),
+            }
+        }
+        Ok((self.open_damaged(config, &segments)?, damage))
     }
 
     /// The inner error describes the damage that was found.

@@ -70,12 +70,15 @@ impl Survivor {
     /// The states of `group` come first, then those of its parent, and so on. For each shard, this
     /// node's state precedes those of the other survivors.
     pub(super) fn candidates(&self, group: GroupId) -> Result<Vec<Loaded<'_>>, RecoverError> {
-        let parent = |group: &GroupId| {
-            let shard = group.shard()?;
+        let parent = |child: &GroupId| {
+            let shard = child.shard()?;
             let initial_shards = self.manifest.shards;
-            // The number of shards before the doubling that created `shard`. An initial shard has no parent.
-            let created_at = initial_shards << (shard / initial_shards).checked_ilog2()?;
-            Some(GroupId::of_shard(shard - created_at))
+
+            // A split doubles `n` shards, and shard `s` gets the child `s + n`. An initial shard
+            // has no parent: its quotient is 0, which has no logarithm.
+            let earlier_splits = (shard / initial_shards).checked_ilog2()?;
+            let shards_before_split = initial_shards << earlier_splits;
+            Some(GroupId::of_shard(shard - shards_before_split))
         };
         let lineage = std::iter::successors(Some(group), parent);
 

@@ -186,7 +186,7 @@ pub fn recover(
     let config = make_config(&manifest);
     let mut survivor = Survivor::open(&dir, manifest, &config, arguments.prefer.as_deref())?;
     if !arguments.others_are_gone {
-        survivor.check_lost(&survivor.ask(security))?;
+        survivor.check_lost(&survivor.probe_members(security))?;
     }
 
     for file in &arguments.with {
@@ -196,6 +196,8 @@ pub fn recover(
         return Err(nothing());
     }
 
+    // Print the report before the last checks, because the operator needs it in order to choose
+    // between conflicting sources, and to accept the loss.
     let plan = survivor.plan()?;
     print(&survivor.table(&plan));
     survivor.conflicts.check()?;
@@ -276,15 +278,15 @@ impl Survivor {
     }
 
     /// Probes the other known nodes, and returns those that respond as members of this cluster.
-    fn ask(&self, security: Option<&tls::Security>) -> BTreeSet<NodeId> {
+    fn probe_members(&self, security: Option<&tls::Security>) -> BTreeSet<NodeId> {
         let manifest = &self.manifest;
-        let others: Vec<(NodeId, String)> = match manifest.known_nodes() {
+        let members: Vec<(NodeId, String)> = match manifest.known_nodes() {
             Some(nodes) => nodes.nodes().map(|node| (node.node, node.address.clone())).collect(),
             None => manifest.initial_members.iter().map(|f| (f.node, f.address.clone())).collect(),
         };
 
         std::thread::scope(|scope| {
-            let others = others.iter().filter(|(node, _)| *node != manifest.node);
+            let others = members.iter().filter(|(node, _)| *node != manifest.node);
             let asked = others.map(|(node, address)| {
                 let ask = || bootstrap::is_member_at(manifest, address, ANSWER_WITHIN, security);
                 (*node, scope.spawn(ask))
@@ -303,31 +305,31 @@ impl Survivor {
         })
     }
 
-    /// Checks that quorum is really lost: fails if this node and the responding nodes in `answer`
-    /// form a majority of any Raft group.
-    fn check_lost(&self, answer: &BTreeSet<NodeId>) -> Result<(), RecoverError> {
-        let goes_on = |kept: &&Salvaged| {
+    /// Checks that quorum is really lost: fails if this node and the `answering` nodes form a
+    /// majority of any Raft group.
+    fn check_lost(&self, answering: &BTreeSet<NodeId>) -> Result<(), RecoverError> {
+        let is_alive = |node: &&NodeId| **node == self.manifest.node || answering.contains(node);
+        let has_quorum = |kept: &&Salvaged| {
             let voters = kept.members.iter().filter(|member| member.suffrage == Suffrage::Voter);
             let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
-            let here = |node: &&NodeId| **node == self.manifest.node || answer.contains(node);
-            !voters.is_empty() && voters.iter().filter(here).count() > voters.len() / 2
+            !voters.is_empty() && voters.iter().filter(is_alive).count() > voters.len() / 2
         };
-        let groups = self.kept().filter(goes_on);
-        let groups: Vec<u32> = groups.map(|kept| kept.group.0).collect();
+        let with_quorum: Vec<u32> =
+            self.kept().filter(has_quorum).map(|kept| kept.group.0).collect();
 
         // A damaged node that is alone does not start, even if it is the only voter.
-        let is_damaged_and_alone = answer.is_empty() && !self.damage.is_empty();
-        if groups.is_empty() || is_damaged_and_alone {
+        let is_damaged_and_alone = answering.is_empty() && !self.damage.is_empty();
+        if with_quorum.is_empty() || is_damaged_and_alone {
             return Ok(());
         }
 
-        let answer: Vec<u32> = answer.iter().map(|node| node.0).collect();
-        let answer = if answer.is_empty() {
+        let nodes: Vec<u32> = answering.iter().map(|node| node.0).collect();
+        let answer = if nodes.is_empty() {
             String::from("this node is their only voter")
         } else {
-            format!("nodes {} answer (to abandon those nodes, stop them first)", list(&answer))
+            format!("nodes {} answer (to abandon those nodes, stop them first)", list(&nodes))
         };
-        Err(RecoverError::NotLost { groups: format!("groups {}", list(&groups)), answer })
+        Err(RecoverError::NotLost { groups: format!("groups {}", list(&with_quorum)), answer })
     }
 
     /// Adds a file to merge: one recovered from another surviving node, or a backup of the same
@@ -389,7 +391,7 @@ impl Survivor {
             })
             .collect();
 
-        // `load` cannot return an error, so it keeps the error here and reports the page as missing.
+        // `load` cannot fail, so it keeps the error here and reports the page as missing.
         let mut failure = None;
         let mut load = |from: usize, page| {
             let (Candidate { other, group, .. }, _) = candidates[from];
@@ -443,7 +445,9 @@ impl Survivor {
         for kept @ Salvaged { group, .. } in self.kept() {
             let shard = group.shard().map_or(String::from("-"), |shard| shard.to_string());
             let taken = plan.0[group].taken;
-            if taken.other.is_none() && self.groups[&taken.group].members.is_empty() {
+            let has_no_replica =
+                taken.other.is_none() && self.groups[&taken.group].members.is_empty();
+            if has_no_replica {
                 gone.push(group.0);
                 let _ = writeln!(out, "{group:<5}  {shard:<5}  no replica on this node");
                 continue;
@@ -451,7 +455,8 @@ impl Survivor {
 
             let voters = kept.members.iter().filter(|m| m.suffrage == Suffrage::Voter);
             let voters: Vec<String> = voters.map(|member| member.node.to_string()).collect();
-            let commit = match taken.other {
+            // A state that is not this node's own replica shows its origin in the last two columns.
+            let last_columns = match taken.other {
                 Some(other) => format!("from {}", self.others[other].path.display()),
                 None if taken.group != *group => {
                     format!("from group {}, before its split", taken.group)
@@ -459,10 +464,12 @@ impl Survivor {
                 None => format!("{:<15}  {}", kept.commit, voters.join(", ")),
             };
 
-            let (of, index) = taken.last;
-            let term = kept.term.max(of);
-            let _ =
-                writeln!(out, "{group:<5}  {shard:<5}  {term:<8}  {index:<8}  {of:<8}  {commit}");
+            let (last_term, index) = taken.last;
+            let term = kept.term.max(last_term);
+            let _ = writeln!(
+                out,
+                "{group:<5}  {shard:<5}  {term:<8}  {index:<8}  {last_term:<8}  {last_columns}"
+            );
         }
 
         out.push_str(
@@ -471,12 +478,12 @@ impl Survivor {
              the higher `index`; --with makes this choice for each group.\n",
         );
 
-        if gone.contains(&0) {
+        if gone.contains(&GroupId::META.0) {
             out.push_str(
                 "Group 0 is the meta shard. It stores the list of nodes, which a restore resets anyway.\n",
             );
         }
-        gone.retain(|group| *group > 0);
+        gone.retain(|group| *group != GroupId::META.0);
         if !gone.is_empty() {
             let _ = writeln!(
                 out,
@@ -485,7 +492,7 @@ impl Survivor {
             );
         }
 
-        out + &self.describe_damage() + &plan.of_messages()
+        out + &self.describe_damage() + &plan.describe_messages()
     }
 
     fn describe_damage(&self) -> String {
@@ -507,21 +514,21 @@ impl Survivor {
     /// file is unusable. An error never leaves a partial backup at `file`.
     pub fn write(&self, plan: &Plan, file: &Path) -> Result<u64, RecoverError> {
         let failed = |why| RecoverError::Io { what: format!("writing {file:?}"), why };
-        let mut new = file.as_os_str().to_owned();
-        new.push(".tmp");
-        let new = PathBuf::from(new);
+        let mut temporary = file.as_os_str().to_owned();
+        temporary.push(".tmp");
+        let temporary = PathBuf::from(temporary);
 
         // Remove any temporary file of an earlier run. If that fails, the open below reports the
         // error.
-        let _ = std::fs::remove_file(&new);
+        let _ = std::fs::remove_file(&temporary);
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);
-        let mut out = options.open(&new).map_err(failed)?;
+        let mut out = options.open(&temporary).map_err(failed)?;
 
         let bytes = self.write_to(plan, &mut out, &failed)?;
         out.sync_all().map_err(failed)?;
 
-        std::fs::rename(&new, file).map_err(failed)?;
+        std::fs::rename(&temporary, file).map_err(failed)?;
         let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty());
         sync_dir(parent.unwrap_or(".".as_ref())).map_err(failed)?;
         Ok(bytes)
@@ -550,10 +557,12 @@ impl Survivor {
         for (group, GroupPlan { merged: planned, taken, page_bytes }) in &plan.0 {
             let (term, index) = taken.last;
             let snapshot = self.snapshot(*taken)?;
+            // A section has the pages, followed by the snapshot.
             let length = page_bytes + snapshot.len() as u64;
             let section = Section { group: group.0, index: index.0, term: term.0, length };
             writer.section(&section, &mut out);
 
+            // The callback cannot fail, so it keeps the first error and skips the later pages.
             let mut written = Ok(());
             let (merged, _) = self.merge(*group, &mut |page| {
                 if written.is_ok() {
@@ -584,7 +593,7 @@ impl Survivor {
 
 impl Plan {
     /// Reports which messages came from other survivors, and which are lost.
-    fn of_messages(&self) -> String {
+    fn describe_messages(&self) -> String {
         let mut out = String::new();
         for (group, plan) in &self.0 {
             let Merged { borrowed, incomplete, lost, .. } = &plan.merged;

@@ -32,6 +32,8 @@ struct GroupIndex {
 }
 
 impl OtherSurvivor {
+    /// Validates another survivor's file, and indexes the pages and the snapshot of each group in
+    /// it.
     pub(super) fn open(path: &Path) -> Result<OtherSurvivor, RestoreError> {
         let mut head = None;
         let mut sections = Vec::new();
@@ -49,6 +51,7 @@ impl OtherSurvivor {
         let head = head.expect("a whole backup has a head");
         let mut other = OtherSurvivor { path: path.to_owned(), head, file, groups: Vec::new() };
 
+        // After the file's head, each section has a header, its content and a checksum.
         let mut at = HEAD_BYTES as u64;
         for section in sections {
             let start = at + SECTION_BYTES as u64;
@@ -62,7 +65,7 @@ impl OtherSurvivor {
     /// Indexes the pages of message bodies at the start of a file section. The remainder of the
     /// section is the snapshot.
     fn index(&self, last: (Term, Index), mut rest: Range<u64>) -> Result<GroupIndex, RestoreError> {
-        let front = |rest: &Range<u64>, bytes: u64| rest.start..rest.end.min(rest.start + bytes);
+        let prefix = |rest: &Range<u64>, bytes: u64| rest.start..rest.end.min(rest.start + bytes);
         let refused = |why: Corrupt| {
             let file = self.path.clone();
             let what = format!("a page of messages: {why}");
@@ -74,10 +77,11 @@ impl OtherSurvivor {
 
         let mut pages = BTreeMap::new();
         loop {
-            let first_bytes = self.read(&front(&rest, PAGE_FRONT_BYTES))?;
+            // Bytes that do not start a page start the snapshot.
+            let first_bytes = self.read(&prefix(&rest, PAGE_FRONT_BYTES))?;
             let Some(length) = BodyPage::file_bytes(&first_bytes) else { break };
 
-            let range = front(&rest, length as u64);
+            let range = prefix(&rest, length as u64);
             let ((_, page), _) = BodyPage::from_file(&self.read(&range)?).map_err(refused)?;
             rest.start = range.end;
             pages.insert(page, range);
