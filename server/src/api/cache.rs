@@ -386,10 +386,14 @@ async fn compare_and_write<T>(
     let cache = ctx.gateway.client().await?.cache();
     for _ in 0..ATTEMPTS_MAX {
         let version = cache.get(&key.0).await?.map(|entry| entry.version);
-        match write(&cache, version).await? {
-            Err(error)
-                if matches!(error.code(), Some(Code::VersionMismatch | Code::KeyUnknown)) => {}
-            result => return Ok(result?),
+
+        // `?` reports a failed precondition. `written` is the shard's answer to the write.
+        let written = write(&cache, version).await?;
+        let has_entry_changed = written.as_ref().is_err_and(|error| {
+            matches!(error.code(), Some(Code::VersionMismatch | Code::KeyUnknown))
+        });
+        if !has_entry_changed {
+            return Ok(written?);
         }
     }
     Err(contended(key))
@@ -437,6 +441,7 @@ async fn put(ctx: RequestContext, it: Put, body: RawOr<NewValue>) -> Result<Writ
     };
 
     let version = match Expect::of(&preconditions) {
+        // The shard can check the preconditions itself.
         Some(expect) => {
             let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
             let written = prepare(&cache, value, expect).await;
@@ -447,6 +452,7 @@ async fn put(ctx: RequestContext, it: Put, body: RawOr<NewValue>) -> Result<Writ
             }
             written?
         }
+        // Check the preconditions here, and write only if the entry has not changed since.
         None => {
             let write = async |cache: &Cache, version: Option<u64>| {
                 preconditions.check(version)?;
@@ -489,7 +495,9 @@ async fn delete(ctx: RequestContext, it: Delete, (): ()) -> Result<(), Problem> 
     let mut preconditions =
         Preconditions::parse(it.if_match.as_deref(), it.if_none_match.as_deref())?;
     // Drop `If-Match: *`, because a deletion already requires an existing entry.
-    preconditions.if_match.take_if(|tags| *tags == Tags::Any);
+    if preconditions.if_match == Some(Tags::Any) {
+        preconditions.if_match = None;
+    }
     let guard = Guard::parse(it.lock.as_deref(), it.fence)?;
 
     let prepare = |cache: &Cache| {
@@ -509,6 +517,7 @@ async fn delete(ctx: RequestContext, it: Delete, (): ()) -> Result<(), Problem> 
             let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
             prepare(&cache).if_version(version).await?
         }
+        // A shard can check only a deletion's version, so check all other preconditions here.
         Some(Expect::Absent) | None => {
             let write = async |cache: &Cache, version: Option<u64>| {
                 let version = version.ok_or_else(|| absent(&it.key))?;
@@ -519,7 +528,7 @@ async fn delete(ctx: RequestContext, it: Delete, (): ()) -> Result<(), Problem> 
         }
     };
 
-    deleted.map(drop).ok_or_else(|| absent(&it.key))
+    if deleted.is_some() { Ok(()) } else { Err(absent(&it.key)) }
 }
 
 /// A signed integer.
@@ -649,7 +658,9 @@ async fn scan(ctx: RequestContext, scan: Scan, (): ()) -> Result<Lines, Problem>
 
     let mut rest = Some(list);
     let mut lines = Vec::new();
-    while let Some(list) = rest.take_if(|_| lines.len() < PAGE_ROWS) {
+    while lines.len() < PAGE_ROWS
+        && let Some(list) = rest
+    {
         let page = list.page().await?;
         rest = page.rest;
         lines.extend(page.lines.into_iter().map(|entry| ListedLine {

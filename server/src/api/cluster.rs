@@ -240,36 +240,41 @@ async fn back_up(ctx: RequestContext, _: Plain, (): ()) -> Result<Backup, Proble
     let addresses = gateway.addresses().await?;
     let transport = gateway.transport();
 
-    let taken =
+    let busy =
         || Problem::of(Code::Busy, "this node is already streaming a backup. Use another node");
-    let permit = ctx.api.limits.backups.try_lock_arc().ok_or_else(taken)?;
+    let permit = ctx.api.limits.backups.try_lock_arc().ok_or_else(busy)?;
 
     // The bounded channel slows the backup to the speed at which the caller reads.
-    let (put, pieces) = async_channel::bounded(1);
-    let failed = put.clone();
-    let take = move || {
+    let (piece_sender, pieces) = async_channel::bounded(1);
+    let error_sender = piece_sender.clone();
+    let stream_backup = move || {
+        // No other backup can start until this one has ended.
         let _permit = permit;
         let mut out = |bytes: &[u8]| {
-            put.send_blocking(Ok(Bytes::copy_from_slice(bytes)))
+            piece_sender
+                .send_blocking(Ok(Bytes::copy_from_slice(bytes)))
                 .map_err(|_| io::ErrorKind::BrokenPipe.into())
         };
         transport.stream_backup(&addresses, &mut out, BACKUP_TIMEOUT)
     };
 
+    // Run the backup on its own thread. A failure becomes the channel's last item.
     spawn(async move {
-        let problem = match gateway.blocking(take).await {
+        let problem = match gateway.blocking(stream_backup).await {
             Ok(Ok(_)) => return,
             Ok(Err(backup::Failure::Cluster(error))) => error.into(),
             Ok(Err(other)) => Problem::of(Code::BackupGone, other.to_string()),
             Err(problem) => problem,
         };
         // The send fails only if the caller has disconnected.
-        let _gone = failed.send(Err(problem)).await;
+        let _gone = error_sender.send(Err(problem)).await;
     });
 
     // Wait for the first piece, so that an early failure still gets an error status.
-    let first =
-        pieces.recv().await.map_err(|_| Problem::of(Code::Stopping, Code::Stopping.advice()))??;
+    let first = match pieces.recv().await {
+        Ok(piece) => piece?,
+        Err(_closed) => return Err(Problem::of(Code::Stopping, Code::Stopping.advice())),
+    };
     let rest = pieces.map(|piece| piece.map_err(|why: Problem| io::Error::other(why.to_string())));
     Ok(Backup(Body::fallible(stream::once(Ok(first)).chain(rest))))
 }

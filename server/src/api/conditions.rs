@@ -54,11 +54,18 @@ impl Tags {
         let mut rest = text.trim_start_matches(is_separator);
         let mut versions = Vec::new();
         loop {
-            let weak = rest.strip_prefix("W/");
-            let quoted = weak.unwrap_or(rest).strip_prefix('"');
-            let (tag, after) = quoted.and_then(|it| it.split_once('"')).ok_or_else(invalid)?;
-            if weak.is_none() || header == IF_NONE_MATCH {
-                versions.extend(tag.parse::<Decimal>().ok().map(|it| it.0));
+            // A tag is `"text"`, or `W/"text"` if it is weak.
+            let (is_weak, quoted) = match rest.strip_prefix("W/") {
+                Some(quoted) => (true, quoted),
+                None => (false, rest),
+            };
+            let after_quote = quoted.strip_prefix('"').ok_or_else(invalid)?;
+            let (tag, after) = after_quote.split_once('"').ok_or_else(invalid)?;
+
+            // A tag that is not a number is valid, but matches no version.
+            let can_match = !is_weak || header == IF_NONE_MATCH;
+            if can_match && let Ok(Decimal(version)) = tag.parse() {
+                versions.push(version);
             }
 
             rest = after.trim_start_matches(is_separator);
@@ -166,8 +173,12 @@ impl Undeclared {
             )));
         }
 
+        // Returns a header's values, joined with commas, unless the route evaluates it itself.
         let text = |name: &str| {
-            let values = head.headers.get_all(name).iter().filter(|_| headers.contains(&name));
+            if !headers.contains(&name) {
+                return None;
+            }
+            let values = head.headers.get_all(name).iter();
             let values: Vec<_> = values.map(|it| String::from_utf8_lossy(it.as_bytes())).collect();
             (!values.is_empty()).then(|| values.join(","))
         };

@@ -73,6 +73,7 @@ pub(super) struct Follow {
 }
 
 pub(super) async fn follow(ctx: RequestContext, follow: Follow, (): ()) -> Result<Stream, Problem> {
+    // Fail while the node is starting, because it has no view of the cluster yet.
     ctx.gateway.serving()?;
 
     // The first open stream starts the polling task, and later streams share it.
@@ -87,6 +88,7 @@ pub(super) async fn follow(ctx: RequestContext, follow: Follow, (): ()) -> Resul
         }
     };
 
+    // Send the newest view whenever it differs from the one that this stream sent last.
     let events = stream::unfold((latest, Bytes::new()), async |(latest, sent)| {
         while *latest.newest.borrow() == sent {
             latest.changed.listen().await;

@@ -158,37 +158,39 @@ impl Document for Grant {
 }
 
 impl Acquire {
+    /// Fails if a parameter is out of range, or conflicts with another.
     fn validate(&self, ctx: &RequestContext) -> Result<(), Problem> {
-        let is_outside = |span: Option<Span>, min: u64, max: u32| {
-            span.is_some_and(|span| !(min..=max.into()).contains(&millis(span.0)))
+        let is_outside = |span: Option<Span>, min_ms: u64, max_ms: u32| {
+            span.is_some_and(|span| !(min_ms..=max_ms.into()).contains(&millis(span.0)))
         };
-        let is_exclusive = self.permits.is_none() && self.shared != Some(true);
+        let is_semaphore = self.permits.is_some();
+        let is_shared = self.shared == Some(true);
 
-        let why = match (self.session, self.transaction) {
-            (Some(_), _) if self.ttl.is_some() => {
-                "ttl cannot be combined with session, which \
-                has its own TTL. Use lease to limit the hold time"
-            }
-            (None, Some(_)) => "transaction requires a session. Add the session parameter",
-            (_, Some(id)) if id.number == 0 || id.begun_ms == 0 => "transaction cannot be 0",
-            _ if self.keep_place.is_some() && ctx.fingerprint.is_none() => {
-                "keep_place requires an Idempotency-Key, by which the next poll finds its place"
-            }
-            _ if is_outside(self.keep_place, 1, WAIT_MS_MAX) => "keep_place must be 1ms to 10m",
-            _ if is_outside(self.lease, 1, LEASE_MS_MAX) => "lease must be 1ms to 12h",
-            _ if self.permits.is_none() && self.weight.is_some() => {
-                "weight applies only to a semaphore. Add the permits parameter"
-            }
-            _ if self.permits.is_some() && self.shared == Some(true) => {
-                "a semaphore has no shared mode. Remove shared or permits"
-            }
-            _ if self.hold_at_least.is_some() && !is_exclusive => {
-                "hold_at_least needs an exclusive lock. Remove shared and permits"
-            }
-            _ if is_outside(self.hold_at_least, 0, HOLD_MS_MAX) => {
-                "hold_at_least must be at most 30d"
-            }
-            _ => return sessions::ttl(self.ttl).map(drop),
+        let why = if self.session.is_some() && self.ttl.is_some() {
+            "ttl cannot be combined with session, which has its own TTL. Use lease to limit the \
+             hold time"
+        } else if self.transaction.is_some() && self.session.is_none() {
+            "transaction requires a session. Add the session parameter"
+        } else if self.transaction.is_some_and(|id| id.number == 0 || id.begun_ms == 0) {
+            "transaction cannot be 0"
+        } else if self.keep_place.is_some() && ctx.fingerprint.is_none() {
+            "keep_place requires an Idempotency-Key, by which the next poll finds its place"
+        } else if is_outside(self.keep_place, 1, WAIT_MS_MAX) {
+            "keep_place must be 1ms to 10m"
+        } else if is_outside(self.lease, 1, LEASE_MS_MAX) {
+            "lease must be 1ms to 12h"
+        } else if self.weight.is_some() && !is_semaphore {
+            "weight applies only to a semaphore. Add the permits parameter"
+        } else if is_semaphore && is_shared {
+            "a semaphore has no shared mode. Remove shared or permits"
+        } else if self.hold_at_least.is_some() && (is_semaphore || is_shared) {
+            "hold_at_least needs an exclusive lock. Remove shared and permits"
+        } else if is_outside(self.hold_at_least, 0, HOLD_MS_MAX) {
+            "hold_at_least must be at most 30d"
+        } else {
+            // Only the range of `ttl` remains to be checked.
+            sessions::ttl(self.ttl)?;
+            return Ok(());
         };
         Err(Problem::invalid(why))
     }
@@ -218,13 +220,17 @@ impl Acquire {
         })
     }
 
+    /// Acquires the lock for `owner`, which is a session or a lease.
     async fn run(&self, ctx: &RequestContext, owner: SessionId) -> Result<Granted, Problem> {
+        // The legacy path cannot keep a place. Below feature level 15, such a request goes on to
+        // the delegate, whose error names the required level.
         let is_legacy =
             self.keep_place.is_none() && ctx.gateway.delegate_if_upgraded().await?.is_none();
         if is_legacy {
             return legacy::acquire(ctx, self, owner).await;
         }
 
+        // In `order` and `acquire`, 0 stands for an option that is not used.
         let ttl_ms = self.lease_ttl().map_or(0, narrow);
         let keep_ms = span_ms(self.keep_place);
         let order = LockOrder { owner: owner.owner()?, ttl_ms, key: ctx.fingerprint, keep_ms };
@@ -242,6 +248,7 @@ impl Acquire {
             wait_ms: narrow(self.wait()),
             lease_ms: span_ms(self.lease),
             hold_min_ms: span_ms(self.hold_at_least),
+            // Accept any number of waiters ahead.
             ahead_max: u32::MAX,
             permits,
             weight,
@@ -296,6 +303,7 @@ fn cancelled_fingerprint(ctx: &RequestContext) -> Option<[u8; 16]> {
 }
 
 async fn cancel(mut ctx: RequestContext, asked: Acquire, (): ()) -> Result<(), Problem> {
+    // With the acquire's fingerprint, `asked.owner` below finds the same owner as the acquire did.
     ctx.fingerprint = cancelled_fingerprint(&ctx);
     let Some(key) = ctx.fingerprint else {
         return Err(Problem::invalid("cancel requires the Idempotency-Key of the acquire. Add it"));
@@ -305,14 +313,17 @@ async fn cancel(mut ctx: RequestContext, asked: Acquire, (): ()) -> Result<(), P
     let (session, holder) = asked.owner(&ctx).await?;
     let transaction = asked.transaction.map_or(0, |it| it.number);
     let delegate = ctx.gateway.delegate().await?;
-    let held = match delegate.cancel(session.owner()?, key, transaction, &asked.name.0).await {
+    let granted_fence = match delegate
+        .cancel(session.owner()?, key, transaction, &asked.name.0)
+        .await
+    {
         // The acquire's lease does not exist, so there is no wait or grant to cancel. That counts
         // as success.
         Err(error) if asked.session.is_none() && error.code() == Some(Code::OwnerUnknown) => None,
         answer => answer?,
     };
 
-    let Some(fence) = held else { return Ok(()) };
+    let Some(fence) = granted_fence else { return Ok(()) };
     let token = Token { session, fence, holder };
     let why = "the acquire has already succeeded. Release the lock with the token in this response";
     Err(Problem::of(Code::LockHeld, why).and("token", json!(token)))

@@ -155,38 +155,53 @@ impl Apis {
         let guard = self.gateway().guard();
         let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
 
-        if let Some(route) = self.routes.iter().find(|it| it.method == method && it.matches(path)) {
-            guard.permit(caller, route.access, method, route.path)?;
-            let api = self.tenants.of(caller)?;
+        let Some(route) = self.routes.iter().find(|it| it.method == method && it.matches(path))
+        else {
+            return self.answer_without_route(&head, method, caller);
+        };
+        guard.permit(caller, route.access, method, route.path)?;
+        let api = self.tenants.of(caller)?;
 
-            let target = route.is_audited.then(|| format!("{method} {}", head.uri));
-            let mut record = AuditRecord { audit: &guard.audit, caller, target };
-            let answer = route.serve(&api, caller.address, head, body).await;
+        // The record is written when it is dropped, even if the caller disconnects before then.
+        let target = route.is_audited.then(|| format!("{method} {}", head.uri));
+        let mut record = AuditRecord { audit: &guard.audit, caller, target };
+        let answer = route.serve(&api, caller.address, head, body).await;
 
-            // Do not audit denied or malformed requests: anybody could flood the log with them, and
-            // a malformed query may contain a secret. Engines log a sample of their own denials.
-            if matches!(answer, Err(Problem { code: Code::NotAllowed | Code::BadMessage, .. })) {
-                record.target = None;
-            }
-            return answer;
+        // Do not audit denied or malformed requests: anybody could flood the log with them, and a
+        // malformed query may contain a secret. Engines log a sample of their own denials.
+        if matches!(answer, Err(Problem { code: Code::NotAllowed | Code::BadMessage, .. })) {
+            record.target = None;
         }
+        answer
+    }
+
+    /// Answers a request that matches no route: with the API's documentation, with the methods that
+    /// the path supports, or with 404. `method` is the request's method, but `GET` for `HEAD`.
+    fn answer_without_route(
+        &self,
+        head: &Parts,
+        method: &Method,
+        caller: &Caller,
+    ) -> Result<Answer, Problem> {
+        let path = head.uri.path();
+        let is_reference = REFERENCE_PATHS.contains(&path);
 
         // Allow `OPTIONS` without authentication, because a browser's CORS preflight request never
         // has a credential.
         let access = if method == Method::OPTIONS { Access::Public } else { Access::Authenticated };
-        let is_reference = REFERENCE_PATHS.contains(&path);
-        guard.permit(caller, access, method, if is_reference { path } else { "(no route)" })?;
+        let route_name = if is_reference { path } else { "(no route)" };
+        self.gateway().guard().permit(caller, access, method, route_name)?;
 
         if is_reference {
             return Ok(match *method {
                 Method::GET => reference(self, path),
-                _ => other_method(&head, [&Method::GET]),
+                _ => other_method(head, [&Method::GET]),
             });
         }
 
-        let here = || self.routes.iter().filter(|route| route.matches(path));
-        if here().next().is_some() {
-            return Ok(other_method(&head, here().map(|route| &route.method)));
+        let routes_of_path = || self.routes.iter().filter(|route| route.matches(path));
+        if routes_of_path().next().is_some() {
+            return Ok(other_method(head, routes_of_path().map(|route| &route.method)));
         }
 
         let why = format!(

@@ -94,19 +94,22 @@ impl Serialize for DefaultFirst<'_> {
     }
 }
 
+/// Builds the OpenAPI document.
 pub(super) fn document(routes: &[Route]) -> Value {
+    // The schemas of requests are inlined. Those of responses refer to the document's components.
     let settings = SchemaSettings::draft2020_12().with(|it| it.definitions_path = SCHEMAS.into());
-    let mut taken =
+    let mut request_schemas =
         settings.clone().for_deserialize().with(|it| it.inline_subschemas = true).into_generator();
-    let mut given = settings.for_serialize().into_generator();
+    let mut response_schemas = settings.for_serialize().into_generator();
 
     let mut paths = json!({});
     for route in routes {
         let method = route.method.as_str().to_lowercase();
-        paths[route.path][method] = operation(route, routes, &mut taken, &mut given);
+        paths[route.path][method] =
+            operation(route, routes, &mut request_schemas, &mut response_schemas);
     }
 
-    let mut schemas = given.take_definitions(true);
+    let mut schemas = response_schemas.take_definitions(true);
     schemas.insert("Problem".into(), Problem::schema());
     let failure = |(status, what): (&str, &str)| {
         let schema = json!({ "schema": { "$ref": format!("#{SCHEMAS}/Problem") } });
@@ -147,21 +150,24 @@ fn other_paths() -> Map<String, Value> {
     all.map(|(path, access)| (path.into(), access.slug().into())).collect()
 }
 
+/// Builds the OpenAPI operation of `route`. Its links lead to other routes in `routes`.
 fn operation(
     route: &Route,
-    all: &[Route],
-    taken: &mut SchemaGenerator,
-    given: &mut SchemaGenerator,
+    routes: &[Route],
+    request_schemas: &mut SchemaGenerator,
+    response_schemas: &mut SchemaGenerator,
 ) -> Value {
-    let (summary, rest) = route.about.split_once(". ").unwrap_or((route.about, ""));
+    let (summary, description) = route.about.split_once(". ").unwrap_or((route.about, ""));
 
-    let mut responses = (route.replies)(given);
-    let done = responses.as_object_mut().and_then(|all| all.values_mut().next());
-    let done = done.expect("an operation has a reply");
+    // The links belong to the first response, which is the one for success.
+    let mut responses = (route.replies)(response_schemas);
+    let success = responses.as_object_mut().and_then(|all| all.values_mut().next());
+    let success = success.expect("an operation has a reply");
     for (id, member) in &route.links {
-        let to = all.iter().find(|it| it.id == *id).expect("a link leads to a route");
-        done["links"][id] = link(route, to, *member);
+        let to = routes.iter().find(|it| it.id == *id).expect("a link leads to a route");
+        success["links"][id] = link(route, to, *member);
     }
+
     for (status, _) in FAILURES {
         responses[status] = json!({ "$ref": format!("#/components/responses/Problem{status}") });
     }
@@ -170,12 +176,12 @@ fn operation(
         "operationId": route.id,
         "tags": [tag(route)],
         "summary": summary.trim_end_matches('.'),
-        "description": rest,
-        "parameters": parameters(route, taken),
+        "description": description,
+        "parameters": parameters(route, request_schemas),
         "responses": responses,
         "x-access": route.access.slug(),
     });
-    if let Some(body) = (route.content)(taken) {
+    if let Some(body) = (route.content)(request_schemas) {
         operation["requestBody"] = body;
     }
     operation
@@ -199,13 +205,14 @@ fn tag(route: &Route) -> &'static str {
     route.path.split('/').nth(2).expect("a path begins with /v1/")
 }
 
+/// Converts each field of a route's parameter struct to an OpenAPI parameter.
 fn parameters(route: &Route, schemas: &mut SchemaGenerator) -> Vec<Value> {
-    let all = (route.params)(schemas).to_value();
+    let struct_schema = (route.params)(schemas).to_value();
     let parameter = |(name, field): (&String, &Value)| {
         let mut schema = field.clone();
         let description = schema.as_object_mut().and_then(|it| it.remove("description"));
 
-        // An optional parameter is omitted, never null, so remove null from its type.
+        // An optional parameter is omitted, never null, so `[type, "null"]` becomes `type`.
         if let Some(first) = schema["type"].get(0).cloned() {
             schema["type"] = first;
         }
@@ -218,12 +225,13 @@ fn parameters(route: &Route, schemas: &mut SchemaGenerator) -> Vec<Value> {
             Place::Header => "header",
             Place::Query => "query",
         };
-        let required = is_required(&all, name) || (route.needs_key && name == "Idempotency-Key");
+        let required =
+            is_required(&struct_schema, name) || (route.needs_key && name == "Idempotency-Key");
         json!({ "name": name, "in": place, "required": required, "description": description, "schema": schema })
     };
 
     // Path parameters come first and headers last. In each place, the required ones come first.
-    let mut parameters: Vec<Value> = fields(&all["properties"]).map(parameter).collect();
+    let mut parameters: Vec<Value> = fields(&struct_schema["properties"]).map(parameter).collect();
     parameters.sort_by_key(|it| (it["in"] != "path", it["in"] == "header", it["required"] != true));
     parameters
 }
@@ -362,15 +370,15 @@ fn example_url(route: &Route, operation: &Value) -> String {
     let shown = parameters_of(operation).filter(is_shown).filter(|it| it["in"] != "header");
 
     let mut url = route.path.to_string();
-    let mut joint = '?';
+    let mut separator = '?';
     for param in shown {
         let name = text(&param["name"]);
         let example = text(&param["schema"]["examples"][0]);
         if param["in"] == "path" {
             url = url.replace(&format!("{{{name}}}"), &example);
         } else {
-            url += &format!("{joint}{name}={example}");
-            joint = '&';
+            url += &format!("{separator}{name}={example}");
+            separator = '&';
         }
     }
     url

@@ -82,37 +82,57 @@ struct Param {
 struct Found(Vec<Param>);
 
 impl Params<'_> {
+    /// Collects the values that the request has for the struct's `fields`.
     fn gather(&self, fields: &'static [&'static str]) -> Result<Vec<Param>, Error> {
-        let uri = &self.head.uri;
-        let is_in = |field: &str, place| Place::of(field, self.path) == place;
         let mut found = Vec::new();
+        self.gather_path(&mut found)?;
+        self.gather_headers(fields, &mut found);
+        self.gather_query(fields, &mut found)?;
+        Ok(found)
+    }
 
-        let key = self.around_key.and_then(|around| around.key(uri.path()));
-        for (part, given) in self.path.split('/').zip(uri.path().split('/')) {
-            if let Some(field) = placeholder(part) {
-                found.push(Param { name: field, value: decoded(key.unwrap_or(given))? });
+    fn gather_path(&self, found: &mut Vec<Param>) -> Result<(), Error> {
+        // A cache key can span several segments. A route with `{key}` has no other placeholder.
+        let request_path = self.head.uri.path();
+        let cache_key = self.around_key.and_then(|around| around.key(request_path));
+
+        for (pattern, segment) in self.path.split('/').zip(request_path.split('/')) {
+            if let Some(field) = placeholder(pattern) {
+                found.push(Param { name: field, value: decoded(cache_key.unwrap_or(segment))? });
             }
         }
+        Ok(())
+    }
 
-        // Filter by presence in the request before calling `Place::of`. That test is cheaper, and
-        // it eliminates most fields.
-        let is_sent = |field: &&&str| {
-            self.head.headers.keys().any(|name| name.as_str().eq_ignore_ascii_case(field))
-        };
-        let headers = fields.iter().filter(is_sent);
-        for field in headers.filter(|field| is_in(field, Place::Header)) {
-            let values = self.head.headers.get_all(*field).iter().map(|it| it.as_bytes());
-            let values: Vec<_> = values.collect();
-            if !values.is_empty() {
+    /// Collects the header parameters. The values of a repeated header are joined with commas.
+    fn gather_headers(&self, fields: &'static [&'static str], found: &mut Vec<Param>) {
+        let headers = &self.head.headers;
+        for field in fields {
+            // Test for presence in the request first. That test is cheaper than `Place::of`, and it
+            // eliminates most fields.
+            let is_sent = headers.keys().any(|name| name.as_str().eq_ignore_ascii_case(field));
+            if is_sent && Place::of(field, self.path) == Place::Header {
+                let values: Vec<_> =
+                    headers.get_all(*field).iter().map(|it| it.as_bytes()).collect();
                 found.push(Param { name: field, value: values.join(&b","[..]) });
             }
         }
+    }
 
-        for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+    /// Collects the query parameters. Fails if the query has one that is not among `fields`.
+    fn gather_query(
+        &self,
+        fields: &'static [&'static str],
+        found: &mut Vec<Param>,
+    ) -> Result<(), Error> {
+        let is_in_query = |field: &str| Place::of(field, self.path) == Place::Query;
+        let query = self.head.uri.query().unwrap_or_default();
+
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let field = fields.iter().find(|field| **field == name && is_in(field, Place::Query));
+            let field = fields.iter().find(|field| **field == name && is_in_query(field));
             let Some(field) = field else {
-                let known = fields.iter().copied().filter(|field| is_in(field, Place::Query));
+                let known = fields.iter().copied().filter(|field| is_in_query(field));
                 let known = known.collect::<Vec<_>>().join(", ");
                 return Err(Error::custom(format!(
                     "unknown query parameter {name:?}. This operation accepts [{known}]"
@@ -120,8 +140,7 @@ impl Params<'_> {
             };
             found.push(Param { name: field, value: decoded(&value.replace('+', " "))? });
         }
-
-        Ok(found)
+        Ok(())
     }
 }
 

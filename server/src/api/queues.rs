@@ -274,13 +274,13 @@ impl Push {
 }
 
 async fn push(ctx: RequestContext, push: Push, body: RawOr<Drafts>) -> Result<Pushed, Problem> {
-    let read = |mut draft: Draft| {
+    let decode = |mut draft: Draft| {
         let payload = Encoding::read(draft.encoding, std::mem::take(&mut draft.payload))?;
         Ok((payload, draft))
     };
     let drafts = match body {
         RawOr::Raw(payload) => vec![(payload, Draft::default())],
-        RawOr::Json(all) => all.messages.into_iter().map(read).collect::<Result<_, Problem>>()?,
+        RawOr::Json(all) => all.messages.into_iter().map(decode).collect::<Result<_, Problem>>()?,
     };
 
     if !(1..=SEND_MESSAGES_MAX).contains(&drafts.len()) {
@@ -301,6 +301,7 @@ async fn push(ctx: RequestContext, push: Push, body: RawOr<Drafts>) -> Result<Pu
         None => topic.send_all(messages).await?,
     };
 
+    // Each message has its own result. A message that failed becomes `None`.
     let queued = results.iter().map(|result| {
         let sent = result.as_ref().ok()?;
         Some(Queued { id: MessageId(sent.id), duplicate: sent.fate != SendStatus::Queued })
@@ -309,11 +310,13 @@ async fn push(ctx: RequestContext, push: Push, body: RawOr<Drafts>) -> Result<Pu
 
     // Prefer an error with an unknown outcome, because that message may have been queued.
     let failures = results.into_iter().filter_map(Result::err);
-    match failures.max_by_key(client::Error::is_outcome_unknown).map(Problem::from) {
-        None => Ok(Pushed { messages: queued.into_iter().flatten().collect() }),
-        Some(problem) if queued.iter().all(Option::is_none) => Err(problem),
-        Some(problem) => Err(problem.in_part().and("messages", json!(queued))),
-    }
+    let Some(worst) = failures.max_by_key(client::Error::is_outcome_unknown) else {
+        return Ok(Pushed { messages: queued.into_iter().flatten().collect() });
+    };
+
+    let problem = Problem::from(worst);
+    let is_partly_queued = queued.iter().any(Option::is_some);
+    Err(if is_partly_queued { problem.in_part().and("messages", json!(queued)) } else { problem })
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -447,14 +450,14 @@ impl Reply for Popped {
 
 async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
     let is_raw = ctx.accepts(RAW);
-    let most = pop.max.map_or(1, |it| it.0 as usize);
+    let messages_max = pop.max.map_or(1, |it| it.0 as usize);
     if ctx.fingerprint.is_some() {
         return Err(Problem::invalid(
             "a pop does not support Idempotency-Key. Remove it: if a response is lost, its \
              messages are redelivered after their visibility timeout",
         ));
     }
-    if is_raw && most > 1 {
+    if is_raw && messages_max > 1 {
         return Err(Problem::invalid("max above 1 requires Accept: application/json"));
     }
     ctx.gateway.has_room_for_answers()?;
@@ -462,6 +465,7 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
     let topic = match pop.session {
         None => handle(&ctx, &pop.topic, &pop.subscription).await?,
         Some(session) => {
+            // `owner` refuses a session that was not opened over HTTP.
             let topic = SessionId(session.owner()?).topic(&ctx, &pop.topic.0).await?;
             match &pop.subscription {
                 Some(subscription) => topic.subscription(&subscription.0),
@@ -471,17 +475,16 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
     };
 
     let visibility = pop.visibility.map_or(ConsumerOptions::DEFAULT.visibility, |it| it.0);
-    let received = topic.pop_batch(
-        ConsumerOptions { visibility, ..ConsumerOptions::DEFAULT },
-        most,
-        values::wait(pop.wait, pop.prefer),
-    );
-    let received = ctx.gateway.unless_stopping(async { Ok(received.await?) }).await?;
+    let options = ConsumerOptions { visibility, ..ConsumerOptions::DEFAULT };
+    let popping = topic.pop_batch(options, messages_max, values::wait(pop.wait, pop.prefer));
+    let received = ctx.gateway.unless_stopping(async { Ok(popping.await?) }).await?;
 
     // If no message arrived, renew the caller's session, which fails if the session has ended. A
     // shard checks the session only when it delivers a message, so an idle worker would otherwise
     // not find out.
-    if let Some(session) = pop.session.filter(|_| received.is_empty()) {
+    if received.is_empty()
+        && let Some(session) = pop.session
+    {
         session.renew(&ctx).await?;
     }
 
@@ -493,6 +496,7 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
     };
     Ok(match received.first() {
         None => {
+            // This check only adds a warning, so its failure does not fail the pop.
             let lacks_default = topic.lacks_default().await.unwrap_or(false);
             if lacks_default { Popped::NoDefault } else { Popped::Nothing }
         }

@@ -131,7 +131,7 @@ impl Route {
         id: &'static str,
         access: Access,
         about: &'static str,
-        function: impl AsyncFn(RequestContext, P, C) -> Result<R, Problem> + Copy + 'static,
+        handler: impl AsyncFn(RequestContext, P, C) -> Result<R, Problem> + Copy + 'static,
     ) -> Route
     where
         P: DeserializeOwned + JsonSchema + 'static,
@@ -140,15 +140,19 @@ impl Route {
     {
         let (method, path) = line.split_once(' ').expect("a route has a method and a path");
         let around_key = AroundKey::of(path);
+
+        // A conditional header is undeclared if the handler has no parameter for it.
         let schema = P::json_schema(&mut SchemaGenerator::default()).to_value();
         let is_undeclared = |header: &&str| schema["properties"].get(*header).is_none();
 
+        // Hide the handler's types behind a closure that parses its arguments and encodes its
+        // reply.
         let run = move |ctx: RequestContext, body| -> Answering {
             Box::pin(async move {
                 let params = P::deserialize(Params { head: &ctx.head, path, around_key });
                 let params = params.map_err(|why| values::parse_problem(why.to_string()))?;
                 let content = C::read(&ctx.head, body)?;
-                function(ctx, params, content).await.map(R::answer)
+                handler(ctx, params, content).await.map(R::answer)
             })
         };
 
@@ -211,13 +215,14 @@ impl Route {
         head: Parts,
         body: Incoming,
     ) -> Result<Answer, Problem> {
-        let mut share = api.gateway.reserve_body();
-        let body = read_body(body, &mut share).await?;
+        // The body's memory stays reserved until the request has been answered.
+        let mut reservation = api.gateway.reserve_body();
+        let body = read_body(body, &mut reservation).await?;
         if !body.is_empty() {
             check_whole_and_plain(&head)?;
         }
 
-        let undeclared = Undeclared::of(&head, &self.undeclared)?;
+        let undeclared_conditions = Undeclared::of(&head, &self.undeclared)?;
         let trace = trace_id(&head);
         let fingerprint = fingerprint(api.gateway.principal(), &head, &body);
         let ctx = RequestContext {
@@ -228,12 +233,14 @@ impl Route {
             fingerprint,
         };
 
-        let mut run = (self.run)(ctx, body);
-        let answer = poll_fn(|context| client::traced(trace, || run.as_mut().poll(context)))
+        // The client's current trace ID belongs to the thread, which other requests share. Set it
+        // for each poll of the handler.
+        let mut handling = (self.run)(ctx, body);
+        let answer = poll_fn(|context| client::traced(trace, || handling.as_mut().poll(context)))
             .await
             .map_err(|problem| api.gateway.attribute_session_loss(problem))?;
 
-        match undeclared {
+        match undeclared_conditions {
             None => Ok(answer),
             Some(conditions) => conditions.apply(&api.gateway, answer).await,
         }
@@ -256,9 +263,10 @@ async fn read_body(mut body: Incoming, share: &mut Share<&Budget>) -> Result<Vec
 
     let broken =
         |why| Problem::of(Code::BadFrame, format!("the request body could not be read: {why}"));
-    let whole = async {
+    let read_all = async {
         let mut bytes = Vec::new();
         loop {
+            // Include the announced remainder, to refuse an oversized body before it arrives.
             let total_bytes_min = body.size_hint().lower().saturating_add(bytes.len() as u64);
             if total_bytes_min > BODY_BYTES_MAX as u64 {
                 let why =
@@ -266,22 +274,25 @@ async fn read_body(mut body: Incoming, share: &mut Share<&Budget>) -> Result<Vec
                 return Err(Problem::of(Code::TooLarge, why));
             }
 
+            // Reserve memory only for the bytes that have arrived.
             let is_reserved = share.resize(bytes.len());
             if !is_reserved {
                 return Err(Problem::of(Code::Busy, BODIES_FULL));
             }
 
             let Some(frame) = body.frame().await else { return Ok(bytes) };
-            bytes.extend_from_slice(&frame.map_err(broken)?.into_data().unwrap_or_default());
+            // A frame of trailers has no data.
+            let data = frame.map_err(broken)?.into_data().unwrap_or_default();
+            bytes.extend_from_slice(&data);
         }
     };
 
-    let late = async {
+    let timeout = async {
         sleep(BODY_WITHIN).await;
         let why = format!("the request body did not arrive within {BODY_WITHIN:?}. Send it again");
         Err(Problem::new(StatusCode::REQUEST_TIMEOUT, Code::DeadlineExceeded, why))
     };
-    futures_lite::future::or(whole, late).await
+    futures_lite::future::or(read_all, timeout).await
 }
 
 /// Refuses a partial or compressed body, which would otherwise be stored as if it were the
@@ -324,6 +335,7 @@ pub(super) fn fingerprint(principal: PrincipalId, head: &Parts, body: &[u8]) -> 
     let conditions = ["if-match", "if-none-match", "tercet-lock", "tercet-fence"].map(header);
     let parts = [key, head.method.as_str().as_bytes(), target.as_bytes(), body];
 
+    // Prefix each part with its length, so that the boundaries between parts affect the hash.
     let mut hasher = SipHasher13::new();
     for part in parts.into_iter().chain(conditions.map(Option::unwrap_or_default)) {
         hasher.write(&(part.len() as u64).to_be_bytes());

@@ -72,21 +72,26 @@ pub struct Arrow {
 }
 
 impl Chart {
+    /// Plots named time series on common axes. `format` renders a value for the labels.
     pub fn new(
         all_series: &[(&'static str, &[(Instant, f64)])],
         format: fn(f64) -> String,
     ) -> Chart {
-        let all = || all_series.iter().flat_map(|(_, series)| series.iter());
-        let end = all().map(|(at, _)| *at).max().unwrap_or_else(Instant::now);
-        let span = all().map(|(at, _)| end - *at).max().unwrap_or_default();
+        // The time axis ends at the newest sample. The value axis runs from 0 to at least 1.
+        let samples = || all_series.iter().flat_map(|(_, series)| series.iter());
+        let end = samples().map(|(at, _)| *at).max().unwrap_or_else(Instant::now);
+        let span = samples().map(|(at, _)| end - *at).max().unwrap_or_default();
         let span = span.clamp(CHART_SPAN_MIN, HISTORY_MAX).as_secs_f64();
-        let top = round_above(all().map(|(_, number)| *number).fold(1.0, f64::max));
+        let top = round_above(samples().map(|(_, number)| *number).fold(1.0, f64::max));
 
+        // The newest sample is at the right edge. In SVG, y grows downwards.
         let x = |at: Instant| 100.0 - 100.0 * (end - at).as_secs_f64() / span;
         let y = |number: f64| 100.0 - 100.0 * number / top;
         let point = |at, number| format!("{:.1},{:.1} ", x(at), y(number));
         let line = |(name, series): &(&'static str, &[(Instant, f64)])| {
             let points: String = series.iter().map(|&(at, number)| point(at, number)).collect();
+
+            // Close the area along the bottom edge, from the last sample back to the first.
             let ends = series.last().into_iter().chain(series.first());
             let bottom_edge: String = ends.map(|&(at, _)| point(at, 0.0)).collect();
             let area = points.clone() + &bottom_edge;
@@ -138,12 +143,15 @@ impl Picture {
         let places = graph.layout();
 
         // The arrows of a cycle can curve around its boxes, and need a wider margin.
-        let margin = if graph.circles.is_empty() { MARGIN } else { MARGIN + 3 * BEND / 2 };
+        let cycle_margin = MARGIN + 3 * BEND / 2;
         let is_in_first_column = |who| matches!(places[who], (0, _));
-        let left = if graph.circles.iter().any(is_in_first_column) { margin } else { MARGIN };
+        let left_margin =
+            if graph.circles.iter().any(is_in_first_column) { cycle_margin } else { MARGIN };
+        let right_margin = if graph.circles.is_empty() { MARGIN } else { cycle_margin };
+
         let corner = |party: &Party| {
             let (column, row) = places[&party.id()];
-            (left + column as i64 * COLUMN_STEP, MARGIN + row as i64 * ROW_STEP)
+            (left_margin + column as i64 * COLUMN_STEP, MARGIN + row as i64 * ROW_STEP)
         };
 
         let client = |party: &Party| {
@@ -156,14 +164,14 @@ impl Picture {
 
         // Draw one arrow per pair of clients, even if several locks connect them.
         let mut arrows = BTreeMap::new();
-        for (waits, holds, lock) in graph.waits() {
-            arrows.entry((waits.id(), holds.id())).or_insert_with(|| Arrow {
-                is_caught: graph.is_in_cycle(waits, holds),
-                ..Arrow::between(corner(waits), corner(holds), lock)
+        for (waiter, holder, lock) in graph.waits() {
+            arrows.entry((waiter.id(), holder.id())).or_insert_with(|| Arrow {
+                is_caught: graph.is_in_cycle(waiter, holder),
+                ..Arrow::between(corner(waiter), corner(holder), lock)
             });
         }
 
-        let width = clients.iter().map(|it| it.x).max().unwrap_or(0) + BOX_WIDTH + margin;
+        let width = clients.iter().map(|it| it.x).max().unwrap_or(0) + BOX_WIDTH + right_margin;
         let height = clients.iter().map(|it| it.y).max().unwrap_or(0) + BOX_HEIGHT + MARGIN;
         Picture { width, height, clients, arrows: arrows.into_values().collect() }
     }
@@ -189,10 +197,15 @@ impl Arrow {
             let y = from_top + BOX_HEIGHT / 2;
             let to_y = to_top + BOX_HEIGHT / 2;
             let path = format!("M{x} {y}C{pull} {y} {to_pull} {to_y} {to_x} {to_y}");
-            (path, (x + 3 * pull + 3 * to_pull + to_x) / 8, (y + to_y) / 2)
+
+            // At its midpoint, a cubic Bézier curve weights its four points 1:3:3:1.
+            let middle_x = (x + 3 * pull + 3 * to_pull + to_x) / 8;
+            (path, middle_x, (y + to_y) / 2)
         };
 
+        // A label is centred on its position, so move it by half its width, plus one character.
         let beside = (label.chars().count() as i64 + 2) * CHAR_WIDTH / 2;
+
         let middle = from_left + BOX_WIDTH / 2;
         let right = from_left + BOX_WIDTH;
         let to_right = to_left + BOX_WIDTH;
@@ -200,10 +213,14 @@ impl Arrow {
         let rows_down = (to_top - from_top) / ROW_STEP;
 
         let (path, x, y) = match (rightwards, rows_down) {
+            // The target is in a column to the right.
             (1.., _) => curve([right, (right + to_left) / 2, (right + to_left) / 2, to_left]),
+            // The target is directly below, or directly above.
             (0, 1) => straight(middle + MARGIN, from_top + BOX_HEIGHT, to_top, beside),
             (0, -1) => straight(middle - MARGIN, from_top, to_top + BOX_HEIGHT, -beside),
+            // The target is elsewhere in the same column, so curve around the boxes in between.
             (0, _) => curve([right, right + BEND, right + BEND, right]),
+            // The target is in a column to the left.
             _ => curve([from_left, from_left - BEND, to_right + BEND, to_right]),
         };
         Arrow { path, x, y, label, to: Page::Lock(lock.to_vec()), is_caught: false }

@@ -30,18 +30,21 @@ impl<T: 'static> Feed<T> {
             count: Cell::new(0),
             made: Event::default(),
         });
-        let own = Rc::clone(&feed);
+
+        let producer = Rc::clone(&feed);
         spawn(async move {
-            let mut held = Instant::now();
+            let mut last_subscribed_at = Instant::now();
             loop {
-                own.newest.replace(Some(Rc::new(make().await)));
-                own.count.set(own.count.get() + 1);
-                own.made.notify(usize::MAX);
+                let value = Rc::new(make().await);
+                producer.newest.replace(Some(value));
+                producer.count.set(producer.count.get() + 1);
+                producer.made.notify(usize::MAX);
 
                 // Every reference other than this task's own is a subscriber.
-                if Rc::strong_count(&own) > 1 {
-                    held = Instant::now();
-                } else if held.elapsed() >= linger() {
+                let has_subscribers = Rc::strong_count(&producer) > 1;
+                if has_subscribers {
+                    last_subscribed_at = Instant::now();
+                } else if last_subscribed_at.elapsed() >= linger() {
                     break;
                 }
             }

@@ -40,32 +40,36 @@ impl History {
     /// Starts to record with the rights of `gateway`, which must include all names.
     pub fn record(gateway: Rc<Gateway>) -> Rc<History> {
         let history = Rc::<History>::default();
-        let own = Rc::clone(&history);
-        spawn(async move {
-            let facts = loop {
-                sleep(RECORD_EVERY).await;
-                if let Ok(serving) = gateway.serving() {
-                    break Arc::clone(&serving.facts);
-                }
-            };
-
-            let mut poller = Poller::new(Rc::clone(&gateway), facts, VecDeque::new());
-            let mut depths_due = Instant::now();
-            loop {
-                let overview = poller.take().await;
-                own.samples.replace(overview.history.clone());
-
-                let began = Instant::now();
-                if began >= depths_due {
-                    let recorded = own.record_depths(&gateway, &overview).await;
-                    if recorded.is_some() {
-                        depths_due = began + began.elapsed() * WORK_ONE_IN;
-                    }
-                }
-                sleep(RECORD_EVERY).await;
-            }
-        });
+        spawn(Rc::clone(&history).record_forever(gateway));
         history
+    }
+
+    /// Samples the counters and the queues' depths, with a pause of [`RECORD_EVERY`] in between.
+    async fn record_forever(self: Rc<History>, gateway: Rc<Gateway>) {
+        // Wait until the node has started.
+        let facts = loop {
+            sleep(RECORD_EVERY).await;
+            if let Ok(serving) = gateway.serving() {
+                break Arc::clone(&serving.facts);
+            }
+        };
+
+        let mut poller = Poller::new(Rc::clone(&gateway), facts, VecDeque::new());
+        let mut depths_due = Instant::now();
+        loop {
+            let overview = poller.take().await;
+            self.samples.replace(overview.history.clone());
+
+            // The longer it takes to list the queues, the later the next listing is due.
+            let began = Instant::now();
+            if began >= depths_due {
+                let is_recorded = self.record_depths(&gateway, &overview).await.is_some();
+                if is_recorded {
+                    depths_due = began + began.elapsed() * WORK_ONE_IN;
+                }
+            }
+            sleep(RECORD_EVERY).await;
+        }
     }
 
     /// The recorded counters, oldest first.
@@ -110,35 +114,36 @@ impl History {
         all
     }
 
-    /// Returns `None` if the queues cannot be listed.
+    /// Adds the current depths of the deepest queues and subscriptions to the history. Returns
+    /// `None` if the queues cannot be listed.
     async fn record_depths(&self, gateway: &Gateway, overview: &Overview) -> Option<()> {
+        // A shard without a leader cannot list its queues.
         let shards = overview.led_shards();
         if shards.len() < overview.layout.count() as usize {
             return None;
         }
 
-        let mut all = Vec::new();
+        // List the queues, deepest first, unless the counters show that all are empty.
+        let mut queues = Vec::new();
         let mut by_name = BTreeMap::new();
         if overview.led("messages_ready") + overview.led("messages_in_flight") > 0 {
             let client = gateway.client().await.ok()?;
-            all = client.topics().summaries_in("", shards, NAMES_LISTED_MAX).await.ok()?;
-            all.sort_by_key(|it| Reverse(it.total.ready + it.total.in_flight));
-            by_name.extend(self.of_subscriptions(&client, &all).await);
+            queues = client.topics().summaries_in("", shards, NAMES_LISTED_MAX).await.ok()?;
+            queues.sort_by_key(|it| Reverse(it.total.ready + it.total.in_flight));
+            by_name.extend(self.of_subscriptions(&client, &queues).await);
         }
+        let is_listing_cut = queues.len() >= NAMES_LISTED_MAX;
 
-        let is_cut = all.len() >= NAMES_LISTED_MAX;
+        // Empty queues need no entry: in a whole record, a queue without one was empty.
         let depth = |it: &Summary| [it.total.ready, it.total.in_flight];
-        all.retain(|it| depth(it) != [0; 2]);
-        let deepest = all.iter().take(DEPTHS_RECORDED_MAX);
+        queues.retain(|it| depth(it) != [0, 0]);
+        let deepest = queues.iter().take(DEPTHS_RECORDED_MAX);
         by_name.extend(deepest.map(|it| (self.key(&it.name, None), depth(it))));
+        let is_whole = !is_listing_cut && queues.len() <= DEPTHS_RECORDED_MAX;
 
         let mut depths = self.depths.borrow_mut();
         depths.retain(|it| it.at.elapsed() <= HISTORY_MAX);
-        depths.push_back(Depths {
-            at: Instant::now(),
-            by_name,
-            is_whole: !is_cut && all.len() <= DEPTHS_RECORDED_MAX,
-        });
+        depths.push_back(Depths { at: Instant::now(), by_name, is_whole });
         Some(())
     }
 }

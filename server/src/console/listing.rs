@@ -74,27 +74,32 @@ impl Listing {
     /// Creates the table of this page's `rows`, out of `count`. The titles of the `sortable`
     /// columns are links.
     pub fn table(&self, list: &List<'_>, rows: Vec<Vec<Cell>>, count: usize) -> Card {
-        let skipped = self.skipped_of(count);
-        let first = skipped * ROWS_MAX;
-        let place =
-            format!("{} to {} of {}.", first + 1, first + rows.len(), show::count(count as u64));
+        let pages_before = self.skipped_of(count);
+        let rows_before = pages_before * ROWS_MAX;
+        let last_row = rows_before + rows.len();
+
+        // The note gives the order and, if there are several pages, this page's range of rows.
+        let range = format!("{} to {last_row} of {}.", rows_before + 1, show::count(count as u64));
         let order = match list.sortable.contains(&&self.sort[..]) {
             true => format!("Sorted by {}.", self.sort.to_lowercase()),
             false => String::from(list.order),
         };
-        let note = if count > ROWS_MAX { format!("{place} {order}") } else { order };
+        let note = if count > ROWS_MAX { format!("{range} {order}") } else { order };
 
-        let sorted_by = |column: &&str| {
+        // A sortable column links to the first page of the same search, sorted by that column.
+        let sort_link = |column: &&str| {
             let sorted =
                 Listing { search: self.search.clone(), sort: String::from(*column), skipped: 0 };
             list.sortable.contains(column).then(|| (list.page)(sorted).href())
         };
-        let to = |text, skipped| Link::new(text, (list.page)(Listing { skipped, ..self.clone() }));
-        let previous = skipped.checked_sub(1).map(|it| to("Previous", it));
-        let next = (first + rows.len() < count).then(|| to("Next", skipped + 1));
+
+        let page_link =
+            |text, skipped| Link::new(text, (list.page)(Listing { skipped, ..self.clone() }));
+        let previous = (pages_before > 0).then(|| page_link("Previous", pages_before - 1));
+        let next = (last_row < count).then(|| page_link("Next", pages_before + 1));
 
         Card::whole_table(list.title, list.columns, rows)
-            .column_links(list.columns.iter().map(sorted_by).collect())
+            .column_links(list.columns.iter().map(sort_link).collect())
             .links(previous.into_iter().chain(next).collect())
             .note(note)
     }

@@ -243,6 +243,7 @@ fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Rendered>>, Problem> 
         return Ok(feed);
     }
 
+    // Forget the feeds that have ended, so that they do not count towards the limit.
     pages.retain(|_, feed| feed.strong_count() > 0);
     if pages.len() >= PAGES_MAX {
         return Err(too_many());
@@ -252,21 +253,22 @@ fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Rendered>>, Problem> 
     let gateway = Rc::clone(&console.gateway);
     let settings = Rc::clone(&console.settings);
     let mut renderer = Renderer::new(gateway, settings, &console.history, page.clone());
-    let asks = page.asks_shards();
+    let asks_shards = page.asks_shards();
 
-    let mut seen = 0;
-    let mut rest = Duration::ZERO;
+    let mut overviews_seen = 0;
+    let mut pause = Duration::ZERO;
     let feed = Feed::start(
         || PAGE_LINGER,
         async move || {
-            future::zip(sleep(rest), overviews.after(&mut seen)).await;
+            // Wait for both the end of the pause and a new overview.
+            future::zip(sleep(pause), overviews.after(&mut overviews_seen)).await;
 
             let began = Instant::now();
             let html = renderer.render(&*overviews.newest().await).await.to_string();
 
-            // The slower a page's queries are, the longer it rests before the next rendering.
-            if asks {
-                rest = (began.elapsed() * PAGE_REST_FACTOR).clamp(PAGE_EVERY, LIST_WITHIN);
+            // The slower a page's queries are, the longer it pauses before the next rendering.
+            if asks_shards {
+                pause = (began.elapsed() * PAGE_REST_FACTOR).clamp(PAGE_EVERY, LIST_WITHIN);
             }
             Rendered { event: events::event("sheet", &html), html }
         },

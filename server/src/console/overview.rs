@@ -118,6 +118,8 @@ impl Poller {
         Poller { gateway, facts, before: None, history, changes: VecDeque::new() }
     }
 
+    /// Polls all nodes and returns a new overview. Every call but the first waits for
+    /// [`OVERVIEW_EVERY`] beforehand.
     pub async fn take(&mut self) -> Overview {
         if self.before.is_some() {
             sleep(OVERVIEW_EVERY).await;
@@ -131,21 +133,16 @@ impl Poller {
 
         // Keep the previous histograms if an engine did not answer. A partial sum would cause a
         // spike when it answers again.
-        let is_whole = gathered.engines.len() == self.facts.engines as usize;
+        let has_all_engines = gathered.engines.len() == self.facts.engines as usize;
         let distributions = match self.history.back() {
-            Some(previous) if !is_whole => previous.distributions.clone(),
+            Some(previous) if !has_all_engines => previous.distributions.clone(),
             _ => distributions,
         };
         let counts = nodes.iter().map(|(node, details)| (*node, details.counts)).collect();
         thin(&mut self.history, at, |sample| sample.at);
         self.history.push_back(Rc::new(Sample { at, distributions, counts }));
 
-        if let Some(before) = self.before.replace(view.clone()) {
-            for change in changes(&before, &view) {
-                self.changes.push_front((at, change));
-            }
-            self.changes.truncate(CHANGES_MAX);
-        }
+        self.record_changes(at, &view);
 
         let health = Health::of(&view, &growth, &nodes);
         let event = events::event("health", &health.to_string());
@@ -164,6 +161,15 @@ impl Poller {
             health,
             event,
         }
+    }
+
+    /// Adds the differences between the previous poll's view and `view` to the recent changes.
+    fn record_changes(&mut self, at: Instant, view: &View) {
+        let Some(before) = self.before.replace(view.clone()) else { return };
+        for change in changes(&before, view) {
+            self.changes.push_front((at, change));
+        }
+        self.changes.truncate(CHANGES_MAX);
     }
 
     /// Fetches the status of all nodes on a blocking thread. If that thread cannot be started,
@@ -251,16 +257,16 @@ impl Health {
             (State::NoLeader, "No leader at the moment"),
             (State::Degraded, "Available, with replicas missing"),
         ] {
-            let those = view.groups_in_state(state);
-            if !those.is_empty() {
-                troubles.push(format!("{what}: {}.", groups(&those)));
+            let affected = view.groups_in_state(state);
+            if !affected.is_empty() {
+                troubles.push(format!("{what}: {}.", groups(&affected)));
             }
         }
 
-        for (group, nodes) in &growth.diverged {
-            let nodes = format_ranges(nodes);
+        for (group, diverged) in &growth.diverged {
+            let diverged = format_ranges(diverged);
             let shard = groups(&[*group]);
-            troubles.push(format!("The state of {shard} has diverged on nodes {nodes}."));
+            troubles.push(format!("The state of {shard} has diverged on nodes {diverged}."));
         }
 
         for revert in growth.reverts(view) {
@@ -339,6 +345,7 @@ fn probe_nodes(
     (View::new(topology, &probes), growth, details.collect())
 }
 
+/// Describes how the nodes and the leaders differ between two views.
 fn changes(before: &View, now: &View) -> Vec<String> {
     let mut changes = Vec::new();
     for node in &now.nodes {
@@ -356,39 +363,27 @@ fn changes(before: &View, now: &View) -> Vec<String> {
     let gone = before.nodes.iter().filter(|node| now.node(node.id).is_none());
     changes.extend(gone.map(|node| format!("Node {} left", node.id)));
 
-    let mut leaders = BTreeMap::<_, Vec<u32>>::new();
-    for (_, group) in before.groups.iter().zip(&now.groups).filter(|(a, b)| a.leader != b.leader) {
-        leaders.entry(group.leader).or_default().push(group.group);
+    // Report one change for each new leader, with all the groups that it took over.
+    let mut by_new_leader = BTreeMap::<_, Vec<u32>>::new();
+    for (old, new) in before.groups.iter().zip(&now.groups) {
+        if old.leader != new.leader {
+            by_new_leader.entry(new.leader).or_default().push(new.group);
+        }
     }
-    changes.extend(leaders.into_iter().map(|(leader, those)| match leader {
-        Some(node) => format!("Node {node} leads {}", groups(&those)),
-        None => format!("No leader for {}", groups(&those)),
+    changes.extend(by_new_leader.into_iter().map(|(leader, affected)| match leader {
+        Some(node) => format!("Node {node} leads {}", groups(&affected)),
+        None => format!("No leader for {}", groups(&affected)),
     }));
     changes
 }
 
 impl NodeDetails {
+    /// Extracts the details from a node's `/status` document. `address` is its advertised address.
     fn of(status: &Value, address: &str) -> NodeDetails {
-        let number = |value: &Value| value.as_u64().unwrap_or_default();
-        let sum = |list: &str, at: &str| -> u64 {
-            rows(status, list).filter_map(|row| row.pointer(at)).map(number).sum()
+        let sum = |list: &str, pointer: &str| -> u64 {
+            rows(status, list).filter_map(|row| row.pointer(pointer)).map(number).sum()
         };
-
-        let mut led = BTreeMap::new();
-        let mut lags = BTreeMap::new();
-        for group in rows(status, "groups").filter(|group| group["serves"] == true) {
-            let parts = ["machine", "copies"].into_iter().filter_map(|it| group[it].as_object());
-            for (name, value) in parts.flatten() {
-                *led.entry(name.clone()).or_default() += number(value);
-            }
-
-            for peer in rows(group, "peers") {
-                let lag = number(&group["commit"]).saturating_sub(number(&peer["match_index"]));
-                lags.insert((number(&group["group"]) as u32, number(&peer["node"]) as u32), lag);
-            }
-        }
-
-        let wal = |journal: &Value| {
+        let wal_bytes = |journal: &Value| {
             let segments = number(&journal["segments_live"]) + number(&journal["segments_free"]);
             segments * number(&journal["segment_bytes"])
         };
@@ -403,15 +398,15 @@ impl NodeDetails {
                 None | Some("open") => "http",
                 Some(_) => "https",
             },
-            damaged_files: status["scrub"]["damaged_files"].as_u64().unwrap_or(0),
+            damaged_files: number(&status["scrub"]["damaged_files"]),
             shortage: status["resources"]["shortage"].as_str().map(String::from),
             connections: sum("cores", "/connections"),
-            wal_bytes: rows(status, "journals").map(wal).sum(),
+            wal_bytes: rows(status, "journals").map(wal_bytes).sum(),
             queue_file_bytes: sum("groups", "/pages/file_bytes"),
             disk_free_bytes: status["disk_free_bytes"].as_u64(),
             memory_bytes: status["resident_anon_bytes"].as_u64(),
-            lags,
-            led,
+            lags: follower_lags(status),
+            led: led_counters(status),
             // The counts are in the order of the variants of `Counted`.
             counts: [
                 sum("cores", "/frames_in/lock"),
@@ -424,6 +419,40 @@ impl NodeDetails {
             ],
         }
     }
+}
+
+/// Sums each counter of the state machines and of near-cache tracking over the groups that a node
+/// leads.
+fn led_counters(status: &Value) -> BTreeMap<String, u64> {
+    let mut sums = BTreeMap::new();
+    for group in led_groups(status) {
+        let sections = ["machine", "copies"].into_iter().filter_map(|it| group[it].as_object());
+        for (name, value) in sections.flatten() {
+            *sums.entry(name.clone()).or_default() += number(value);
+        }
+    }
+    sums
+}
+
+/// Returns the number of committed entries that each follower lacks, by group and follower.
+fn follower_lags(status: &Value) -> BTreeMap<(u32, u32), u64> {
+    let mut lags = BTreeMap::new();
+    for group in led_groups(status) {
+        for peer in rows(group, "peers") {
+            let lag = number(&group["commit"]).saturating_sub(number(&peer["match_index"]));
+            lags.insert((number(&group["group"]) as u32, number(&peer["node"]) as u32), lag);
+        }
+    }
+    lags
+}
+
+fn led_groups(status: &Value) -> impl Iterator<Item = &Value> {
+    rows(status, "groups").filter(|group| group["serves"] == true)
+}
+
+/// Reads a number of a status document. A missing number counts as 0.
+fn number(value: &Value) -> u64 {
+    value.as_u64().unwrap_or_default()
 }
 
 fn rows<'a>(of: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {

@@ -55,32 +55,33 @@ impl Page {
     /// Parses a page's URL. Lock, queue and key names are passed in the query string, because a
     /// browser would resolve a name such as `..` in a path.
     pub fn read(path: &str, query: &str) -> Option<Page> {
+        // A missing parameter is empty. One that is too long is `None`, and makes the URL invalid.
         let given = |key: &str| {
             let value = query.split('&').find_map(|it| it.strip_prefix(key)?.strip_prefix('='));
             let value = value.unwrap_or_default().replace('+', " ");
             let value: Vec<u8> = percent_encoding::percent_decode_str(&value).collect();
             (value.len() <= NAME_BYTES_MAX).then_some(value)
         };
-        let name = || given("name").filter(|name| !name.is_empty());
+        let required = |key: &str| given(key).filter(|value| !value.is_empty());
 
         Some(match path {
             "cluster" => Page::Cluster,
             "locks" => Page::Locks(Listing::read(given)?),
-            "lock" => Page::Lock(name()?),
+            "lock" => Page::Lock(required("name")?),
             "graph" => Page::Graph,
             "queues" => Page::Queues(Listing::read(given)?),
-            "queue" => Page::Queue(name()?),
-            "subscription" => {
-                Page::Subscription(given("topic").filter(|it| !it.is_empty())?, name()?)
+            "queue" => Page::Queue(required("name")?),
+            "subscription" => Page::Subscription(required("topic")?, required("name")?),
+            "message" => {
+                let queue = required("queue")?;
+                let subscription = given("subscription")?;
+                let subscription = (!subscription.is_empty()).then_some(subscription);
+                let id = str::from_utf8(&given("id")?).ok()?.parse().ok()?;
+                Page::Message(MessageAt { queue, subscription, id })
             }
-            "message" => Page::Message(MessageAt {
-                queue: given("queue").filter(|it| !it.is_empty())?,
-                subscription: Some(given("subscription")?).filter(|it| !it.is_empty()),
-                id: str::from_utf8(&given("id")?).ok()?.parse().ok()?,
-            }),
             "clients" => Page::Clients(Listing::read(given)?),
             "cache" => Page::Cache(given("prefix")?),
-            "line" => Page::Key(name()?),
+            "line" => Page::Key(required("name")?),
             "performance" => Page::Performance,
             "node" => Page::Node,
             _ => return None,

@@ -34,20 +34,21 @@ impl Configured {
     /// Finds the source of each setting. `config` was just loaded from the arguments of this
     /// process.
     pub fn of(config: &Config) -> Configured {
-        let given = Arguments::matches();
+        let arguments = Arguments::matches();
         let values = toml::Table::try_from(config.settings()).expect("settings are plain values");
 
-        let files = FILES.iter().filter_map(|id| {
-            let path = given.try_get_one::<PathBuf>(id).ok()??;
+        // Read the configuration files again, to find out which keys each one sets.
+        let read_file = |id: &str| {
+            let Ok(Some(path)) = arguments.try_get_one::<PathBuf>(id) else { return None };
             let text = std::fs::read_to_string(path).ok()?;
             Some((path, text.parse::<toml::Table>().ok()?))
-        });
-        let files: Vec<_> = files.collect();
+        };
+        let files: Vec<_> = FILES.into_iter().filter_map(read_file).collect();
 
         let setting = |argument: &clap::Arg| {
             let key = String::from(argument.get_long()?);
             let file = files.iter().find(|(_, file)| file.contains_key(&key));
-            let source = match (given.value_source(argument.get_id().as_str()), file) {
+            let source = match (arguments.value_source(argument.get_id().as_str()), file) {
                 (Some(ValueSource::CommandLine), _) => Source::Flag,
                 (Some(ValueSource::EnvVariable), _) => {
                     Source::Environment(argument.get_env()?.to_string_lossy().into_owned())
@@ -55,12 +56,15 @@ impl Configured {
                 (_, Some((path, _))) => Source::File(PathBuf::clone(path)),
                 _ => Source::Default,
             };
+
+            // Show a string without the quotes of TOML.
             let value = values
                 .get(&key)
                 .map(|value| value.as_str().map_or(value.to_string(), String::from));
             Some(Setting { key, value, source })
         };
 
+        // A throwaway command lists the command-line option of every setting.
         let all = <Settings as clap::Args>::augment_args(clap::Command::new("settings"));
         let settings = all.get_arguments().filter_map(setting).collect();
         Configured { config: config.clone(), settings }
@@ -91,6 +95,7 @@ impl Configured {
             "wal" => facts.writer.into(),
             "segment-size" => segment.to_string(),
             "segments-max" => segments.to_string(),
+            // The setting is per shard, but the cluster stores the total.
             "cache-size" => match overview.cache_total_bytes {
                 Some(total) => Bytes(total / u64::from(shards)).to_string(),
                 None => facts.settings.cache_size?.to_string(),

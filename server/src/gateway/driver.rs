@@ -45,17 +45,22 @@ async fn drive(mut driver: AsyncFd<Driver>) {
             is_readable = true;
         }
 
-        let Some(rest) = driver.get_mut().turn(context.waker(), is_readable) else {
+        let Some(until_next_timer) = driver.get_mut().turn(context.waker(), is_readable) else {
+            // The client has stopped.
             return Poll::Ready(());
         };
 
         // Reset the timer only if it has fired or would fire too late. Firing early costs one idle
         // iteration, which is cheaper than a reset in every iteration.
-        let due = Instant::now() + rest;
+        let due = Instant::now() + until_next_timer;
         if timer.is_elapsed() || due < timer.deadline() {
             timer.as_mut().reset(due);
         }
-        if timer.as_mut().poll(context).is_ready() {
+
+        // Polling the timer registers the waker. A timer that has already fired registers none, so
+        // schedule the next iteration directly.
+        let has_fired = timer.as_mut().poll(context).is_ready();
+        if has_fired {
             context.waker().wake_by_ref();
         }
         Poll::Pending

@@ -18,6 +18,8 @@ use wire::Code;
 /// The idle time after which a stream sends a keep-alive. That prevents proxy timeouts, and detects
 /// a disconnected reader.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// A keep-alive is an empty comment, which readers of server-sent events ignore.
+const KEEP_ALIVE: &[u8] = b":\n\n";
 /// The media type of a stream.
 pub const MEDIA_TYPE: &str = "text/event-stream";
 
@@ -34,32 +36,58 @@ pub fn stream(
     events: impl stream::Stream<Item = Bytes> + 'static,
     within: Option<Duration>,
 ) -> Result<Answer, Problem> {
-    let Some(slot) = gateway.share.stream() else {
+    let Some(permit) = gateway.share.stream() else {
         let why = format!(
             "this node is at its limit of {STREAMS_MAX} event streams, or the caller at its share of them. Use another node"
         );
         return Err(Problem::of(Code::Busy, why));
     };
 
-    let until = within.and_then(|span| Instant::now().checked_add(span));
-    let state = (Box::pin(events), Rc::clone(gateway), slot);
-    let pieces = stream::unfold(state, move |mut state| async move {
-        let left = until.map_or(SILENCE_MAX, |end| end.saturating_duration_since(Instant::now()));
+    let deadline = within.and_then(|span| Instant::now().checked_add(span));
 
-        // Silence yields a keep-alive comment, or `None` if `until` comes first.
-        let silence = async {
-            sleep(left.min(SILENCE_MAX)).await;
-            Ok((left >= SILENCE_MAX).then_some(Bytes::from_static(b":\n\n")))
-        };
-
-        let (events, gateway, _permit) = &mut state;
-        let next = or(async { Ok(events.next().await) }, silence);
-        let piece = gateway.unless_stopping(next).await.ok()??;
-        (!left.is_zero()).then_some((piece, state))
+    // The stream owns the permit, so it counts towards the limit until it is dropped.
+    let state = (Box::pin(events), Rc::clone(gateway), permit);
+    let pieces = stream::unfold(state, move |(mut events, gateway, permit)| async move {
+        let piece = next_piece(&gateway, &mut events, deadline).await?;
+        Some((piece, (events, gateway, permit)))
     });
 
     let mut answer = respond(StatusCode::OK, MEDIA_TYPE, "").map(|_| Body::stream(pieces));
     // nginx would otherwise buffer the events.
     answer.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     Ok(answer)
+}
+
+/// Waits for the next event, or returns a keep-alive after [`SILENCE_MAX`] without one. Returns
+/// `None` if the stream ends: the events have run out, `deadline` has passed, or the node stops.
+async fn next_piece(
+    gateway: &Gateway,
+    events: &mut (impl stream::Stream<Item = Bytes> + Unpin),
+    deadline: Option<Instant>,
+) -> Option<Bytes> {
+    let time_left = deadline.map(|end| end.saturating_duration_since(Instant::now()));
+    let silence = async {
+        match time_left {
+            // The deadline comes before the next keep-alive, and ends the stream.
+            Some(time_left) if time_left < SILENCE_MAX => {
+                sleep(time_left).await;
+                None
+            }
+            _ => {
+                sleep(SILENCE_MAX).await;
+                Some(Bytes::from_static(KEEP_ALIVE))
+            }
+        }
+    };
+
+    let event_or_silence = async { Ok(or(events.next(), silence).await) };
+    let piece = match gateway.unless_stopping(event_or_silence).await {
+        Ok(piece) => piece,
+        Err(_stopping) => return None,
+    };
+
+    // `or` prefers a ready event to the timer. Without this check, a stream that always has an
+    // event ready would run past its deadline.
+    let was_overdue = time_left == Some(Duration::ZERO);
+    if was_overdue { None } else { piece }
 }

@@ -76,10 +76,15 @@ impl Gateway {
     }
 
     /// Like [`Gateway::topic`], for one of the topic's subscriptions if one is named.
-    pub async fn subscription(&self, name: &[u8], of: Option<&str>) -> Result<Topic, Problem> {
+    pub async fn subscription(
+        &self,
+        name: &[u8],
+        subscription: Option<&str>,
+    ) -> Result<Topic, Problem> {
+        // Check the feature level first, because noticing an upgrade drops the cached handles.
         let delegate = self.delegate_if_upgraded().await?;
 
-        let is_wanted = |it: &&Topic| it.subscription_name() == of.map(str::as_bytes);
+        let is_wanted = |it: &&Topic| it.subscription_name() == subscription.map(str::as_bytes);
         if let Some(topic) = self.topics.borrow().get(name).and_then(|it| it.iter().find(is_wanted))
         {
             return Ok(topic.clone());
@@ -90,13 +95,15 @@ impl Gateway {
             None => self.legacy().await?.client.topic(name),
         };
 
+        // At the limit, drop all cached handles. Later requests create the ones that they need.
         let mut topics = self.topics.borrow_mut();
-        if topics.values().map(Vec::len).sum::<usize>() >= TOPICS_MAX {
+        let handle_count: usize = topics.values().map(Vec::len).sum();
+        if handle_count >= TOPICS_MAX {
             topics.clear();
         }
 
         let mut topic = topic.without_creating();
-        if let Some(subscription) = of {
+        if let Some(subscription) = subscription {
             topic = topic.subscription(subscription);
         }
         topics.entry(name.to_vec()).or_default().push(topic.clone());

@@ -185,6 +185,7 @@ impl From<client::Error> for Problem {
             _ => Problem::of(error.code().unwrap_or(Code::Unavailable), error.to_string()),
         };
 
+        // Add the error's machine-readable detail to the problem document.
         match error.detail() {
             Some(Detail::Version(version)) => problem.and("version", version.to_string().into()),
             Some(Detail::Holder { fence, .. }) => problem.and("fence", fence.to_string().into()),

@@ -11,7 +11,7 @@ use crate::http::{Site, sleep, spawn};
 use crate::security::{Caller, Identity, Standing};
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use wire::Code;
@@ -35,7 +35,7 @@ struct Tenant<T> {
     gateway: Rc<Gateway>,
     state: Rc<T>,
     /// The `Rc` count of `gateway` when it is idle. A higher count means that it is in use.
-    references: usize,
+    idle_references: usize,
     /// The identity, including its rights, with which the gateway was last used.
     identity: Arc<Identity>,
     used: Instant,
@@ -44,7 +44,7 @@ struct Tenant<T> {
 impl<T> Tenant<T> {
     /// True if a request, a stream or a console feed is using this principal's gateway.
     fn is_in_use(&self) -> bool {
-        Rc::strong_count(&self.state) > 1 || Rc::strong_count(&self.gateway) > self.references
+        Rc::strong_count(&self.state) > 1 || Rc::strong_count(&self.gateway) > self.idle_references
     }
 }
 
@@ -68,19 +68,21 @@ impl<T: 'static> Tenants<T> {
         let make = Box::new(make);
         let tenants = Rc::new(Tenants { gateway, anonymous, known: RefCell::default(), make });
 
+        // An open node has only anonymous callers, so there is nothing to sweep.
         if !is_open {
-            let weak = Rc::downgrade(&tenants);
-            spawn(async move {
-                while let Some(tenants) = weak.upgrade() {
-                    tenants.sweep(Instant::now());
-
-                    // The sleeping task must not keep the table alive.
-                    drop(tenants);
-                    sleep(SWEEP_EVERY).await;
-                }
-            });
+            spawn(Self::sweep_until_dropped(Rc::downgrade(&tenants)));
         }
         tenants
+    }
+
+    async fn sweep_until_dropped(weak: Weak<Tenants<T>>) {
+        while let Some(tenants) = weak.upgrade() {
+            tenants.sweep(Instant::now());
+
+            // The sleeping task must not keep the table alive.
+            drop(tenants);
+            sleep(SWEEP_EVERY).await;
+        }
     }
 
     /// Returns the state `T` of the caller's principal, creating it if necessary.
@@ -92,30 +94,34 @@ impl<T: 'static> Tenants<T> {
         }
     }
 
+    /// Returns the state of an authenticated principal. Creates a gateway if the principal has
+    /// none, or has lost a permission since its gateway was last used.
     fn of_principal(&self, identity: &Arc<Identity>) -> Result<Rc<T>, Problem> {
         let mut known = self.known.borrow_mut();
         let principal = identity.principal;
 
         if let Some(tenant) = known.get_mut(&principal) {
-            // A gateway outlasts a change of identity unless the principal has lost a permission.
-            if tenant.identity.generation != identity.generation
-                && identity.rights.include(&tenant.identity.rights)
-            {
-                tenant.identity = Arc::clone(identity);
-            }
-            if tenant.identity.generation == identity.generation {
+            let has_changed = tenant.identity.generation != identity.generation;
+            let has_lost_permission =
+                has_changed && !identity.rights.include(&tenant.identity.rights);
+            if !has_lost_permission {
+                if has_changed {
+                    tenant.identity = Arc::clone(identity);
+                }
                 tenant.used = Instant::now();
                 return Ok(Rc::clone(&tenant.state));
             }
+
+            // Replace the gateway, because it may cache data that the principal may no longer read.
             known.remove(&principal);
         }
 
         // At the limit, the least recently used idle gateway makes room.
-        let most = self.gateway.serving()?.principals_max;
-        if known.len() >= most {
+        let principals_max = self.gateway.serving()?.principals_max;
+        if known.len() >= principals_max {
             let idle = known.iter().filter(|(_, tenant)| !tenant.is_in_use());
             let oldest = idle.min_by_key(|(_, tenant)| tenant.used).map(|(id, _)| *id);
-            let oldest = oldest.ok_or_else(|| too_many(most))?;
+            let oldest = oldest.ok_or_else(|| too_many(principals_max))?;
             known.remove(&oldest);
         }
 
@@ -124,11 +130,12 @@ impl<T: 'static> Tenants<T> {
         let gateway = Rc::new(Gateway::new(site, shared, principal));
         let state = Rc::new((self.make)(Rc::clone(&gateway)));
 
-        let references = Rc::strong_count(&gateway);
+        // `make` may have kept references to the gateway. They do not mean that it is in use.
+        let idle_references = Rc::strong_count(&gateway);
         let tenant = Tenant {
             gateway,
             state: Rc::clone(&state),
-            references,
+            idle_references,
             identity: Arc::clone(identity),
             used: Instant::now(),
         };

@@ -47,7 +47,8 @@ pub async fn converse(
     let guard = &*site.guard;
     let address = tcp.peer_addr().ok();
 
-    let too_late = async {
+    // Complete the TLS handshake, if the client begins one, unless the slot is evicted first.
+    let evicted_early = async {
         let why = slot.evicted().await;
         if why == Evicted::Slow {
             guard.on_handshake_failed(
@@ -58,8 +59,10 @@ pub async fn converse(
         None
     };
     let opened = async { Stream::open(tcp, Some(slot), guard, handshakes).await.ok() };
-    let Some(stream) = or(too_late, opened).await else { return };
+    let Some(stream) = or(evicted_early, opened).await else { return };
 
+    // hyper calls `service` for each request. Through `at_eof`, the service tells the socket
+    // whether the end of input cancels the current request.
     let visitor = &Visitor::new(guard, address, stream.handshake());
     let at_eof = &Cell::new(AtEof::Finish);
     let service = service_fn(|request: Request<Incoming>| {
@@ -71,8 +74,10 @@ pub async fn converse(
             let answer = answer(slot, site, front, visitor, request).await;
             let answer = adapt(answer, visitor, is_event_source);
 
-            at_eof.set(if answer.body().bytes().is_some() { AtEof::Finish } else { AtEof::Cancel });
-            slot.set_answer_bytes(answer.body().bytes().map_or(0, Bytes::len));
+            // A response that is in memory is always sent. A stream ends when the client hangs up.
+            let whole_body = answer.body().bytes();
+            at_eof.set(if whole_body.is_some() { AtEof::Finish } else { AtEof::Cancel });
+            slot.set_answer_bytes(whole_body.map_or(0, Bytes::len));
             Ok::<_, Infallible>(answer.map(|body| Tracked { body, slot: Arc::clone(slot) }))
         })
     });
@@ -83,34 +88,54 @@ pub async fn converse(
 
     // Poll for eviction first, so that a connection that was evicted while idle cannot start
     // another request.
-    let ended =
-        or(async { Err(slot.evicted().await) }, async { Ok((&mut connection).await) }).await;
+    let evicted = async { Ended::Evicted(slot.evicted().await) };
+    let finished = async { Ended::Finished((&mut connection).await) };
+    let ended = or(evicted, finished).await;
     let socket = connection.into_parts().io;
 
-    // hyper has stopped, so any error response is written directly to the stream.
-    let last = match (ended, socket.withheld) {
-        (Err(Evicted::Silent), _) => return,
-        (Err(Evicted::Slow), _) => {
-            let detail = format!("the request headers were not complete within {HEAD_WITHIN:?}");
-            Some(problem(StatusCode::REQUEST_TIMEOUT, Code::DeadlineExceeded, &detail, []))
-        }
-        (Ok(Err(why)), Some(StatusCode::BAD_REQUEST)) => {
+    let last_answer = match ended {
+        // The client sends nothing or reads nothing, so there is no response to wait for.
+        Ended::Evicted(Evicted::Silent) => return,
+        Ended::Evicted(Evicted::Slow) => Some(head_timed_out()),
+        Ended::Finished(result) => socket.withheld.map(|status| head_rejected(status, result)),
+    };
+
+    // A closing connection counts neither as busy nor towards its principal's quota.
+    slot.set_idle();
+    visitor.uncount();
+
+    // Close gracefully, but give up after `LINGER` or on eviction.
+    let closed = async { drop(close(socket.stream, last_answer).await) };
+    let evicted = async { _ = slot.evicted().await };
+    or(or(closed, sleep(LINGER)), evicted).await;
+}
+
+/// The reason why hyper no longer serves a connection.
+enum Ended {
+    Evicted(Evicted),
+    Finished(hyper::Result<()>),
+}
+
+fn head_timed_out() -> Answer {
+    let detail = format!("the request headers were not complete within {HEAD_WITHIN:?}");
+    problem(StatusCode::REQUEST_TIMEOUT, Code::DeadlineExceeded, &detail, [])
+}
+
+/// Builds the problem document that replaces hyper's bodiless response to a malformed or oversized
+/// request head. `status` is that response's status, and `result` is the connection's result.
+fn head_rejected(status: StatusCode, result: hyper::Result<()>) -> Answer {
+    match result {
+        Err(why) if status == StatusCode::BAD_REQUEST => {
             let detail = format!("the request is not valid HTTP/1.1: {why}");
-            Some(problem(StatusCode::BAD_REQUEST, Code::BadFrame, &detail, []))
+            problem(status, Code::BadFrame, &detail, [])
         }
-        (Ok(_), Some(status)) => {
+        _ => {
             let detail = format!(
                 "the request line and headers are limited to {HEAD_BYTES_MAX} bytes and 100 headers"
             );
-            Some(problem(status, Code::TooLarge, &detail, []))
+            problem(status, Code::TooLarge, &detail, [])
         }
-        (Ok(_), None) => None,
-    };
-
-    slot.set_idle();
-    visitor.uncount();
-    let closed = async { drop(close(socket.stream, last).await) };
-    or(or(closed, sleep(LINGER)), async { _ = slot.evicted().await }).await;
+    }
 }
 
 fn asks_to_wait(request: &Request<Incoming>) -> bool {
@@ -139,6 +164,8 @@ fn adapt(answer: Answer, visitor: &Visitor<'_>, is_event_source: bool) -> Answer
     }
 }
 
+/// Identifies the caller and admits one request. Monitoring requests then go to the control thread,
+/// and all others to `front`.
 async fn answer(
     slot: &Slot,
     site: &Site,
@@ -146,8 +173,9 @@ async fn answer(
     visitor: &Visitor<'_>,
     request: Request<Incoming>,
 ) -> Answer {
-    let watched = monitoring::access(request.uri().path());
-    if watched == Some(Access::Public) {
+    // The health probes need neither TLS nor a credential.
+    let monitoring_access = monitoring::access(request.uri().path());
+    if monitoring_access == Some(Access::Public) {
         return site.forward(request.into_parts().0, Caller::ANONYMOUS).await;
     }
 
@@ -157,14 +185,19 @@ async fn answer(
     }
 
     // Monitoring requests use reserved connection slots, so the limit on busy slots does not apply.
-    let slots = || if watched.is_some() { Fill::UNLIMITED } else { site.usage.fill() };
-    let caller =
-        match visitor.identify(request.method(), request.uri().path(), request.headers(), slots) {
-            Ok(caller) => caller,
-            Err(refusal) => return closing(refused(&refusal)),
-        };
+    let slot_fill =
+        || if monitoring_access.is_some() { Fill::UNLIMITED } else { site.usage.fill() };
+    let caller = match visitor.identify(
+        request.method(),
+        request.uri().path(),
+        request.headers(),
+        slot_fill,
+    ) {
+        Ok(caller) => caller,
+        Err(refusal) => return closing(refused(&refusal)),
+    };
 
-    if let Some(access) = watched {
+    if let Some(access) = monitoring_access {
         return match site.guard.permit(&caller, access, request.method(), request.uri().path()) {
             Ok(()) => site.forward(request.into_parts().0, caller).await,
             Err(refusal) => refused(&refusal),
@@ -188,6 +221,7 @@ async fn answer(
     }
 
     let is_safe = request.method().is_safe();
+    // A request with a credential ends early if that credential is revoked or expires.
     let answer = match caller.identity().cloned() {
         None => front(request, caller).await,
         Some(identity) => {
@@ -197,11 +231,12 @@ async fn answer(
 
     // Only a safe request may be refused after it has run, because `Busy` promises no effect.
     let is_large = answer.body().bytes().is_some_and(|bytes| bytes.len() > SMALL_BYTES_MAX);
-    match () {
-        () if is_large && is_safe && slot.is_clogged() => busy(CLOGGED),
-        () if site.is_stopping() => closing(answer),
-        () => answer,
+    if is_large && is_safe && slot.is_clogged() {
+        return busy(CLOGGED);
     }
+
+    // The node may have begun to stop while the request ran.
+    if site.is_stopping() { closing(answer) } else { answer }
 }
 
 /// Marks a response as the last of its connection.
@@ -225,6 +260,8 @@ async fn close(mut stream: Stream, last: Option<Answer>) -> io::Result<()> {
 
     stream.shutdown().await?;
 
+    // Discard input until the client closes. Unread bytes would cause a TCP reset, which could make
+    // the client lose the last response.
     let mut unread = vec![0; HEAD_BYTES_MAX];
     loop {
         let count = stream.read(&mut unread).await?;
@@ -251,22 +288,24 @@ impl hyper::body::Body for Tracked {
         let is_stream = self.body.bytes().is_none();
         let frame = Pin::new(&mut self.body).poll_frame(context);
         if !is_stream {
+            // `converse` has already charged the whole body.
             return frame;
         }
 
         // Charge this piece of the stream to the node's limit on unwritten response bytes. It
         // replaces the charge for the previous piece, because hyper polls for more only when it has
         // written nearly all earlier pieces.
-        let bytes = match &frame {
+        let piece_bytes = match &frame {
             Poll::Ready(Some(Ok(piece))) => piece.data_ref().map_or(0, Bytes::len),
             _ => 0,
         };
-        self.slot.set_answer_bytes(bytes);
+        self.slot.set_answer_bytes(piece_bytes);
 
-        match bytes > SMALL_BYTES_MAX && self.slot.is_clogged() {
-            true => Poll::Ready(Some(Err(io::Error::other(CLOGGED)))),
-            false => frame,
+        // It is too late for an error status, so a large piece can be refused only by an abort.
+        if piece_bytes > SMALL_BYTES_MAX && self.slot.is_clogged() {
+            return Poll::Ready(Some(Err(io::Error::other(CLOGGED))));
         }
+        frame
     }
 
     fn is_end_stream(&self) -> bool {

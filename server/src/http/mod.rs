@@ -137,7 +137,7 @@ impl Port {
         let slots = Slots::new(Arc::clone(&site.usage));
 
         let pages = pages(Arc::clone(&site));
-        let answer = forwarded.serve(|head, caller| {
+        let answer_forwarded = forwarded.serve(|head, caller| {
             if monitoring::access(head.uri.path()).is_none() {
                 return pages(head, caller);
             }
@@ -146,17 +146,20 @@ impl Port {
         });
 
         let threads = &RefCell::new(threads);
-        let http =
+        let accept_http =
             accept("HTTP", &listener, threads, async |_| Some(Role::Http(slots.take().await)));
-        let redis = async {
+        let accept_redis = async {
             let Some((listener, admit)) = &redis else { return std::future::pending().await };
             accept("Redis", listener, threads, async |socket| admit(socket).map(Role::Other)).await;
         };
 
-        or(or(answer, slots.watch()), or(http, redis)).await;
+        // `or` runs the four loops concurrently.
+        or(or(answer_forwarded, slots.watch()), or(accept_http, accept_redis)).await;
     }
 }
 
+/// Accepts connections forever, and assigns each to a gateway thread. A connection is closed if
+/// `admit` returns `None`.
 async fn accept(
     protocol: &str,
     listener: &Async<TcpListener>,
@@ -166,13 +169,13 @@ async fn accept(
     use rustix::net::{SocketFlags, accept_with};
 
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-    let accept = |listener: &TcpListener| Ok(accept_with(listener, flags)?);
+    let accept_one = |listener: &TcpListener| Ok(accept_with(listener, flags)?);
 
-    let mut has_failed = false;
+    let mut is_failing = false;
     loop {
-        match listener.read_with(accept).await {
+        match listener.read_with(accept_one).await {
             Ok(socket) => {
-                has_failed = false;
+                is_failing = false;
                 let socket = TcpStream::from(socket);
                 if let Some(role) = admit(&socket).await {
                     threads.borrow_mut().assign(socket, role);
@@ -185,8 +188,8 @@ async fn accept(
             }
             Err(e) => {
                 // Log only the first of consecutive failures.
-                if !has_failed {
-                    has_failed = true;
+                if !is_failing {
+                    is_failing = true;
                     tracing::warn!(
                         "cannot accept {protocol} connections, which wait in the listen backlog: {e}"
                     );

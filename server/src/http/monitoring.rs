@@ -43,20 +43,23 @@ pub async fn answer(site: &Site, head: &Parts) -> Answer {
     }
 
     let unready = |why: &str| problem(StatusCode::SERVICE_UNAVAILABLE, Code::NotReady, why, []);
-    let Some(site) = site.serving.get() else { return unready(&site.startup.why()) };
-    let gathered = (site.gather)().await;
+    let Some(serving) = site.serving.get() else { return unready(&site.startup.why()) };
+    let gathered = (serving.gather)().await;
 
     match path {
-        "/status" => {
-            respond(StatusCode::OK, "application/json", Report::new(&site.facts, &gathered).json())
-        }
+        "/status" => respond(
+            StatusCode::OK,
+            "application/json",
+            Report::new(&serving.facts, &gathered).json(),
+        ),
         "/metrics" => {
             let accepted = head.headers.get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
             let format = Exposition::accepted(accepted);
-            let text = format.of(metrics::text(&site.facts, &gathered));
+            let text = format.of(metrics::text(&serving.facts, &gathered));
             respond(StatusCode::OK, format.media_type(), text)
         }
-        _ => match gathered.unready(&site.facts) {
+        // The only remaining path is `/readyz`.
+        _ => match gathered.unready(&serving.facts) {
             None => respond(StatusCode::OK, TEXT, "ready\n"),
             Some(why) => unready(&why),
         },

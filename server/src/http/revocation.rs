@@ -30,25 +30,29 @@ pub async fn while_valid(
     answer: impl Future<Output = Answer>,
 ) -> Answer {
     // A waiting request is not cancelled when permissions shrink, because the engine rechecks them.
+    let accepts_any_rights = |_: &Identity| true;
     let cancelled = async {
-        let Refusal { code, detail } = withdrawn(guard, identity, |_| true).await;
+        let Refusal { code, detail } = withdrawn(guard, identity, accepts_any_rights).await;
         let detail = format!("{detail}. The request was in progress, and may have had an effect");
         refused(&Refusal { code, detail })
     };
     let answer = or(answer, cancelled).await;
-    if answer.body().bytes().is_some() {
+
+    let is_stream = answer.body().bytes().is_none();
+    if !is_stream {
         return answer;
     }
 
     // An event stream can report the refusal as its last event. Any other stream is aborted.
-    let has_events = answer.headers().get(CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
+    let is_event_stream =
+        answer.headers().get(CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
     let guard = Arc::clone(guard);
     let identity = Arc::clone(identity);
     answer.map(|body| {
         body.until(async move {
-            let Refusal { code, detail } =
-                withdrawn(&guard, &identity, |now| now.rights.include(&identity.rights)).await;
-            if !has_events {
+            let has_all_rights = |current: &Identity| current.rights.include(&identity.rights);
+            let Refusal { code, detail } = withdrawn(&guard, &identity, has_all_rights).await;
+            if !is_event_stream {
                 return Err(io::Error::other(detail));
             }
 

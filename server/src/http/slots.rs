@@ -142,7 +142,12 @@ impl Slots {
             // Listen before evicting, so that the notification of the freed slot is not missed.
             let freed = self.usage.freed.listen();
             let has_evicted = self.evict();
-            if has_evicted { freed.await } else { sleep(FULL_RETRY).await }
+            if has_evicted {
+                freed.await;
+            } else {
+                // No connection has been idle for long enough yet.
+                sleep(FULL_RETRY).await;
+            }
         }
         self.usage.taken.fetch_add(1, SeqCst);
 
@@ -164,12 +169,15 @@ impl Slots {
     fn evict(&self) -> bool {
         let mut candidates = self.candidates.borrow_mut();
         if candidates.is_empty() {
-            let idle =
-                |slot: &Weak<Slot>| Some((slot.upgrade()?.state().idle_since?, slot.clone()));
-            candidates.extend(self.all.borrow().iter().filter_map(idle));
+            let as_candidate = |slot: &Weak<Slot>| {
+                let idle_since = slot.upgrade()?.state().idle_since?;
+                Some((idle_since, slot.clone()))
+            };
+            candidates.extend(self.all.borrow().iter().filter_map(as_candidate));
             candidates.sort_unstable_by_key(|(since, _)| Reverse(*since));
         }
 
+        // Take candidates from the end, where the longest idle one is, until one is too recent.
         while let Some((since, slot)) = candidates.pop_if(|(since, _)| since.elapsed() >= GRACE) {
             let Some(slot) = slot.upgrade() else { continue };
 

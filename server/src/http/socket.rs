@@ -81,6 +81,7 @@ impl<'a> Socket<'a> {
     /// Checks for the end of input without blocking. Fails with `ConnectionAborted` if the input
     /// has ended and `at_eof` calls for cancelling the request.
     fn check_hang_up(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        // Skip the check if the response is sent in any case, or if the buffer is still in use.
         let at_eof = self.at_eof.get();
         if at_eof == AtEof::Finish || !self.unread.is_empty() {
             return Ok(());
@@ -95,11 +96,17 @@ impl<'a> Socket<'a> {
             // The check read data instead of the end of input. Wake the task, because hyper may be
             // waiting for that data.
             cx.waker().wake_by_ref();
-        } else if at_eof == AtEof::Cancel || self.read_at.elapsed() > HALF_CLOSE_WITHIN {
-            return Err(ErrorKind::ConnectionAborted.into());
-        } else {
-            self.at_eof.set(AtEof::Finish);
+            return Ok(());
         }
+
+        // The input has ended.
+        let is_hang_up = at_eof == AtEof::Cancel || self.read_at.elapsed() > HALF_CLOSE_WITHIN;
+        if is_hang_up {
+            return Err(ErrorKind::ConnectionAborted.into());
+        }
+
+        // Remember the half-close, or a later check would mistake it for a late end of input.
+        self.at_eof.set(AtEof::Finish);
         Ok(())
     }
 }

@@ -85,19 +85,22 @@ impl Stream {
     ) -> io::Result<Stream> {
         let mut first = [0];
         let peeked = tcp.peek(&mut first).await?;
-        if peeked == 0 || first != [tls::HANDSHAKE_RECORD] {
+        let begins_tls = peeked > 0 && first == [tls::HANDSHAKE_RECORD];
+        if !begins_tls {
             return Ok(Stream { tcp, tls: None });
         }
+
+        // Start the time limit for the handshake.
         if let Some(slot) = slot {
             slot.on_read();
         }
 
-        let shaken = async {
+        let handshake = async {
             let security = guard.tls().ok_or_else(|| io::Error::other(NO_TLS))?;
             let mut tls = Tls::new(security.accept_http());
             tls.handshake(&mut tcp, security, handshakes).await.map(|()| tls)
         };
-        match shaken.await {
+        match handshake.await {
             Ok(tls) => {
                 guard.on_handshake();
                 if let Some(slot) = slot {
@@ -168,11 +171,12 @@ impl Tls {
         })
     }
 
+    /// Exchanges TLS records until the handshake is complete. `limiter` paces their processing.
     async fn handshake(
         &mut self,
         tcp: &mut TcpStream,
         security: &Security,
-        turns: &Handshakes,
+        limiter: &Handshakes,
     ) -> io::Result<()> {
         let mut buffer = vec![0; READ_BYTES];
         while self.session.is_handshaking() {
@@ -187,7 +191,7 @@ impl Tls {
                 self.outcome = security.handshake(&self.session);
                 received
             };
-            let received = turns.run(step).await;
+            let received = limiter.run(step).await;
 
             // Send even after an error, so that the client receives the TLS alert.
             let sent = poll_fn(|context| self.poll_send(tcp, context)).await;
@@ -229,6 +233,7 @@ impl AsyncRead for Stream {
         let Stream { tcp, tls } = self.get_mut();
         let Some(tls) = tls else { return Pin::new(tcp).poll_read(cx, out) };
 
+        // Read until there is plaintext. One read may contain only a part of a TLS record.
         while tls.received.is_empty() && !tls.session.is_closed() {
             let mut buffer = [std::mem::MaybeUninit::uninit(); READ_BYTES];
             let mut buffer = ReadBuf::uninit(&mut buffer);
@@ -243,6 +248,7 @@ impl AsyncRead for Stream {
             tls.receive(buffer.filled())?;
         }
 
+        // At the end of input, there is nothing to copy, which is how the caller learns of it.
         let count = tls.received.len().min(out.remaining());
         out.put_slice(&tls.received[..count]);
         tls.received.drain(..count);

@@ -82,27 +82,28 @@ impl Threads {
         assert!(is_queued, "a gateway thread never ends");
     }
 
+    /// Starts another gateway thread, and waits until its runtime is built.
     fn add(&mut self) -> io::Result<()> {
         let site = Arc::clone(&self.site);
         let make_front = Arc::clone(&self.make_front);
         let (queue, accepted) = async_channel::unbounded();
-        let (report, started) = mpsc::channel();
 
+        // The thread sends an error if it fails to start, and otherwise closes the channel.
+        let (error_sender, start_error) = mpsc::channel();
         let run = move || {
             let runtime =
                 Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
             match runtime {
                 Ok(runtime) => {
-                    drop(report);
+                    drop(error_sender);
                     runtime.block_on(serve(site, make_front, accepted));
                 }
-                Err(why) => report.send(why).expect("the starting thread waits"),
+                Err(why) => error_sender.send(why).expect("the starting thread waits"),
             }
         };
         std::thread::Builder::new().name("tercet-gateway".into()).spawn(run)?;
 
-        // The thread sends an error if it fails to start, and otherwise closes the channel.
-        if let Ok(why) = started.recv() {
+        if let Ok(why) = start_error.recv() {
             return Err(why);
         }
 
@@ -117,6 +118,7 @@ impl Thread {
     }
 }
 
+/// Runs a gateway thread's main task, which spawns a task for each assigned connection.
 async fn serve(site: Arc<Site>, make_front: MakeFront, accepted: Receiver<Accepted>) {
     let shared = Rc::new((make_front(Arc::clone(&site)), Rc::new(Handshakes::default())));
 
@@ -132,7 +134,9 @@ async fn serve(site: Arc<Site>, make_front: MakeFront, accepted: Receiver<Accept
                 (Ok(stream), Role::Http(slot)) => {
                     converse(stream, &slot, &site, front, handshakes).await
                 }
-                (Ok(stream), Role::Other(serve)) => serve(stream, Rc::clone(handshakes)).await,
+                (Ok(stream), Role::Other(conversation)) => {
+                    conversation(stream, Rc::clone(handshakes)).await
+                }
                 (Err(why), _) => {
                     tracing::debug!("cannot watch a connection, so it is closed: {why}")
                 }
@@ -140,6 +144,8 @@ async fn serve(site: Arc<Site>, make_front: MakeFront, accepted: Receiver<Accept
         });
     }
 
+    // The queue has closed. Never return, because that would drop the gateways and the connections
+    // that are still open.
     std::future::pending().await
 }
 

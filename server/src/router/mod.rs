@@ -77,6 +77,7 @@ impl Router {
         answer
     }
 
+    /// Passes a request to the API, the console's login or the console's pages.
     async fn dispatch(
         &self,
         head: Parts,
@@ -92,13 +93,20 @@ impl Router {
             return self.apis.answer(head, body, caller).await;
         }
 
+        // An open node has no TLS, and therefore no login.
         if guard.tls().is_some() && (path == login::LOGIN || path == login::LOGOUT) {
-            let methods: &[Method] =
-                if path == login::LOGIN { &[Method::POST, Method::GET] } else { &[Method::POST] };
             let answer = Box::pin(login::answer(guard, caller, &head, body)).await;
-            return answer.unwrap_or_else(|| Ok(api::other_method(&head, methods)));
+            if let Some(answer) = answer {
+                return answer;
+            }
+
+            // The path does not support the request's method.
+            let supported: &[Method] =
+                if path == login::LOGIN { &[Method::POST, Method::GET] } else { &[Method::POST] };
+            return Ok(api::other_method(&head, supported));
         }
 
+        // The console's pages are read-only, and are computed on the control thread.
         if !matches!(head.method, Method::GET | Method::HEAD) {
             return Ok(api::other_method(&head, [&Method::GET]));
         }

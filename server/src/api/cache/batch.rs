@@ -94,6 +94,7 @@ impl Write {
         use Op::{Check, Delete, Increment, Put, Touch};
 
         let if_absent = self.if_absent == Some(true);
+        // Each optional field: its name, whether it is set, and the operations that use it.
         let members: [(&str, bool, &[Op]); 6] = [
             ("value", self.value.is_some(), &[Put]),
             ("encoding", self.encoding.is_some(), &[Put]),
@@ -157,7 +158,7 @@ impl Write {
     }
 }
 
-/// Validates the writes, and takes the value out of each.
+/// Validates the writes, and takes the decoded value out of each. It is empty except for a put.
 fn take_values(writes: &mut [Write]) -> Result<Vec<Vec<u8>>, Problem> {
     if !(1..=BATCH_WRITES_MAX).contains(&writes.len()) {
         let why = format!("writes must have 1 to {BATCH_WRITES_MAX} items; got {}", writes.len());
@@ -195,7 +196,9 @@ async fn batch(
     let mut writes = body.writes;
     let mut guard = Guard::parse(it.lock.as_deref(), it.fence)?;
     let values = take_values(&mut writes)?;
-    if guard.is_some() && !writes.iter().any(|write| matches!(write.op, Op::Put | Op::Delete)) {
+
+    let can_carry_guard = |write: &Write| matches!(write.op, Op::Put | Op::Delete);
+    if guard.is_some() && !writes.iter().any(can_carry_guard) {
         return Err(Problem::invalid(
             "Tercet-Lock can guard only a batch with a put or a delete. Add one",
         ));

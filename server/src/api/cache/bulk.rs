@@ -83,24 +83,27 @@ async fn get_many(
     };
 
     // Keys with the same tag are read together, as one snapshot.
-    let mut by_tag = BTreeMap::<&[u8], Vec<usize>>::new();
-    for (at, key) in keys.iter().enumerate() {
-        by_tag.entry(wire::name::tag(&key.0)).or_default().push(at);
+    let mut indexes_by_tag = BTreeMap::<&[u8], Vec<usize>>::new();
+    for (index, key) in keys.iter().enumerate() {
+        indexes_by_tag.entry(wire::name::tag(&key.0)).or_default().push(index);
     }
 
+    // Start one read per tag before awaiting any.
     let cache = ctx.gateway.client().await?.cache();
-    let read = |places: &Vec<usize>| cache.read(places.iter().map(|at| &keys[*at].0), freshness);
-    let reads: Vec<_> = by_tag.values().map(read).collect();
+    let start_read =
+        |indexes: &Vec<usize>| cache.read(indexes.iter().map(|index| &keys[*index].0), freshness);
+    let reads: Vec<_> = indexes_by_tag.values().map(start_read).collect();
 
+    // Put each entry at the index of its key in the request.
     let mut lines: Vec<_> = keys.iter().map(|_| None).collect();
-    let mut bytes = 0;
-    for (places, read) in by_tag.values().zip(reads) {
-        for (at, entry) in places.iter().zip(read.await?) {
-            bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
-            lines[*at] = entry.map(|entry| Line::of(keys[*at].clone(), &entry, None));
+    let mut total_bytes = 0;
+    for (indexes, read) in indexes_by_tag.values().zip(reads) {
+        for (index, entry) in indexes.iter().zip(read.await?) {
+            total_bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
+            lines[*index] = entry.map(|entry| Line::of(keys[*index].clone(), &entry, None));
         }
 
-        if bytes > VALUE_BYTES_MAX {
+        if total_bytes > VALUE_BYTES_MAX {
             let why =
                 format!("the values exceed {VALUE_BYTES_MAX} bytes in total. Read fewer keys");
             return Err(Problem::of(Code::TooLarge, why));
@@ -154,7 +157,9 @@ async fn delete_pages(
 ) -> Result<Option<Cursor>, client::Error> {
     let mut rest = Some(list);
     let mut listed = 0;
-    while let Some(list) = rest.take_if(|_| listed < PAGE_ROWS) {
+    while listed < PAGE_ROWS
+        && let Some(list) = rest
+    {
         let page = list.page().await?;
         rest = page.rest;
         listed += page.lines.len();
@@ -163,6 +168,7 @@ async fn delete_pages(
             let send = |entry: &Listed| cache.delete(&entry.key).send();
             let calls: Vec<_> = chunk.iter().map(send).collect();
 
+            // Await every call even after an error, so that `count` includes all deletions.
             let mut errors = Vec::new();
             for call in calls {
                 match call.await {

@@ -55,12 +55,12 @@ async fn watch(ctx: RequestContext, it: Watch, (): ()) -> Result<Stream, Problem
     let invalid = |_| {
         Problem::invalid("Last-Event-ID is not an id of this stream. Pass the whole id of an event")
     };
-    let from = it.last_event_id.filter(|id| !id.is_empty());
-    let from = from.map(|id| id.parse::<Position>()).transpose().map_err(invalid)?;
+    let last_id = it.last_event_id.filter(|id| !id.is_empty());
+    let resume_at = last_id.map(|id| id.parse::<Position>()).transpose().map_err(invalid)?;
 
     let cache = ctx.gateway.client().await?.cache();
     let prefix = it.prefix.unwrap_or_default().0;
-    let begun = match &from {
+    let begun = match &resume_at {
         None => cache.watch(prefix).await,
         Some(position) => cache.watch_from(prefix, position).await,
     };
@@ -73,7 +73,7 @@ async fn watch(ctx: RequestContext, it: Watch, (): ()) -> Result<Stream, Problem
         watch => watch?,
     };
 
-    let ready = event("ready", &json!({ "resumed": from.is_some() }).to_string());
+    let ready = event("ready", &json!({ "resumed": resume_at.is_some() }).to_string());
     let ready = with_id(&ready, &watch.position().to_string());
 
     // The state becomes `None` after an error, which ends the stream.

@@ -227,7 +227,7 @@ pub async fn refusal(
     session: Option<SessionId>,
     error: client::Error,
 ) -> Problem {
-    let fence = match error.detail() {
+    let blocking_fence = match error.detail() {
         Some(client::Detail::Holder { fence, .. }) => Some(*fence),
         _ => None,
     };
@@ -236,25 +236,31 @@ pub async fn refusal(
         return problem;
     }
 
-    let read = async {
-        let seen = ctx.gateway.client().await.ok()?.locks().show(&name.0).await.ok()?;
-        let own = own_token(ctx, name, session, &seen).await;
-        Some((seen, own))
+    let inspect = async {
+        let lock = ctx.gateway.client().await.ok()?.locks().show(&name.0).await.ok()?;
+        let token = own_token(ctx, name, session, &lock).await;
+        Some((lock, token))
     };
-    let late = async {
+    let timeout = async {
         sleep(HOLDER_WITHIN).await;
         None
     };
-    let Some((seen, own)) = future::or(read, late).await else { return problem };
+    let Some((lock, token)) = future::or(inspect, timeout).await else { return problem };
 
-    let problem = match own {
+    let problem = match token {
         Some(token) => problem.and("token", json!(token)),
         None => problem,
     };
-    match seen.held.iter().find(|grant| fence.is_none_or(|fence| grant.number == fence)) {
+
+    // If the error names no grant, report the oldest one.
+    let holder = match blocking_fence {
+        Some(fence) => lock.held.iter().find(|grant| grant.number == fence),
+        None => lock.held.first(),
+    };
+    match holder {
         Some(holder) => problem.and("holder", json!(Party::from(holder))),
-        None if seen.closed.is_zero() => problem,
-        None => problem.and("closed_ms", millis(seen.closed).into()),
+        None if lock.closed.is_zero() => problem,
+        None => problem.and("closed_ms", millis(lock.closed).into()),
     }
 }
 
@@ -306,7 +312,7 @@ struct Why {
 impl Document for Why {}
 
 async fn why(ctx: RequestContext, Which { name }: Which, (): ()) -> Result<Why, Problem> {
-    let why = ctx.gateway.client().await?.locks().explain(&name.0).await?;
+    let explanation = ctx.gateway.client().await?.locks().explain(&name.0).await?;
 
     let chain = |hop: &Hop| Chain {
         holder: Party::from(&hop.holder),
@@ -314,7 +320,7 @@ async fn why(ctx: RequestContext, Which { name }: Which, (): ()) -> Result<Why, 
         waits_for: Name::of(&hop.wait.name),
         same_transaction: hop.is_same_transaction(),
     };
-    let last_deadlock = match &why.broken {
+    let last_deadlock = match &explanation.broken {
         Ok(last) => last.as_ref().map(|deadlock| {
             format!("{} ago: {}", client::text::format_duration(deadlock.ended), deadlock.circle)
         }),
@@ -322,9 +328,9 @@ async fn why(ctx: RequestContext, Which { name }: Which, (): ()) -> Result<Why, 
     };
 
     Ok(Why {
-        locks: why.locks().map(|(name, seen)| Lock::of(name, seen)).collect(),
-        waits: why.hops().map(chain).collect(),
-        circles: why.cycles().map(|cycle| cycle.hops.iter().map(chain).collect()).collect(),
+        locks: explanation.locks().map(|(name, seen)| Lock::of(name, seen)).collect(),
+        waits: explanation.hops().map(chain).collect(),
+        circles: explanation.cycles().map(|cycle| cycle.hops.iter().map(chain).collect()).collect(),
         last_deadlock,
     })
 }
@@ -371,10 +377,13 @@ async fn list(ctx: RequestContext, asked: List, (): ()) -> Result<Locks, Problem
 
     let mut rest = Some(list);
     let mut locks = Vec::new();
-    while let Some(list) = rest.take_if(|_| locks.len() < PAGE_ROWS) {
+    while locks.len() < PAGE_ROWS
+        && let Some(list) = rest
+    {
         let page = list.page().await?;
         rest = page.rest;
         locks.extend(page.locks.into_iter().map(|lock| ListedLock {
+            // A released lock is listed without a holder while its minimum hold time lasts.
             holder: lock.closed().is_none().then(|| Party::from(&lock.party)),
             name: Name::of(&lock.name),
             holders: lock.holders,

@@ -19,6 +19,8 @@ const RENEWALS_PER_TTL: u32 = 4;
 /// `Idempotency-Key`. Below feature level 15, each retry of the acquire counts as a reentrant
 /// acquire, and needs its own release.
 const REPETITIONS_MAX: usize = 64;
+/// The start time that declares that a transaction holds at most one lock.
+const ONE_LOCK_ONLY: u64 = 0;
 
 pub async fn acquire(
     ctx: &RequestContext,
@@ -47,11 +49,11 @@ async fn acquire_in_own_session(
     session: ProxiedSession,
     ttl: Duration,
 ) -> Result<Granted, Problem> {
-    let came = Instant::now();
+    let started_at = Instant::now();
     sessions::begin(ctx, || session.open(ttl)).await?;
 
-    let renewed = Cell::new(came);
-    let renews = async {
+    let renewed_at = Cell::new(started_at);
+    let keep_renewing = async {
         loop {
             sleep(ttl / RENEWALS_PER_TTL).await;
             let sent = Instant::now();
@@ -59,11 +61,11 @@ async fn acquire_in_own_session(
             // that.
             let is_renewed = session.open(ttl).await.is_ok();
             if is_renewed {
-                renewed.set(sent);
+                renewed_at.set(sent);
             }
         }
     };
-    let acquired = futures_lite::future::or(wait(ctx, asked, &session), renews).await;
+    let acquired = futures_lite::future::or(wait(ctx, asked, &session), keep_renewing).await;
 
     // After a failure, close the session, unless a retry with the same `Idempotency-Key` needs it.
     // If closing fails, the session expires.
@@ -73,7 +75,10 @@ async fn acquire_in_own_session(
     }
 
     let fence = acquired?;
-    Ok(Granted { fence, held_for: Some(renewed.get() - came + ttl) })
+
+    // The session lasts for `ttl` after its last renewal. `held_for` counts from the start.
+    let held_for = renewed_at.get() - started_at + ttl;
+    Ok(Granted { fence, held_for: Some(held_for) })
 }
 
 /// Waits for the lock, and returns its fencing token.
@@ -86,8 +91,10 @@ async fn wait(
     let mut lock = match (asked.transaction, ctx.fingerprint) {
         (Some(transaction), _) => session.lock_in(name, transaction.number, transaction.begun_ms),
         // Derive a transaction ID from the key. A retry then reacquires the same grant, with the
-        // same fencing token.
-        (_, Some(key)) => session.lock_in(name, u128::from_be_bytes(key) as u64 | 1, 0),
+        // same fencing token. `| 1` avoids the invalid number 0.
+        (None, Some(key)) => {
+            session.lock_in(name, u128::from_be_bytes(key) as u64 | 1, ONE_LOCK_ONLY)
+        }
         (None, None) => session.lock(name),
     };
 
@@ -106,6 +113,7 @@ async fn wait(
 
     match lock.on_behalf_of(caller(ctx)).note(asked.note()).wait(asked.wait()).acquire().await {
         Ok(guard) => {
+            // The HTTP caller releases the lock later, so dropping the guard must not release it.
             let fence = guard.fence();
             guard.detach();
             Ok(fence)
@@ -131,15 +139,17 @@ pub async fn release(ctx: &RequestContext, held: &Held) -> Result<(), Problem> {
     release().await?;
 
     match held.token.holder {
+        // The session was opened only for this lock.
         Holder::Lease => Ok(session.close().await?),
         Holder::Session => Ok(()),
+        // Each retry of the acquire took the lock once more. Release until it is no longer held.
         Holder::Keyed => {
             for _ in 0..REPETITIONS_MAX {
                 match release().await.map_err(Problem::from) {
-                    Err(free) if matches!(free.code, Code::NotHolder | Code::StaleFence) => {
+                    Err(problem) if matches!(problem.code, Code::NotHolder | Code::StaleFence) => {
                         return Ok(());
                     }
-                    again => again?,
+                    released => released?,
                 }
             }
             Err(Problem::of(

@@ -106,7 +106,7 @@ async fn list(ctx: RequestContext, it: List, (): ()) -> Result<SessionLocks, Pro
     let mut locks = Vec::new();
     let mut listed = std::collections::HashSet::new();
     while shard < delegate.shards() && locks.len() < PAGE_ROWS {
-        let (page, next) = delegate.locks(session.owner()?, shard, place).await?;
+        let (page, next_place) = delegate.locks(session.owner()?, shard, place).await?;
         for Listed { name, party, .. } in page {
             // Skip duplicates: if a shard splits during the listing, the new shard lists the moved
             // locks again.
@@ -123,11 +123,11 @@ async fn list(ctx: RequestContext, it: List, (): ()) -> Result<SessionLocks, Pro
             }
         }
 
-        // A `next` of 0 marks the shard's last page.
-        if next == 0 {
+        // After a shard's last page, `next_place` is 0, which is also where the next shard starts.
+        if next_place == 0 {
             shard += 1;
         }
-        place = next;
+        place = next_place;
     }
 
     let next = (shard < delegate.shards()).then_some(Cursor(client::Cursor { shard, place }));

@@ -66,7 +66,8 @@ async fn ack_batch(
     let worst = failures.iter().max_by_key(|(_, error)| error.is_outcome_unknown());
     let Some((_, worst)) = worst else { return Ok(()) };
     let problem = Problem::from(worst.clone());
-    let problem = if failures.len() < count { problem.in_part() } else { problem };
+    let is_partly_acked = failures.len() < count;
+    let problem = if is_partly_acked { problem.in_part() } else { problem };
 
     let failed = failures.into_iter().map(|(receipt, error)| {
         let code = ctx.gateway.attribute_session_loss(error.into()).code;

@@ -183,30 +183,35 @@ impl Policy {
     /// Fails if a field is out of range. The shard would also refuse the policy, but its error
     /// would not name the field.
     pub(super) fn validate(self) -> Result<(), Problem> {
+        // Convert the given fields to their wire form. The omitted ones get valid defaults.
         let mut policy = topic::Policy::DEFAULT;
         self.apply(&mut policy);
 
-        let days = u64::from(DELAY_MS_MAX);
+        let ms_max = u64::from(DELAY_MS_MAX);
+
+        // `apply` saturates an overlong gap to a valid value, so check the gap as it was given.
         let gap_us =
             self.group_gap.map_or(0, |gap| gap.0.as_micros().try_into().unwrap_or(u64::MAX));
+
+        // Each field: its name, its value, its valid range, and that range in words.
         let ranges: [(&str, u64, _, &str); 12] = [
             ("group_gap", gap_us, 0..=u64::from(u32::MAX), "0 to about 71m"),
-            ("backoff", policy.backoff_ms.into(), 0..=days, "0 to 30d"),
-            ("backoff_max", policy.backoff_ms_max.into(), 0..=days, "0 to 30d"),
-            ("ageing", policy.ageing_ms.into(), 0..=days, "0 to 30d"),
-            ("dedup", policy.dedup_ms.into(), 0..=days, "0 to 30d"),
-            ("ttl", policy.ttl_ms.into(), 0..=days, "0 to 30d"),
-            ("retain", policy.retain_ms.into(), 0..=days, "0 to 30d"),
-            ("breaker_window", policy.breaker_window_ms.into(), 1..=days, "1ms to 30d"),
-            ("breaker_pause", policy.breaker_pause_ms.into(), 1..=days, "1ms to 30d"),
+            ("backoff", policy.backoff_ms.into(), 0..=ms_max, "0 to 30d"),
+            ("backoff_max", policy.backoff_ms_max.into(), 0..=ms_max, "0 to 30d"),
+            ("ageing", policy.ageing_ms.into(), 0..=ms_max, "0 to 30d"),
+            ("dedup", policy.dedup_ms.into(), 0..=ms_max, "0 to 30d"),
+            ("ttl", policy.ttl_ms.into(), 0..=ms_max, "0 to 30d"),
+            ("retain", policy.retain_ms.into(), 0..=ms_max, "0 to 30d"),
+            ("breaker_window", policy.breaker_window_ms.into(), 1..=ms_max, "1ms to 30d"),
+            ("breaker_pause", policy.breaker_pause_ms.into(), 1..=ms_max, "1ms to 30d"),
             ("breaker_percent", policy.breaker_percent.into(), 0..=99, "0 to 99"),
             ("group_flights", policy.group_flights.into(), 1..=u64::MAX, "at least 1"),
             ("dead_max", policy.dead_max, 1..=u64::MAX, "at least 1"),
         ];
 
         match ranges.iter().find(|(_, value, range, _)| !range.contains(value)) {
-            Some((member, .., range)) => {
-                Err(Problem::of(Code::PolicyUnfit, format!("{member} must be {range}")))
+            Some((member, .., expected)) => {
+                Err(Problem::of(Code::PolicyUnfit, format!("{member} must be {expected}")))
             }
             None => Ok(()),
         }
@@ -292,6 +297,7 @@ impl From<&topic::Summary> for Queue {
 
         Queue {
             name: Name::of(&summary.name),
+            // A plain queue has version 0.
             policy: (own.version > 0).then(|| Policy::of(&own.policy)),
             halt: halt(own),
             ready: own.ready,
@@ -425,15 +431,16 @@ async fn configure(
         return Err(Problem::of(Code::PolicyUnfit, why));
     }
 
-    let configure = || topic.configure(move |policy| change.apply(policy));
+    let change_existing = || topic.configure(move |policy| change.apply(policy));
     let create = async |policy| match topic.create(policy).await {
         // Another caller has just created the topic, so apply the change to that topic's policy
         // instead.
-        Err(error) if error.code() == Some(Code::TopicChanged) => configure().await,
+        Err(error) if error.code() == Some(Code::TopicChanged) => change_existing().await,
         created => created.map(|()| policy),
     };
 
-    let policy = match configure().await {
+    let policy = match change_existing().await {
+        // The name is unused. A new topic starts from the default policy of its namespace.
         Err(error) if error.code() == Some(Code::TopicUnknown) => {
             let mut policy =
                 client.topics().quota(wire::name::namespace(&it.topic.0)).await?.policy;
@@ -546,7 +553,7 @@ struct ListSchedules {
 }
 
 async fn schedules(ctx: RequestContext, it: ListSchedules, (): ()) -> Result<Schedules, Problem> {
-    let shown = |topic::Scheduled { label, schedule, next, pushed, skipped }| {
+    let to_json = |topic::Scheduled { label, schedule, next, pushed, skipped }| {
         let topic::Schedule { when, zone, missed, priority, payload } = schedule;
         let label = Bytes(label);
         let (payload, encoding) = Encoding::write(&payload);
@@ -567,15 +574,16 @@ async fn schedules(ctx: RequestContext, it: ListSchedules, (): ()) -> Result<Sch
 
     let mut all = ctx.gateway.topic(&it.topic.0).await?.schedules().await?;
     if all.is_empty() {
+        // An unknown name gets 404 instead of an empty list.
         check_exists(&ctx, &it.topic).await?;
     }
 
     all.retain(|one| it.cursor.as_ref().is_none_or(|after| one.label > after.0));
     all.sort_by(|a, b| a.label.cmp(&b.label));
 
-    let most = it.max.map_or(usize::MAX, |max| max.0 as usize);
-    let next = (all.len() > most).then(|| After(all[most - 1].label.clone()));
-    Ok(Schedules { schedules: all.into_iter().take(most).map(shown).collect(), next })
+    let page_rows = it.max.map_or(usize::MAX, |max| max.0 as usize);
+    let next = (all.len() > page_rows).then(|| After(all[page_rows - 1].label.clone()));
+    Ok(Schedules { schedules: all.into_iter().take(page_rows).map(to_json).collect(), next })
 }
 
 async fn schedule(

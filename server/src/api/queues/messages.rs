@@ -115,28 +115,25 @@ struct Filter {
 }
 
 impl Filter {
+    /// Converts the filter to a selection of messages in `sub_queue`.
     async fn select(self, topic: &Topic, sub_queue: SubQueue) -> Result<Selection, Problem> {
-        let mut all = Selection::of(sub_queue);
+        let mut selection = Selection::of(sub_queue);
         if let Some(group) = self.group {
-            all = all.group(group.0);
+            selection = selection.group(group.0);
         }
         if let Some(tag) = self.tag {
-            all = all.tag(tag.0);
+            selection = selection.tag(tag.0);
         }
         if let Some(state) = self.state {
-            all = all.stage(state.into());
+            selection = selection.stage(state.into());
         }
+        let Some(MessageId(given_id)) = self.id else { return Ok(selection) };
 
-        Ok(match self.id {
-            None => all,
-            // A dead letter has a new id, and so has a subscription's copy.
-            Some(MessageId(id))
-                if sub_queue == SubQueue::Dead || topic.subscription_name().is_some() =>
-            {
-                all.id(topic.find(id, sub_queue).await?.unwrap_or(id))
-            }
-            Some(MessageId(id)) => all.id(id),
-        })
+        // The caller may give the id that the push returned. A dead letter has a new id, and so has
+        // a subscription's copy.
+        let may_have_new_id = sub_queue == SubQueue::Dead || topic.subscription_name().is_some();
+        let found_id = if may_have_new_id { topic.find(given_id, sub_queue).await? } else { None };
+        Ok(selection.id(found_id.unwrap_or(given_id)))
     }
 
     /// Selects live messages. An empty filter is refused, so that a forgotten parameter does not
@@ -400,7 +397,10 @@ async fn reschedule(ctx: RequestContext, it: Reschedule, (): ()) -> Result<Chang
     }
     if let Some(delay) = delay {
         let delayed = topic.reschedule(which, delay.0).await.map_err(Problem::from);
-        let delayed = delayed.map_err(|why| if count > 0 { why.in_part() } else { why })?;
+        let is_partly_applied = count > 0;
+        let delayed = delayed.map_err(|why| if is_partly_applied { why.in_part() } else { why })?;
+
+        // Both steps use the same selection, so their sum would count messages twice.
         count = count.max(delayed);
     }
     Ok(Changed { count })

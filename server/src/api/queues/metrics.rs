@@ -57,6 +57,7 @@ async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape,
     let led = groups.filter(|it| it.serves());
     let led_shards = led.filter_map(|led| Some((led.group, led.term, led.group.shard()?)));
 
+    // Each room is the number of partitions that the scrape may still report.
     let mut found = Vec::new();
     let mut subscriptions = Vec::new();
     let mut topic_room = SCRAPED_PARTITIONS_MAX;
@@ -69,6 +70,7 @@ async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape,
         }
 
         let listed = match topics.subscriptions_in(prefix.clone(), shard, subscription_room).await {
+            // A cluster whose feature level is too low for subscriptions has none.
             Err(error) if error.code() == Some(wire::Code::LevelTooLow) => Vec::new(),
             listed => listed?,
         };

@@ -216,9 +216,10 @@ async fn subscribe(
     let topic = ctx.gateway.client().await?.topic(&it.topic.0).without_creating();
     let stats = topic.subscribe(&it.subscription.0, options).await?.subscription_stats().await?;
 
-    // A service may have rights on its own subscription alone.
-    let of_topic = topic.policy().await.ok().flatten();
-    let not_inherited = of_topic.map(|it| differences(&it, &stats.stats.total.policy));
+    // Ignore a failure to read the topic's policy, because the caller may have rights only on the
+    // subscription.
+    let topic_policy = topic.policy().await.ok().flatten();
+    let not_inherited = topic_policy.map(|it| differences(&it, &stats.stats.total.policy));
     Ok(Subscription { not_inherited, ..stats.into() })
 }
 

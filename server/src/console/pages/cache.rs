@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 use wire::message::CacheState;
 
 const MAP: &str = "Keys by near cache";
+/// The maximum number of characters of a key that are shown with its square in the map.
+const SQUARE_CHARS_MAX: usize = 24;
 
 pub async fn list(cx: &Sources<'_>, prefix: &[u8]) -> Sheet {
     let ((map, entries), namespaces) = zip(entries(cx, prefix), namespaces(cx)).await;
@@ -22,10 +24,14 @@ pub async fn list(cx: &Sources<'_>, prefix: &[u8]) -> Sheet {
     let overview = cx.overview;
     let hits = overview.rates(Counted::Hits);
     let misses = overview.rates(Counted::Misses);
-    let reads = hits.iter().zip(&misses).map(|((at, hits), (_, misses))| (*at, hits + misses));
+    let reads = hits.iter().zip(&misses).map(|((at, hit), (_, miss))| (*at, hit + miss));
     let reads: Vec<_> = reads.collect();
-    let latest = hits.last().zip(reads.last());
-    let hit_rate = latest.map(|((_, hits), (_, reads))| show::percent(*hits, *reads));
+    let hit_rate = match (hits.last(), reads.last()) {
+        (Some((_, latest_hits)), Some((_, latest_reads))) => {
+            Some(show::percent(*latest_hits, *latest_reads))
+        }
+        _ => None,
+    };
 
     Sheet {
         lead: String::from(
@@ -57,19 +63,25 @@ pub async fn list(cx: &Sources<'_>, prefix: &[u8]) -> Sheet {
 /// The version and the formatted value that a key's page last read. The page reads the value again
 /// only when the version increases, because each read counts as a hit in the cache statistics.
 #[derive(Default)]
-pub struct Value(Option<(u64, String)>);
+pub struct Value {
+    last_read: Option<(u64, String)>,
+}
 
 impl Value {
+    /// Builds the card with the key's value. Reads the value only if `state` has a newer version.
     async fn card(&mut self, cx: &Sources<'_>, key: &[u8], state: &CacheState) -> Card {
         if state.owned_ms > 0 {
             let why = "A near cache owns this key for write-back. Reading it would revoke that ownership.";
             return Card::new("Value", Content::Empty(why));
         }
 
-        if state.version == 0 {
-            self.0 = None;
-        } else if self.0.as_ref().is_none_or(|(version, _)| *version < state.version) {
-            self.0 = match cx.ask(async |client| client.cache().get(key).await).await {
+        let exists = state.version > 0;
+        let is_outdated =
+            self.last_read.as_ref().is_none_or(|(version, _)| *version < state.version);
+        if !exists {
+            self.last_read = None;
+        } else if is_outdated {
+            self.last_read = match cx.ask(async |client| client.cache().get(key).await).await {
                 Ok(read) => read.map(|entry| {
                     (entry.version, show::value_up_to(&entry.value, KEY_VALUE_BYTES_MAX))
                 }),
@@ -77,7 +89,7 @@ impl Value {
             };
         }
 
-        let content = match &self.0 {
+        let content = match &self.last_read {
             None => Content::Empty("There is no value."),
             Some((_, text)) if text.is_empty() => Content::Empty("The value is empty."),
             Some((_, text)) => Content::Text(text.clone()),
@@ -86,6 +98,7 @@ impl Value {
     }
 }
 
+/// Builds the page for one key.
 pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
     let shard = cx.overview.layout.shard(key);
     let sheet = Sheet { kind: Some("Key"), ..Sheet::default() };
@@ -104,11 +117,17 @@ pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
         ("Write-hot, so not cached", Cell::text(if entry.restless > 0 { "yes" } else { "no" })),
     ];
 
-    let why = format!("cache why {}", show::argument(key));
-    let is = if entry.version > 0 { "It is" } else { "The key does not exist. It would be" };
+    let exists = entry.version > 0;
+    let subject = if exists { "It is" } else { "The key does not exist. It would be" };
+    let actions = match delete(key) {
+        Some(delete) if exists => vec![delete],
+        _ => Vec::new(),
+    };
+    let why_command = format!("cache why {}", show::argument(key));
+
     Sheet {
-        lead: format!("{is} in shard {shard}."),
-        actions: delete(key).filter(|_| entry.version > 0).into_iter().collect(),
+        lead: format!("{subject} in shard {shard}."),
+        actions,
         tiles: vec![
             Tile::new("Version", entry.version.to_string()),
             Tile::count("Near caches", entry.copies),
@@ -116,7 +135,7 @@ pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
         ],
         cards: vec![
             value.card(cx, key, &entry).await,
-            Card::new("State", Content::Facts(facts)).command(why),
+            Card::new("State", Content::Facts(facts)).command(why_command),
         ],
         ..sheet
     }
@@ -131,27 +150,28 @@ async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
     let mut found = cx.list(LIST_ROWS_MAX, of_shard, page).await;
     found.rows.sort_by(|a, b| a.key.cmp(&b.key));
 
-    // If the query fails midway, the remaining keys are shown with an unknown state.
+    // Read the state of each key that fits in the table. If the query fails midway, the remaining
+    // keys are shown with an unknown state.
     let mut states = Vec::new();
-    let shown = cx.ask(async |client| {
+    let read_states = cx.ask(async |client| {
         let entries = found.rows.iter().take(ROWS_MAX);
         let calls: Vec<_> = entries.map(|entry| client.cache().show_state(&entry.key)).collect();
-        for asked in calls {
-            states.push(asked.await?);
+        for call in calls {
+            states.push(call.await?);
         }
         Ok(())
     });
-    let unknown = shown.await.err();
+    let states_error = read_states.await.err();
 
     let row = |(at, entry): (usize, &Listed)| {
-        let [state, near_cache] = match states.get(at) {
+        let [state_cell, near_cache_cell] = match states.get(at) {
             Some((known, mesi)) => [state(known, *mesi), near_cache(known)],
             None => [Cell::badge("unknown", Tone::Plain), Cell::text(show::NOTHING)],
         };
         vec![
             Cell::name(&entry.key, Page::Key),
-            state,
-            near_cache,
+            state_cell,
+            near_cache_cell,
             Cell::number(entry.version),
             Cell::number(show::bytes(entry.value_bytes.into())),
             Cell::number(show::span(entry.left)),
@@ -165,7 +185,7 @@ async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
         _ => "No key has this prefix.",
     });
 
-    (map(&found.rows, &states).missing(unknown), table)
+    (map(&found.rows, &states).missing(states_error), table)
 }
 
 /// Builds a card with one row per near cache and one square per key. Each key appears in only one
@@ -178,16 +198,17 @@ fn map(entries: &[Listed], states: &[(CacheState, Option<MesiState>)]) -> Card {
         let square = Square {
             symbol,
             class,
-            key: show::short(&show::name(&entry.key), 24),
+            key: show::short(&show::name(&entry.key), SQUARE_CHARS_MAX),
             title,
             to: Page::Key(entry.key.clone()),
         };
 
-        // The key sorts the row "in no near cache" last.
-        rows.entry((state.agent == 0, state.agent)).or_default().push(square);
+        // `agent` is the near cache's number, or 0 for none. The flag sorts the row for none last.
+        let is_uncached = state.agent == 0;
+        rows.entry((is_uncached, state.agent)).or_default().push(square);
     }
 
-    let row = |((is_nobody, near_cache), squares): ((bool, u64), _)| match is_nobody {
+    let row = |((is_uncached, near_cache), squares): ((bool, u64), _)| match is_uncached {
         true => (String::from("in no near cache"), squares),
         false => (format!("{near_cache:016x}"), squares),
     };
@@ -259,8 +280,11 @@ fn delete(key: &[u8]) -> Option<Action> {
 }
 
 fn staleness(overview: &Overview) -> Card {
-    let lag = overview.nodes.values().flat_map(|details| details.lags.values()).max().copied();
-    let wait = overview.led("waited_ms") as f64 * 1e3 / overview.led("drops").max(1) as f64;
+    let lag_max = overview.nodes.values().flat_map(|details| details.lags.values()).max().copied();
+
+    // `drops` counts the invalidations that a leader had to wait for.
+    let waited_us = overview.led("waited_ms") as f64 * 1e3;
+    let mean_wait_us = waited_us / overview.led("drops").max(1) as f64;
 
     let facts = vec![
         ("Invalidations", Cell::count(overview.led("invalidations"))),
@@ -268,12 +292,12 @@ fn staleness(overview: &Overview) -> Card {
             "Invalidations that waited for a lease to expire",
             Cell::alarm(overview.led("timed_out"), Tone::Warn),
         ),
-        ("Mean wait of a write for invalidations", Cell::number(show::micros(wait))),
+        ("Mean wait of a write for invalidations", Cell::number(show::micros(mean_wait_us))),
         (
             "Write-back keys lost with their owners",
             Cell::alarm(overview.led("lines_lost"), Tone::Bad),
         ),
-        ("Log entries that the slowest replica lacks", Cell::count(lag.unwrap_or(0))),
+        ("Log entries that the slowest replica lacks", Cell::count(lag_max.unwrap_or(0))),
     ];
 
     Card::new("Staleness", Content::Facts(facts))
@@ -284,9 +308,9 @@ fn staleness(overview: &Overview) -> Card {
 
 async fn namespaces(cx: &Sources<'_>) -> Card {
     let row = |Namespace { name, policy, hits, misses, .. }: &Namespace| {
-        let prefix = Page::Cache([&name[..], b"/"].concat());
+        let keys_page = Page::Cache([&name[..], b"/"].concat());
         vec![
-            Cell::of_kind("name", show::name(name)).href(prefix.href()),
+            Cell::of_kind("name", show::name(name)).href(keys_page.href()),
             Cell::text(show::term(policy.sharing)),
             Cell::number(show::millis(policy.ttl_ms.into())),
             Cell::number(show::percent(*hits as f64, (hits + misses) as f64)),

@@ -54,19 +54,20 @@ pub async fn sheet(cx: &Sources<'_>, listing: &Listing) -> Sheet {
         Err(why) => return Sheet { cards: vec![Card::failed(LIST.title, why)], ..sheet },
     };
 
-    let count = connections.len();
+    let connection_count = connections.len();
     let mut clients = by_client(connections);
     let tiles = vec![
         Tile::count("Clients", clients.len() as u64).note("by name, address and principal"),
-        Tile::count("Connections", count as u64),
+        Tile::count("Connections", connection_count as u64),
         Tile::count("Sessions", clients.iter().map(|(_, it)| it.owners.len() as u64).sum::<u64>()),
     ];
 
+    // The tiles count all clients, but the table shows only those that the search finds.
     clients.retain(|(identity, holdings)| is_found(listing, identity, holdings));
     sort(&mut clients, &listing.sort);
     let rows = listing.rows(&clients).iter().map(row).collect();
-    let cut = (count >= CONNECTIONS_LISTED_MAX)
-        .then(|| format!("Only the first {count} connections are included."));
+    let cut = (connection_count >= CONNECTIONS_LISTED_MAX)
+        .then(|| format!("Only the first {connection_count} connections are included."));
     let card =
         listing.table(&LIST, rows, clients.len()).missing(cx.leaderless().into_iter().chain(cut));
     Sheet { tiles, cards: vec![card.or_empty("No client matches.")], ..sheet }

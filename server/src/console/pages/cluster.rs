@@ -16,12 +16,15 @@ const LAG_SHOWN_MIN: u64 = 100;
 pub fn sheet(overview: &Overview) -> Sheet {
     let view = &overview.view;
     let up = view.nodes.iter().filter(|node| node.error.is_none()).count();
-    let healthy = view.groups(|it| it.group > 0 && it.state() == State::Settled).len();
+    let healthy = view.groups(|it| is_data_shard(it) && it.state() == State::Settled).len();
     let level = show::or_nothing(view.level.map(|level| level.to_string()));
     let shards_note = match &overview.growth.split {
         Some(split) => format!("splitting to {} shards", split.target),
         None => format!("{healthy} with all replicas in place"),
     };
+
+    // The groups include the meta shard.
+    let shard_count = view.groups.len() - 1;
 
     let of_all = |label, some: usize, all: usize| {
         let tone = if some < all { Tone::Bad } else { Tone::Plain };
@@ -33,7 +36,7 @@ pub fn sheet(overview: &Overview) -> Sheet {
         lead: format!("Cluster {}, as reported by all nodes.", view.cluster),
         tiles: vec![
             of_all("Nodes up", up, view.nodes.len()).note(format!("at feature level {level}")),
-            of_all("Shards with a leader", overview.led_shards().len(), view.groups.len() - 1)
+            of_all("Shards with a leader", overview.led_shards().len(), shard_count)
                 .note(shards_note),
             requests("Lock requests", Counted::LockRequests),
             requests("Queue requests", Counted::QueueRequests),
@@ -44,66 +47,90 @@ pub fn sheet(overview: &Overview) -> Sheet {
     }
 }
 
+/// True for every group but the meta shard, which is group 0.
+fn is_data_shard(group: &Group) -> bool {
+    group.group > 0
+}
+
+/// Renders the table of nodes.
 fn nodes(overview: &Overview) -> Card {
-    let row = |node: &Node| {
-        let details = overview.nodes.get(&node.id);
-
-        let this = if node.id == overview.facts.node.0 { " (this node)" } else { "" };
-        let place = match overview.growth.zones.get(&node.id) {
-            Some(zone) => format!("{}, zone {zone}", node.address),
-            None => node.address.clone(),
-        };
-        let mut name = Cell::of_kind("title", format!("Node {}{this}", node.id)).note(place);
-        if let Some(details) = details.filter(|it| !it.http.is_empty()) {
-            name = name.href(format!("{}://{}/console/node", details.scheme, details.http));
-        }
-
-        let state = match (&node.error, details.and_then(|it| it.unready.as_ref())) {
-            (Some(_), _) => Cell::badge("down", Tone::Bad),
-            (_, Some(why)) => Cell::badge("not ready", Tone::Warn).note(why),
-            _ if node.standing.as_deref() == Some("drained") => Cell::badge("drained", Tone::Info),
-            _ => Cell::badge("up", Tone::Good),
-        };
-
-        let number = |text: Option<String>| Cell::number(show::or_nothing(text));
-        let leads = overview.view.groups(|it| it.group > 0 && it.leader == Some(node.id)).len();
-        vec![
-            name,
-            state,
-            number(node.phi.map(show::number)),
-            number(node.round_trip_us.map(show::micros)),
-            Cell::number(leads).meter(leads as f64, f64::from(overview.layout.count())),
-            number(details.map(|it| show::count(it.connections))),
-            number(overview.cpu_percent(node.id).map(|it| format!("{} %", show::number(it)))),
-            number(details.and_then(|it| it.memory_bytes).map(|it| show::bytes(it as f64))),
-            number(details.map(|it| show::bytes(it.wal_bytes as f64))),
-            number(details.map(|it| show::bytes(it.queue_file_bytes as f64))),
-            number(details.and_then(|it| it.disk_free_bytes).map(|it| show::bytes(it as f64))),
-            Cell::number(show::span(details.map(|it| it.uptime))),
-            number(details.map(|it| it.version.clone()))
-                .note(node.level_max.map(|it| format!("up to level {it}")).unwrap_or_default()),
-        ]
-    };
-
-    let columns = "Node,State,Phi,Round trip,Leads,Clients,CPU,Memory,WAL,Queue files,Disk free,Uptime,Version";
-    Card::table("Nodes", &columns.split(',').collect::<Vec<_>>(), overview.view.nodes.iter().map(row))
+    let columns = [
+        "Node",
+        "State",
+        "Phi",
+        "Round trip",
+        "Leads",
+        "Clients",
+        "CPU",
+        "Memory",
+        "WAL",
+        "Queue files",
+        "Disk free",
+        "Uptime",
+        "Version",
+    ];
+    let rows = overview.view.nodes.iter().map(|node| node_row(overview, node));
+    Card::table("Nodes", &columns, rows)
         .note("Phi is the failure detector's suspicion level. At 8 a node counts as down. CPU is in percent of one core.")
         .command("status")
+}
+
+fn node_row(overview: &Overview, node: &Node) -> Vec<Cell> {
+    // A node that did not report its status has no details.
+    let details = overview.nodes.get(&node.id);
+
+    let marker = if node.id == overview.facts.node.0 { " (this node)" } else { "" };
+    let place = match overview.growth.zones.get(&node.id) {
+        Some(zone) => format!("{}, zone {zone}", node.address),
+        None => node.address.clone(),
+    };
+    let mut name = Cell::of_kind("title", format!("Node {}{marker}", node.id)).note(place);
+    if let Some(details) = details.filter(|it| !it.http.is_empty()) {
+        name = name.href(format!("{}://{}/console/node", details.scheme, details.http));
+    }
+
+    let state = match (&node.error, details.and_then(|it| it.unready.as_ref())) {
+        (Some(_), _) => Cell::badge("down", Tone::Bad),
+        (_, Some(why)) => Cell::badge("not ready", Tone::Warn).note(why),
+        _ if node.standing.as_deref() == Some("drained") => Cell::badge("drained", Tone::Info),
+        _ => Cell::badge("up", Tone::Good),
+    };
+
+    let number = |text: Option<String>| Cell::number(show::or_nothing(text));
+    let size = |bytes: Option<u64>| number(bytes.map(|it| show::bytes(it as f64)));
+    let leads = overview.view.groups(|it| is_data_shard(it) && it.leader == Some(node.id)).len();
+    vec![
+        name,
+        state,
+        number(node.phi.map(show::number)),
+        number(node.round_trip_us.map(show::micros)),
+        Cell::number(leads).meter(leads as f64, f64::from(overview.layout.count())),
+        number(details.map(|it| show::count(it.connections))),
+        number(overview.cpu_percent(node.id).map(|it| format!("{} %", show::number(it)))),
+        size(details.and_then(|it| it.memory_bytes)),
+        size(details.map(|it| it.wal_bytes)),
+        size(details.map(|it| it.queue_file_bytes)),
+        size(details.and_then(|it| it.disk_free_bytes)),
+        Cell::number(show::span(details.map(|it| it.uptime))),
+        number(details.map(|it| it.version.clone()))
+            .note(node.level_max.map(|it| format!("up to level {it}")).unwrap_or_default()),
+    ]
 }
 
 /// Renders the replica map, with a row for each node and a column for each shard.
 fn map(overview: &Overview) -> Card {
     let mut groups: Vec<&Group> = overview.view.groups.iter().collect();
-    let mut more = None;
+    let mut cut_note = None;
     if groups.len() > ROWS_MAX {
         groups.sort_by_key(|group| Reverse(group.state()));
         groups.truncate(ROWS_MAX);
-        more = Some(format!("Only {ROWS_MAX} shards are shown, unhealthy ones first."));
+        cut_note = Some(format!("Only {ROWS_MAX} shards are shown, unhealthy ones first."));
     }
 
+    // Group 0 is the meta shard, and group `n + 1` is shard `n`.
     let title = |group: &&Group| match group.group {
         0 => String::from("Meta"),
-        group => format!("Shard {}", group - 1),
+        number => format!("Shard {}", number - 1),
     };
     let row = |node: &Node| {
         let name = Cell::text(format!("Node {}", node.id));
@@ -116,9 +143,11 @@ fn map(overview: &Overview) -> Card {
     Card::new("Leaders and replicas", Content::Map(table))
         .note("Click a follower to make it the leader. The meta shard stores the cluster's membership.")
         .command("cluster status")
-        .missing(more)
+        .missing(cut_note)
 }
 
+/// Renders one cell of the replica map: the role of `node` in `group`, and its lag if that is
+/// large.
 fn replica(overview: &Overview, group: &Group, node: &Node) -> Cell {
     let is_wanted = group.wanted.as_ref().is_some_and(|wanted| wanted.contains(&node.id));
     let cell = match group.member(node.id) {
@@ -133,9 +162,11 @@ fn replica(overview: &Overview, group: &Group, node: &Node) -> Cell {
         }
         Some(member) if !member.voter => Cell::of_kind("coming", "learner"),
         Some(_) if group.leader.is_none() => Cell::of_kind("unled", "no leader"),
+        // A healthy follower's cell is a button that transfers leadership to it.
         Some(_) => Cell::of_kind("follower", "").with(Some(transfer(group.group, node.id))),
     };
 
+    // Only the leader knows a follower's lag.
     let leader = group.leader.and_then(|leader| overview.nodes.get(&leader));
     let lag = leader.and_then(|details| details.lags.get(&(group.group, node.id)).copied());
     let lag = lag.filter(|lag| *lag >= LAG_SHOWN_MIN);

@@ -32,15 +32,19 @@ pub async fn sheet(cx: &Sources<'_>, name: &[u8]) -> Sheet {
             sheet.tiles = tiles(&seen, history.as_ref().ok());
             sheet.cards = vec![holders(name, &seen).command(command("show")), wait_queue(&seen)];
             if !seen.is_free() {
-                let why = cx.ask(async |client| client.locks().explain(name).await).await;
-                let card = why.map_or_else(|why| Card::failed(WHY, why), |why| steps(&why));
+                let card = match cx.ask(async |client| client.locks().explain(name).await).await {
+                    Ok(explanation) => steps(&explanation),
+                    Err(why) => Card::failed(WHY, why),
+                };
                 sheet.cards.push(card.command(command("why")));
             }
         }
     }
 
-    let history =
-        history.map_or_else(|why| Card::failed("History", why), |history| history_card(&history));
+    let history = match history {
+        Ok(history) => history_card(&history),
+        Err(why) => Card::failed("History", why),
+    };
     sheet.cards.push(history.command(command("history")));
     sheet
 }
@@ -123,7 +127,8 @@ fn more(all: u32, shown: &[Party]) -> Option<String> {
     (more > 0).then(|| format!("{more} more are not shown."))
 }
 
-fn steps(why: &Explanation) -> Card {
+/// Renders the explanation of why a lock is unavailable, with one indented line per finding.
+fn steps(explanation: &Explanation) -> Card {
     let lock = |name: &[u8]| Cell::name(name, Page::Lock);
     let words = |found: &Finding| match found {
         Finding::Lock(name, seen) => {
@@ -152,7 +157,7 @@ fn steps(why: &Explanation) -> Card {
         Finding::CircleGone => vec![Cell::text("which was in a cycle that has ended")],
     };
 
-    let steps = why.steps.iter().map(|step| (step.depth, words(&step.found)));
+    let steps = explanation.steps.iter().map(|step| (step.depth, words(&step.found)));
     Card::new(WHY, Content::Steps(steps.collect()))
 }
 
@@ -165,25 +170,25 @@ fn history_card(history: &History) -> Card {
             }
             _ => Tone::Plain,
         };
-        let did = match stay.end.is_of_wait() {
+        let activity = match stay.end.is_of_wait() {
             true => String::from("waited"),
             false => format!("held fence {}", stay.number),
         };
         vec![
             Cell::code(format!("{:016x}", stay.owner)).note(show::name(&stay.note)),
-            Cell::text(did),
+            Cell::text(activity),
             Cell::badge(end_reason(stay.end), tone),
             Cell::number(show::span(stay.lasted)),
             Cell::number(show::ago(stay.ended)),
         ]
     };
 
-    let reaches = history.reaches.map(|it| format!("The history starts {}.", show::ago(it)));
+    let start_note = history.reaches.map(|it| format!("The history starts {}.", show::ago(it)));
     Card::table(
         "History",
         &["Client", "Activity", "Outcome", "Duration", "When"],
         history.stays.iter().map(row),
     )
     .or_empty("No grant or wait has ended recently.")
-    .note(reaches.unwrap_or_default())
+    .note(start_note.unwrap_or_default())
 }

@@ -65,7 +65,9 @@ fn tiles(overview: &Overview) -> Vec<Tile> {
     ]
 }
 
+/// Renders the table of held locks that the search finds.
 async fn held(cx: &Sources<'_>, listing: &Listing) -> Card {
+    // The shards filter only by a prefix. Any other search is applied to each page that arrives.
     let prefix = listing.prefix();
     let page = async |list: List| {
         let mut page = list.page().await?;
@@ -76,6 +78,7 @@ async fn held(cx: &Sources<'_>, listing: &Listing) -> Card {
         |client: &client::Client, shard| client.locks().list().prefix(prefix).shard(shard);
     let mut found = cx.list(NAMES_LISTED_MAX, of_shard, page).await;
 
+    // Sort by name first. The second sort is stable, so names break its ties.
     found.rows.sort_by(|a, b| a.name.cmp(&b.name));
     match &listing.sort[..] {
         "Lock" => {}
@@ -84,24 +87,27 @@ async fn held(cx: &Sources<'_>, listing: &Listing) -> Card {
     }
 
     let row = |lock: &Listed| {
-        let (held, by) = match (lock.closed(), lock.holders) {
+        let (mode, holder) = match (lock.closed(), lock.holders) {
             (Some(left), _) => {
                 let opens = format!("opens in {}", show::span(Some(left)));
                 (Cell::badge("closed", Tone::Warn), Cell::text(opens))
             }
             (None, 1) => (Cell::badge(party_mode(&lock.party), Tone::Plain), client(&lock.party)),
-            (None, all) => (Cell::badge(format!("{all} holders"), Tone::Info), client(&lock.party)),
+            (None, count) => {
+                (Cell::badge(format!("{count} holders"), Tone::Info), client(&lock.party))
+            }
         };
         vec![
             Cell::name(&lock.name, Page::Lock),
-            held,
-            by,
+            mode,
+            holder,
             Cell::number(lock.party.number),
             Cell::number(show::span(lock.party.since)),
             Cell::alarm(lock.waiters, Tone::Warn),
         ]
     };
 
+    // `show::argument` puts `-- ` before a leading dash, which is not needed after `=`.
     let command = match prefix {
         [] => String::from("lock ls"),
         _ => format!("lock ls --prefix={}", show::argument(prefix).trim_start_matches("-- ")),
@@ -120,15 +126,16 @@ async fn held(cx: &Sources<'_>, listing: &Listing) -> Card {
 async fn busiest(cx: &Sources<'_>) -> Card {
     let mut found = cx.each_shard(|client| client.locks().busiest()).await;
     found.rows.sort_by(|a, b| b.rate().total_cmp(&a.rate()));
-    let most = found.rows.first().map_or(1.0, Activity::rate);
+    let rate_max = found.rows.first().map_or(1.0, Activity::rate);
 
     let row = |busy: &Activity| {
+        // A truncated name identifies no lock, so link to the list of locks with that prefix.
         let name = match busy.is_cut {
             true => Cell::name(&busy.name, |it| Page::Locks(Listing::of_prefix(&it)))
                 .note("name truncated"),
             false => Cell::name(&busy.name, Page::Lock),
         };
-        let grants = Cell::number(show::rate(busy.rate())).meter(busy.rate(), most);
+        let grants = Cell::number(show::rate(busy.rate())).meter(busy.rate(), rate_max);
         vec![name, grants, Cell::number(show::span(busy.wait()))]
     };
 
@@ -140,6 +147,7 @@ async fn busiest(cx: &Sources<'_>) -> Card {
         .half()
 }
 
+/// Renders the deadlocks that the cluster has broken, most recent first.
 async fn broken(cx: &Sources<'_>) -> Card {
     let mut found = cx.each_shard(|client| client.locks().deadlocks()).await;
     found.rows.sort_by_key(|deadlock| deadlock.ended);
@@ -164,19 +172,22 @@ async fn broken(cx: &Sources<'_>) -> Card {
 
 /// Renders the wait-for graph as a diagram of clients and as a table of waits.
 fn waits(graph: &Graph) -> Vec<Card> {
-    let clients = graph.clone().by_client();
+    // Merging each client's transactions can reveal cycles that the cluster does not break.
+    let client_graph = graph.clone().by_client();
+    let as_client = |party: &Party| Party { transaction: 0, ..party.clone() };
 
-    let row = |(waits, holds, lock): (&Party, &Party, &[u8])| {
-        let whole = |party: &Party| Party { transaction: 0, ..party.clone() };
-        let is_of_clients =
-            waits.owner != holds.owner && clients.is_in_cycle(&whole(waits), &whole(holds));
-        let state = match (graph.is_in_cycle(waits, holds), is_of_clients) {
-            (true, _) => Cell::badge("deadlock", Tone::Bad),
-            (_, true) => Cell::badge("in a cycle", Tone::Bad),
-            _ => Cell::badge("waiting", Tone::Plain),
+    let row = |(waiter, holder, lock): (&Party, &Party, &[u8])| {
+        let is_in_client_cycle = waiter.owner != holder.owner
+            && client_graph.is_in_cycle(&as_client(waiter), &as_client(holder));
+        let state = if graph.is_in_cycle(waiter, holder) {
+            Cell::badge("deadlock", Tone::Bad)
+        } else if is_in_client_cycle {
+            Cell::badge("in a cycle", Tone::Bad)
+        } else {
+            Cell::badge("waiting", Tone::Plain)
         };
-        let since = Cell::number(show::span(waits.since));
-        vec![Cell::name(lock, Page::Lock), client(waits), client(holds), state, since]
+        let since = Cell::number(show::span(waiter.since));
+        vec![Cell::name(lock, Page::Lock), client(waiter), client(holder), state, since]
     };
 
     let table = Card::table(
@@ -188,12 +199,12 @@ fn waits(graph: &Graph) -> Vec<Card> {
     .or_empty("No client is waiting for a held lock.")
     .command("lock graph");
 
-    let picture = match clients.parties().len() {
+    let picture = match client_graph.parties().len() {
         0 => return vec![table],
-        1..=DRAWN_MAX => Card::new("Clients", Content::Picture(Picture::of(&clients))),
+        1..=DRAWN_MAX => Card::new("Clients", Content::Picture(Picture::of(&client_graph))),
         all => Card::failed("Clients", format!("{all} clients are too many to draw.")),
     };
-    let note = match clients.circles.len() {
+    let note = match client_graph.circles.len() {
         0 => String::from("Arrows point from a waiter to a holder. There is no cycle."),
         caught => format!(
             "{caught} clients wait for each other. This lasts until a wait times out, unless they use transactions or another thread releases a lock."

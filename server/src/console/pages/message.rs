@@ -8,16 +8,17 @@ use crate::console::show;
 use client::topic::{NewMessage, Selection, SubQueue};
 
 pub async fn sheet(cx: &Sources<'_>, at: &MessageAt) -> Sheet {
-    let of = Shown { name: &at.queue, subscription: at.subscription.as_deref() };
+    let queue = Shown { name: &at.queue, subscription: at.subscription.as_deref() };
     let sheet = Sheet {
         kind: Some("Message"),
-        links: vec![Link::new("Its queue", Page::of_queue(of.name, of.subscription))],
+        links: vec![Link::new("Its queue", Page::of_queue(queue.name, queue.subscription))],
         ..Sheet::default()
     };
 
+    // The URL does not say whether the message is live or dead, so try both.
     let found = cx.ask(async |client| {
         for sub_queue in [SubQueue::Live, SubQueue::Dead] {
-            let mut reader = of.handle(&client).peek(Selection::of(sub_queue).id(at.id));
+            let mut reader = queue.handle(&client).peek(Selection::of(sub_queue).id(at.id));
             if let Some(message) = reader.next(1).await?.pop() {
                 return Ok(Some((sub_queue, message)));
             }
@@ -38,7 +39,7 @@ pub async fn sheet(cx: &Sources<'_>, at: &MessageAt) -> Sheet {
         "queue {} --id {} --json {}",
         if is_dead { "dlq" } else { "peek" },
         at.id,
-        of.arguments()
+        queue.arguments()
     );
     let payload = Card::new("Payload", Content::Text(show::text(&message.payload)))
         .note(show::bytes(message.payload.len() as f64))

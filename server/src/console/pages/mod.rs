@@ -141,7 +141,9 @@ impl Sources<'_> {
         page: impl AsyncFn(L) -> Result<(Vec<T>, Option<L>), Error>,
     ) -> Found<T> {
         let mut rows = Vec::new();
-        let is_whole = self.ask_for_list(async |client| {
+
+        // The query returns false if it stops at a limit. If it fails, the rows so far are kept.
+        let query = self.ask_for_list(async |client| {
             let mut pages = 0;
             for shard in self.overview.led_shards() {
                 let mut rest = Some(of_shard(&client, shard));
@@ -150,9 +152,9 @@ impl Sources<'_> {
                         return Ok(false);
                     }
 
-                    let (some, more) = page(list).await?;
-                    rows.extend(some);
-                    rest = more;
+                    let (page_rows, next) = page(list).await?;
+                    rows.extend(page_rows);
+                    rest = next;
                     pages += 1;
                 }
             }
@@ -160,12 +162,16 @@ impl Sources<'_> {
         });
 
         let cut = "The list is incomplete. Search by a longer prefix, or use the command.";
-        let missing = match is_whole.await {
+        let mut missing = Vec::new();
+        match query.await {
             Ok(is_whole) => {
-                self.leaderless().into_iter().chain((!is_whole).then(|| cut.into())).collect()
+                missing.extend(self.leaderless());
+                if !is_whole {
+                    missing.push(cut.into());
+                }
             }
-            Err(why) => vec![why],
-        };
+            Err(why) => missing.push(why),
+        }
         Found { rows, missing }
     }
 

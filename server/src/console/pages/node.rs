@@ -9,15 +9,19 @@ use crate::telemetry::logs;
 pub fn sheet(overview: &Overview, configured: &Configured) -> Sheet {
     let facts = &overview.facts;
     let details = overview.nodes.get(&facts.node.0);
-    let (state, tone, why) = match details.map(|details| &details.unready) {
-        Some(None) => ("ready", Tone::Good, "according to /readyz"),
-        Some(Some(why)) => ("not ready", Tone::Warn, &why[..]),
+    let (state, tone, why) = match details {
+        Some(details) => match &details.unready {
+            None => ("ready", Tone::Good, "according to /readyz"),
+            Some(why) => ("not ready", Tone::Warn, &why[..]),
+        },
         None => ("unreachable", Tone::Bad, "at its advertised address"),
     };
 
-    let pinned = if facts.cpus.is_some() { "pinned" } else { "not pinned" };
+    // Drop the prefix "WAL writer: ", which would repeat the tile's label.
     let writer_why =
         facts.writer_why.split_once(" writer: ").map_or(&*facts.writer_why, |(_, why)| why);
+
+    let pinned = if facts.cpus.is_some() { "pinned" } else { "not pinned" };
     let memory = details.and_then(|details| details.memory_bytes);
     let cpu = overview.cpu_percent(facts.node.0);
 
@@ -69,8 +73,10 @@ fn configuration(configured: &Configured, overview: &Overview) -> Card {
     )
 }
 
+/// Renders the last lines of the node's log.
 fn log() -> Card {
-    let line = |line: &String| {
+    // A line has the form `TIME LEVEL MESSAGE`.
+    let cells = |line: &String| {
         let (time, rest) = line.split_once(' ').unwrap_or_default();
         let (level, what) = rest.trim_start().split_once(' ').unwrap_or_default();
         let tone = match level {
@@ -78,13 +84,15 @@ fn log() -> Card {
             "WARN" => Tone::Warn,
             _ => Tone::Plain,
         };
+
+        // Show the time to the millisecond.
         let time = time.get(.."2000-01-01T00:00:00.000".len()).unwrap_or(time).replace('T', " ");
         [Cell::text(time), Cell::text(level).tone(tone), Cell::text(what)]
     };
 
     let content = match &logs::tail()[..] {
         [] => Content::Empty("Nothing has been logged. The log setting selects the level."),
-        lines => Content::Log(lines.iter().rev().map(line).collect()),
+        lines => Content::Log(lines.iter().rev().map(cells).collect()),
     };
     let note = format!(
         "The last {} lines, newest first, without audit records. Times are UTC.",

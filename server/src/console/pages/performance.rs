@@ -16,38 +16,39 @@ struct Slice {
     distributions: Distributions,
 }
 
+impl Slice {
+    fn between((start, end): (&Sample, &Sample)) -> Slice {
+        Slice {
+            at: end.at,
+            seconds: (end.at - start.at).as_secs_f64(),
+            distributions: end.distributions.since(&start.distributions),
+        }
+    }
+
+    /// Returns the most recent window for percentiles. Until there are two samples, it returns the
+    /// totals since the node started.
+    fn recent(overview: &Overview) -> Slice {
+        match overview.spans(PERCENTILES_OVER).last() {
+            Some(span) => Slice::between(span),
+            None => Slice {
+                at: Instant::now(),
+                seconds: overview.facts.started.elapsed().as_secs_f64(),
+                distributions: overview.history[0].distributions.clone(),
+            },
+        }
+    }
+}
+
+/// A function that selects one histogram, such as that of request latencies.
+type Select = fn(&Distributions) -> Distribution;
+
 pub fn sheet(overview: &Overview) -> Sheet {
-    let slice = |(before, now): (&Sample, &Sample)| Slice {
-        at: now.at,
-        seconds: (now.at - before.at).as_secs_f64(),
-        distributions: now.distributions.since(&before.distributions),
-    };
-    let slices: Vec<Slice> = overview.spans(RATE_OVER).map(slice).collect();
+    // Charts have one point for each of `slices`. Everything else shows `recent`.
+    let slices: Vec<Slice> = overview.spans(RATE_OVER).map(Slice::between).collect();
+    let recent = Slice::recent(overview);
 
-    // Until there are two samples, show the totals since the node started.
-    let last = overview.spans(PERCENTILES_OVER).last().map(slice).unwrap_or_else(|| Slice {
-        at: Instant::now(),
-        seconds: overview.facts.started.elapsed().as_secs_f64(),
-        distributions: overview.history[0].distributions.clone(),
-    });
-
-    let series = |of: &dyn Fn(&Slice) -> Option<f64>| -> Vec<(Instant, f64)> {
-        slices.iter().filter_map(|slice| Some((slice.at, of(slice)?))).collect()
-    };
-    let latency = |percent| series(&|slice| slice.distributions.all_requests().percentile(percent));
-    let sync = |percent| series(&|slice| slice.distributions.sync_us.percentile(percent));
-    let rate = |of: fn(&Distributions) -> Distribution| {
-        series(&|slice| Some(of(&slice.distributions).count() as f64 / slice.seconds))
-    };
-
-    let chart = |title, [p99, p50]: [Vec<_>; 2]| {
-        let chart = Chart::new(&[("p50", &p50), ("p99", &p99)], show::micros);
-        Card::new(title, Content::Chart(chart)).half()
-    };
-    let percentile = |label, of: &Distribution, percent| {
-        let within = format!("in the last {:.0} s", last.seconds.max(1.0));
-        Tile::new(label, show::or_nothing(of.percentile(percent).map(show::micros))).note(within)
-    };
+    let requests: Select = Distributions::all_requests;
+    let syncs: Select = |it| it.sync_us;
 
     Sheet {
         lead: format!(
@@ -55,21 +56,46 @@ pub fn sheet(overview: &Overview) -> Sheet {
             overview.facts.node
         ),
         tiles: vec![
-            Tile::series("Requests", &rate(Distributions::all_requests), show::rate),
-            percentile("Latency, p50", &last.distributions.all_requests(), 50.0),
-            percentile("Latency, p99", &last.distributions.all_requests(), 99.0),
-            Tile::series("Syncs", &rate(|it| it.sync_us), show::rate),
-            percentile("Sync, p99", &last.distributions.sync_us, 99.0),
+            rate_tile("Requests", &slices, requests),
+            percentile_tile("Latency, p50", &recent, requests, 50.0),
+            percentile_tile("Latency, p99", &recent, requests, 99.0),
+            rate_tile("Syncs", &slices, syncs),
+            percentile_tile("Sync, p99", &recent, syncs, 99.0),
         ],
         cards: vec![
-            chart("Request latency", [99.0, 50.0].map(latency)),
-            chart("Sync duration", [99.0, 50.0].map(sync)),
-            kinds(&last),
-            bars("Frames per batch", &last.distributions.batch_frames, show::number),
-            bars("Bytes per WAL write", &last.distributions.write_bytes, show::bytes),
+            percentile_chart("Request latency", &slices, requests),
+            percentile_chart("Sync duration", &slices, syncs),
+            kinds(&recent),
+            bars("Frames per batch", &recent.distributions.batch_frames, show::number),
+            bars("Bytes per WAL write", &recent.distributions.write_bytes, show::bytes),
         ],
         ..Sheet::default()
     }
+}
+
+/// Shows a histogram's number of events per second, over time.
+fn rate_tile(label: &'static str, slices: &[Slice], select: Select) -> Tile {
+    let rate = |slice: &Slice| select(&slice.distributions).count() as f64 / slice.seconds;
+    let series: Vec<_> = slices.iter().map(|slice| (slice.at, rate(slice))).collect();
+    Tile::series(label, &series, show::rate)
+}
+
+fn percentile_tile(label: &'static str, slice: &Slice, select: Select, percent: f64) -> Tile {
+    let duration = select(&slice.distributions).percentile(percent).map(show::micros);
+    let within = format!("in the last {:.0} s", slice.seconds.max(1.0));
+    Tile::new(label, show::or_nothing(duration)).note(within)
+}
+
+/// Plots a histogram's p50 and p99 over time. A slice without events has no point.
+fn percentile_chart(title: &'static str, slices: &[Slice], select: Select) -> Card {
+    let series = |percent| -> Vec<(Instant, f64)> {
+        let point =
+            |slice: &Slice| Some((slice.at, select(&slice.distributions).percentile(percent)?));
+        slices.iter().filter_map(point).collect()
+    };
+
+    let chart = Chart::new(&[("p50", &series(50.0)), ("p99", &series(99.0))], show::micros);
+    Card::new(title, Content::Chart(chart)).half()
 }
 
 fn kinds(last: &Slice) -> Card {

@@ -87,6 +87,8 @@ pub async fn sheet(
         Ok(stats) => stats,
         Err(why) => return Sheet { cards: without_stats(cx, of, why).await, ..sheet },
     };
+
+    // A plain queue has version 0. The numbers of a topic include those of its subscriptions.
     let is_topic = stats.total.version > 0 && of.subscription.is_none();
     let subscribed = match is_topic {
         true => cx.ask(async |client| of.handle(&client).subscriptions().await).await,
@@ -96,21 +98,13 @@ pub async fn sheet(
     let total = &summary.total;
 
     let [pushed, acked] = rates.of(cx, std::slice::from_ref(&summary)).remove(0);
-    let lists =
-        zip(messages(cx, of, &stats, SubQueue::Dead), messages(cx, of, &stats, SubQueue::Live));
-    let ((dead, live), consumers) = zip(lists, consumers(cx, of, &stats)).await;
+    let dead = messages(cx, of, &stats, SubQueue::Dead);
+    let live = messages(cx, of, &stats, SubQueue::Live);
+    let ((dead, live), consumers) = zip(zip(dead, live), consumers(cx, of, &stats)).await;
 
     sheet.lead = lead(of, &summary);
     sheet.tiles = tiles(total, [pushed, acked]);
-
-    let is_paused = |it: &SubscriptionStats| it.stats.total.policy.paused;
-    let mut paused: Vec<_> = subscribed.iter().flatten().map(is_paused).collect();
-    if paused.is_empty() {
-        paused.push(total.policy.paused);
-    }
-    let scoped = |action| for_all(of.narrow(action), &summary);
-    sheet.actions = actions(name, total, &paused).into_iter().map(scoped).collect();
-    sheet.actions.extend(push(name).filter(|_| of.subscription.is_none()));
+    sheet.actions = scoped_actions(of, &summary, subscribed.as_deref().unwrap_or_default());
 
     let command = |verb| format!("queue {verb} {}", of.arguments());
     sheet.cards = vec![
@@ -122,6 +116,7 @@ pub async fn sheet(
         policy(total),
     ];
     if is_topic {
+        // The card of subscriptions comes first only if the topic has named ones.
         let place = if summary.subscriptions > 0 { 0 } else { sheet.cards.len() };
         sheet.cards.insert(place, subscriptions(of, subscribed).command(command("subscriptions")));
         sheet.cards.push(schedules(cx, name).await.command(command("schedule ls")));
@@ -186,6 +181,29 @@ fn tiles(total: &QueueState<'_>, [pushed, acked]: [String; 2]) -> Vec<Tile> {
     ]
 }
 
+/// Returns the page's buttons. They apply to the subscription that the page shows, or else to the
+/// queue or topic with all its `subscriptions`.
+fn scoped_actions(
+    of: Shown<'_>,
+    summary: &Summary,
+    subscriptions: &[SubscriptionStats],
+) -> Vec<Action> {
+    let paused: Vec<bool> = match subscriptions {
+        [] => vec![summary.total.policy.paused],
+        _ => subscriptions.iter().map(|it| it.stats.total.policy.paused).collect(),
+    };
+
+    let unscoped = actions(of.name, &summary.total, &paused);
+    let mut scoped: Vec<_> =
+        unscoped.into_iter().map(|action| for_all(of.narrow(action), summary)).collect();
+
+    // Messages are pushed to a topic, not to one of its subscriptions.
+    if of.subscription.is_none() {
+        scoped.extend(push(of.name));
+    }
+    scoped
+}
+
 /// `paused` says for each subscription whether it is paused.
 fn actions(name: &[u8], total: &QueueState<'_>, paused: &[bool]) -> Vec<Action> {
     let is_topic = total.version > 0;
@@ -213,9 +231,9 @@ fn subscriptions(topic: Shown<'_>, subscribed: Result<Vec<SubscriptionStats>, St
         let total = &subscription.stats.total;
         let page = Page::Subscription(topic.name.into(), subscription.name.clone());
         let filter: Vec<_> = subscription.filter.iter().map(ToString::to_string).collect();
-        let owner = if subscription.is_temporary { "ends with its session" } else { "" };
+        let lifetime = if subscription.is_temporary { "ends with its session" } else { "" };
         vec![
-            Cell::of_kind("name", show::name(&subscription.name)).href(page.href()).note(owner),
+            Cell::of_kind("name", show::name(&subscription.name)).href(page.href()).note(lifetime),
             state(total),
             Cell::code(filter.join(" ")),
             Cell::count(total.ready),
@@ -244,47 +262,54 @@ fn subscriptions(topic: Shown<'_>, subscribed: Result<Vec<SubscriptionStats>, St
 /// Renders the first messages of a sub-queue from every non-empty partition, without consuming
 /// them.
 async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: SubQueue) -> Card {
-    let (title, empty, count): (_, _, fn(&QueueState<'_>) -> u64) = match sub_queue {
-        SubQueue::Dead => (
+    let is_dead = sub_queue == SubQueue::Dead;
+    let (title, if_empty) = match is_dead {
+        true => (
             "Dead letters",
             "There are none. A message is dead-lettered when it is rejected, expires or fails too often.",
-            |it| it.dead,
         ),
-        _ => ("Messages", "There are none.", live_count),
+        false => ("Messages", "There are none."),
     };
+    let count =
+        |partition: &QueueState<'_>| if is_dead { partition.dead } else { live_count(partition) };
 
     // Divide the rows evenly among the non-empty partitions, with at least one for each.
-    let partitions = stats.partitions.iter().filter(|it| count(it) > 0).count();
-    let each = (MESSAGE_ROWS / partitions.max(1)).max(1);
-    let wanted = stats.partitions.iter().map(|it| each.min(count(it) as usize)).sum::<usize>();
+    let non_empty = stats.partitions.iter().filter(|it| count(it) > 0).count();
+    let rows_each = (MESSAGE_ROWS / non_empty.max(1)).max(1);
+    let rows_wanted: usize =
+        stats.partitions.iter().map(|it| rows_each.min(count(it) as usize)).sum();
 
+    // Each read returns messages of one partition. A reply with large messages has fewer than were
+    // asked for, so allow an extra read for each row.
+    let reads_max = non_empty + MESSAGE_ROWS;
+
+    // The query returns false if it stops at the size limit. If it fails, the rows so far are kept.
     let mut rows = Vec::new();
-    let mut bytes = 0;
-    let is_whole = cx.ask(async |client| {
-        // Each call reads the next partition that has messages. A reply with large messages has
-        // fewer than were asked for.
+    let query = cx.ask(async |client| {
         let mut reader = of.handle(&client).peek(Selection::of(sub_queue));
-        let mut shown = BTreeMap::<u32, usize>::new();
-        for _ in 0..partitions + MESSAGE_ROWS {
-            if rows.len() >= wanted {
+        let mut rows_by_partition = BTreeMap::<u32, usize>::new();
+        let mut payload_bytes = 0;
+        for _ in 0..reads_max {
+            if rows.len() >= rows_wanted {
                 break;
             }
-            if bytes >= MESSAGES_BYTES_MAX {
+            if payload_bytes >= MESSAGES_BYTES_MAX {
                 return Ok(false);
             }
 
-            let batch = reader.next(each as u32).await?;
+            let batch = reader.next(rows_each as u32).await?;
             let Some(first) = batch.first() else { break };
+            payload_bytes += batch.iter().map(|it| it.payload.len()).sum::<usize>();
 
-            let of_partition = shown.entry(first.id.partition).or_default();
-            let added = batch.len().min(each - *of_partition);
-            *of_partition += added;
-            bytes += batch.iter().map(|it| it.payload.len()).sum::<usize>();
+            // Show only as many messages as the partition has rows left.
+            let rows_used = rows_by_partition.entry(first.id.partition).or_default();
+            let added = batch.len().min(rows_each - *rows_used);
+            *rows_used += added;
             rows.extend(batch[..added].iter().map(|message| message_row(of, sub_queue, message)));
         }
         Ok(true)
     });
-    let missing = match is_whole.await {
+    let missing = match query.await {
         Ok(true) => None,
         Ok(false) => Some(String::from("The messages are large, so some are omitted.")),
         Err(why) => Some(why),
@@ -292,8 +317,8 @@ async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: Sub
 
     Card::whole_table(title, &["Payload", "State", "Id", "Failures", "Age"], rows)
         .missing(missing)
-        .or_empty(empty)
-        .note(format!("Up to {each} from each partition. An id opens the whole message."))
+        .or_empty(if_empty)
+        .note(format!("Up to {rows_each} from each partition. An id opens the whole message."))
 }
 
 fn message_row(of: Shown<'_>, sub_queue: SubQueue, message: &NewMessage) -> Vec<Cell> {

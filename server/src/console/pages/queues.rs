@@ -51,7 +51,7 @@ impl Rates {
     /// has changed since then. The two samples might then come from different replicas. Each
     /// replica counts from its own start, so their difference would be meaningless.
     pub fn of(&mut self, cx: &Sources<'_>, all: &[Summary]) -> Vec<[String; 2]> {
-        let changed = cx.overview.changes.front().map(|(at, _)| *at);
+        let cluster_changed_at = cx.overview.changes.front().map(|(at, _)| *at);
         let partitions_of = |summary: &Summary| {
             u64::from(summary.own.policy.partitions) * u64::from(summary.subscriptions + 1)
         };
@@ -61,15 +61,19 @@ impl Rates {
             partitions: partitions_of(summary),
             totals: summary.total.totals,
         };
-        let now = all.iter().map(|summary| (summary.name.clone(), sample(summary)));
-        let before = std::mem::replace(&mut self.0, now.collect());
+        let samples = all.iter().map(|summary| (summary.name.clone(), sample(summary)));
+        let previous_samples = std::mem::replace(&mut self.0, samples.collect());
 
         let rate = |summary: &Summary, count: fn(&Totals) -> u64| {
-            let Sample { at, partitions, totals } = before.get(&summary.name)?;
-            let is_alike = changed < Some(*at) && *partitions == partitions_of(summary);
-            let more =
-                count(&summary.total.totals).checked_sub(count(totals)).filter(|_| is_alike)?;
-            Some(show::rate(more as f64 / at.elapsed().as_secs_f64()))
+            let previous = previous_samples.get(&summary.name)?;
+            let is_comparable = cluster_changed_at.is_none_or(|at| at < previous.at)
+                && previous.partitions == partitions_of(summary);
+            if !is_comparable {
+                return None;
+            }
+
+            let growth = count(&summary.total.totals).checked_sub(count(&previous.totals))?;
+            Some(show::rate(growth as f64 / previous.at.elapsed().as_secs_f64()))
         };
         let both = |summary| {
             [rate(summary, |it| it.pushed), rate(summary, |it| it.acked)].map(show::or_nothing)
@@ -127,17 +131,19 @@ fn sort(all: &mut [Summary], column: &str) {
     all.sort_by_cached_key(|it| Reverse(key(&it.total)));
 }
 
+/// Renders one page of the queues that the search finds.
 fn table(cx: &Sources<'_>, listing: &Listing, mut all: Vec<Summary>, rates: &mut Rates) -> Card {
-    let cut = format!(
-        "Only {} queues are included. Search by ^prefix.",
-        show::count(NAMES_LISTED_MAX as u64)
-    );
-    let cut = (all.len() >= NAMES_LISTED_MAX).then_some(cut);
+    let cut_note = (all.len() >= NAMES_LISTED_MAX).then(|| {
+        let included = show::count(NAMES_LISTED_MAX as u64);
+        format!("Only {included} queues are included. Search by ^prefix.")
+    });
 
     all.retain(|it| listing.finds(&it.name));
     sort(&mut all, &listing.sort);
 
     let shown = listing.rows(&all);
+
+    // The bars in the Ready column are relative to the deepest queue of all pages.
     let deepest = all.iter().map(|it| it.total.ready).max().unwrap_or(0).max(1);
     let row = |(summary, [pushed, acked]): (&Summary, [String; 2])| {
         let total = &summary.total;
@@ -160,7 +166,7 @@ fn table(cx: &Sources<'_>, listing: &Listing, mut all: Vec<Summary>, rates: &mut
     };
 
     let rows = shown.iter().zip(rates.of(cx, shown)).map(row).collect();
-    listing.table(&LIST, rows, all.len()).missing(cx.leaderless().into_iter().chain(cut))
+    listing.table(&LIST, rows, all.len()).missing(cx.leaderless().into_iter().chain(cut_note))
 }
 
 fn kind(summary: &Summary) -> String {

@@ -42,18 +42,18 @@ impl Exposition {
 
     /// Converts OpenMetrics text to this format. The Prometheus format has no `# EOF` line, and its
     /// counter families end in `_total`.
-    pub fn of(self, open: String) -> String {
+    pub fn of(self, open_metrics: String) -> String {
         if self == Exposition::OpenMetrics {
-            return open;
+            return open_metrics;
         }
 
-        let counters: BTreeSet<&str> = open
+        let counters: BTreeSet<&str> = open_metrics
             .lines()
             .filter_map(|it| it.strip_prefix("# TYPE ")?.strip_suffix(" counter"))
             .collect();
 
-        let mut out = String::with_capacity(open.len());
-        for line in open.split_inclusive('\n').filter(|line| *line != "# EOF\n") {
+        let mut out = String::with_capacity(open_metrics.len());
+        for line in open_metrics.split_inclusive('\n').filter(|line| *line != "# EOF\n") {
             // A line `# HELP name ...` or `# TYPE name ...` describes a family.
             let family = line.strip_prefix("# ").and_then(|rest| rest.split(' ').nth(1));
             match family {

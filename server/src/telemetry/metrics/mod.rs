@@ -23,6 +23,11 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use std::fmt;
 
+/// The divisor for a histogram that is recorded in microseconds and exposed in seconds.
+const MICROS_PER_SECOND: f64 = 1e6;
+/// The divisor for a histogram that is exposed in the unit in which it is recorded.
+const SAME_UNIT: f64 = 1.0;
+
 /// Renders all metrics in the OpenMetrics text format.
 pub fn text(facts: &Facts, gathered: &Gathered) -> String {
     written(Scrape { facts: facts.clone(), gathered: gathered.clone(), process: Process::now() })
@@ -351,6 +356,7 @@ const WAL_GAUGES: [WalNumber; 5] = [
 ];
 
 impl Scrape {
+    /// Encodes the node's identity, its readiness and the resource use of its process.
     fn node(&self, out: &mut Families<'_>) -> fmt::Result {
         let Self { facts, gathered, .. } = self;
         let info = [
@@ -403,38 +409,40 @@ impl Scrape {
         out.total("node_log_lines_dropped", what, super::logs::dropped() as f64)
     }
 
+    /// Encodes the control plane's counts of events and of trace spans.
     fn events(&self, out: &mut Families<'_>) -> fmt::Result {
-        let n = &self.gathered.notes;
-        let notes = [
-            ("leader_changed", n.leader_changes),
-            ("campaign_begun", n.campaigns),
-            ("snapshot_made", n.snapshots_made),
-            ("snapshot_installed", n.snapshots_installed),
-            ("snapshot_sent", n.snapshots_sent),
-            ("snapshot_backed_up", n.snapshots_backed_up),
-            ("session_expired", n.sessions_expired),
-            ("journal_full", n.journal_full),
-            ("segment_made", n.segments_made),
-            ("replica_diverged", n.replicas_diverged),
+        let counts = &self.gathered.notes;
+        let events = [
+            ("leader_changed", counts.leader_changes),
+            ("campaign_begun", counts.campaigns),
+            ("snapshot_made", counts.snapshots_made),
+            ("snapshot_installed", counts.snapshots_installed),
+            ("snapshot_sent", counts.snapshots_sent),
+            ("snapshot_backed_up", counts.snapshots_backed_up),
+            ("session_expired", counts.sessions_expired),
+            ("journal_full", counts.journal_full),
+            ("segment_made", counts.segments_made),
+            ("replica_diverged", counts.replicas_diverged),
         ];
-        let rows = notes.into_iter().map(|(what, n)| ([("event", what)], n as f64));
+        let rows = events.into_iter().map(|(event, count)| ([("event", event)], count as f64));
         out.counter(
             "node_events",
             "Events by kind, such as leader changes, snapshots and expired sessions",
             rows,
         )?;
 
-        let spans = [("exported", n.spans_exported), ("dropped", n.spans_dropped)];
-        let rows = spans.map(|(state, n)| ([("state", state)], n as f64));
+        let spans = [("exported", counts.spans_exported), ("dropped", counts.spans_dropped)];
+        let rows = spans.map(|(state, count)| ([("state", state)], count as f64));
         out.counter("node_spans", "Trace spans by state: exported or dropped", rows)
     }
 
+    /// Encodes the counters and histograms of each data thread.
     fn cores(&self, out: &mut Families<'_>) -> fmt::Result {
         let cores = || self.gathered.counters.iter().enumerate();
         let label = |core: usize| [("core", core.to_string())];
 
         for (name, help, read) in CORE_COUNTERS {
-            out.counter(name, help, cores().map(|(n, c)| (label(n), read(c).get() as f64)))?;
+            out.counter(name, help, cores().map(|(core, c)| (label(core), read(c).get() as f64)))?;
         }
 
         let frames = cores().flat_map(|(core, c)| {
@@ -444,30 +452,30 @@ impl Scrape {
         });
         out.counter("core_received_frames", "Frames received, by request family", frames)?;
 
-        let open = cores().map(|(n, c)| (label(n), c.connections.get() as f64));
+        let open = cores().map(|(core, c)| (label(core), c.connections.get() as f64));
         out.gauge("core_connections", "Open client connections", open)?;
-        let links = cores().map(|(n, c)| (label(n), c.links_up.get() as f64));
+        let links = cores().map(|(core, c)| (label(core), c.links_up.get() as f64));
         out.gauge("peer_links", "Established peer connections", links)?;
-        let dropped = cores().map(|(n, c)| (label(n), c.peer_bytes_dropped.get() as f64));
+        let dropped = cores().map(|(core, c)| (label(core), c.peer_bytes_dropped.get() as f64));
         out.counter(
             "peer_dropped_bytes",
             "Bytes for peers dropped because the connection was down or too slow",
             dropped,
         )?;
 
-        let syncs = cores().map(|(n, c)| (label(n), &c.sync_us));
-        out.histogram("journal_sync_seconds", "Duration of WAL syncs", 1e6, syncs)?;
-        let writes = cores().map(|(n, c)| (label(n), &c.write_bytes));
-        out.histogram("journal_write_bytes", "Size of WAL writes", 1.0, writes)?;
+        let syncs = cores().map(|(core, c)| (label(core), &c.sync_us));
+        out.histogram("journal_sync_seconds", "Duration of WAL syncs", MICROS_PER_SECOND, syncs)?;
+        let writes = cores().map(|(core, c)| (label(core), &c.write_bytes));
+        out.histogram("journal_write_bytes", "Size of WAL writes", SAME_UNIT, writes)?;
 
-        let slices = cores().map(|(n, c)| (label(n), &c.snapshot_us));
-        let what = "CPU time of each step of creating, installing or freeing a snapshot";
-        out.histogram("core_snapshot_slice_seconds", what, 1e6, slices)?;
-        let batches = cores().map(|(n, c)| (label(n), &c.batch_frames));
+        let slices = cores().map(|(core, c)| (label(core), &c.snapshot_us));
+        let help = "CPU time of each step of creating, installing or freeing a snapshot";
+        out.histogram("core_snapshot_slice_seconds", help, MICROS_PER_SECOND, slices)?;
+        let batches = cores().map(|(core, c)| (label(core), &c.batch_frames));
         out.histogram(
             "core_batch_frames",
             "Frames received per event loop iteration, for iterations that received any",
-            1.0,
+            SAME_UNIT,
             batches,
         )
     }
@@ -478,7 +486,7 @@ impl Scrape {
         out.histogram(
             "request_duration_seconds",
             what,
-            1e6,
+            MICROS_PER_SECOND,
             kinds.iter().map(|(&(family, kind), it)| ([("family", family), ("kind", kind)], it)),
         )
     }
@@ -502,6 +510,7 @@ impl Scrape {
         )
     }
 
+    /// Encodes the metrics of each Raft group's replica on this node, and of a leader's followers.
     fn groups(&self, out: &mut Families<'_>) -> fmt::Result {
         let groups = || self.gathered.engines.iter().flat_map(|e| &e.groups);
         let label = |g: &GroupStatus| ("group", g.group.to_string());

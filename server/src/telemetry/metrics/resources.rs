@@ -7,11 +7,11 @@ use node::host::environment::{disk_bytes, disk_free_bytes};
 use std::fmt;
 
 pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
-    let number = |bytes: Option<u64>| bytes.map_or(f64::NAN, |bytes| bytes as f64);
+    let or_nan = |bytes: Option<u64>| bytes.map_or(f64::NAN, |bytes| bytes as f64);
     let room = gathered.room();
 
     let memory = facts.settings.memory;
-    out.number("memory_budget_bytes", "The value of --memory", number(memory.map(|it| it.0)))?;
+    out.number("memory_budget_bytes", "The value of --memory", or_nan(memory.map(|it| it.0)))?;
     let uses = gathered.memory_uses();
     let help = "Memory by use; other has buffers, scripts and the allocator's spare memory";
     out.gauge(
@@ -37,9 +37,11 @@ pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>)
 
     let help = "Free disk space below which the node accepts no more data";
     out.number("disk_reserve_bytes", help, room.disk_reserve() as f64)?;
+
+    // `disk_bytes` returns `u64::MAX` if the file system reports no size.
     let dir = facts.settings.data_dir.as_deref();
     let size = dir.map(disk_bytes).filter(|size| *size < u64::MAX);
-    out.number("disk_size_bytes", "Size of the data directory's file system", number(size))?;
+    out.number("disk_size_bytes", "Size of the data directory's file system", or_nan(size))?;
     let help = "Free space in the data directory's file system";
-    out.number("disk_free_bytes", help, number(dir.and_then(disk_free_bytes)))
+    out.number("disk_free_bytes", help, or_nan(dir.and_then(disk_free_bytes)))
 }

@@ -16,6 +16,7 @@ fn of_cores(gathered: &Gathered, read: fn(&Counters) -> &Count) -> u64 {
     gathered.counters.iter().map(|core| read(core).get()).sum()
 }
 
+/// Encodes the gauges of the security mode, the certificates and the access policy.
 fn state(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
     let security = &gathered.security;
     let mode = [([("mode", security.mode.to_string())], 1.0)];
@@ -60,6 +61,7 @@ fn state(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
     Ok(())
 }
 
+/// Encodes the counters of handshakes, refusals and lost audit records.
 fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
     let http = gathered.security.http;
     let cores = |read| of_cores(gathered, read);
@@ -67,8 +69,9 @@ fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
         gathered.engines.iter().map(|engine| read(&engine.access)).sum()
     };
 
+    // Each of these counters has one series for the wire port, and one for the HTTP port.
     let refused = cores(|it| &it.credentials_refused) + engines(|it| it.credentials_refused);
-    for (name, help, wire, http) in [
+    for (name, help, on_wire, on_http) in [
         (
             "tls_handshakes",
             "Completed TLS handshakes",
@@ -103,7 +106,7 @@ fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
         out.counter(
             name,
             help,
-            [([("port", "wire")], wire as f64), ([("port", "http")], http as f64)],
+            [([("port", "wire")], on_wire as f64), ([("port", "http")], on_http as f64)],
         )?;
     }
 

@@ -140,13 +140,14 @@ fn states(it: &QueueState<'_>) -> [(&'static str, u64); 5] {
 
 impl TopicScrape {
     fn encode_subscriptions(&self, out: &mut Families<'_>) -> fmt::Result {
-        let labels = |subscription: &ScrapedSubscription, more: Option<(&'static str, String)>| {
-            let own = [
+        let labels = |subscription: &ScrapedSubscription,
+                      extra_label: Option<(&'static str, String)>| {
+            let common = [
                 ("topic", subscription.of.name.clone()),
                 ("subscription", subscription.name.clone()),
                 ("group", subscription.of.group.to_string()),
             ];
-            own.into_iter().chain(more).collect::<Vec<_>>()
+            common.into_iter().chain(extra_label).collect::<Vec<_>>()
         };
         let all = || self.subscriptions.iter();
 
@@ -196,6 +197,7 @@ impl Collector for TopicScrape {
         for (name, help, read) in GAUGES {
             out.gauge(name, help, rows().map(|(labels, _, total)| (labels, read(total))))?;
         }
+        // Counters get a `term` label, so that each leadership starts a new time series.
         for (name, help, read) in COUNTERS {
             let counts = rows().map(|([topic, group], term, total)| {
                 ([topic, group, ("term", term.0.to_string())], read(total))

@@ -105,6 +105,7 @@ impl Exporter {
     }
 }
 
+/// Collects timings into batches and posts each batch, until the `Exporter` is dropped or finished.
 fn export(
     collector: &Collector,
     mut encoder: spans::Encoder,
@@ -113,11 +114,14 @@ fn export(
 ) {
     let mut was_failing = false;
     while let Ok(first) = timings.recv() {
+        // A batch ends `BATCH_WITHIN` after its first timing, or when it is full.
         let until = Instant::now() + BATCH_WITHIN;
         let others = std::iter::from_fn(|| timings.recv_deadline(until).ok());
         let batch: Vec<_> = [first].into_iter().chain(others).take(BATCH_MAX).collect();
 
         let posted = post::post(collector, &encoder.json(&batch));
+
+        // Log only the beginning and the end of an outage.
         match &posted {
             Err(why) if !was_failing => warn!(
                 "spans are dropped until the collector at {collector} accepts them: {why}. Check the collector and --otlp"
@@ -128,7 +132,7 @@ fn export(
         was_failing = posted.is_err();
 
         let spans = batch.iter().map(|(_, timing)| spans_of(timing)).sum();
-        let count = if was_failing { &tally.dropped } else { &tally.exported };
-        count.fetch_add(spans, Ordering::Relaxed);
+        let counter = if posted.is_ok() { &tally.exported } else { &tally.dropped };
+        counter.fetch_add(spans, Ordering::Relaxed);
     }
 }

@@ -27,7 +27,10 @@ pub(super) fn post(collector: &Collector, json: &[u8]) -> io::Result<()> {
     let mut answer = BufReader::new(stream).take(STATUS_LINE_BYTES_MAX);
     let mut line = vec![];
     answer.read_until(b'\n', &mut line).map_err(as_silence)?;
-    match line.split(|byte| *byte == b' ').nth(1) {
+
+    // A successful status line is `HTTP/1.1 2xx ...`.
+    let status_code = line.split(|byte| *byte == b' ').nth(1);
+    match status_code {
         Some([b'2', _, _]) if line.starts_with(b"HTTP/") => Ok(()),
         _ => {
             let said = line.trim_ascii().escape_ascii();

@@ -120,13 +120,17 @@ impl Encoder {
         serde_json::to_vec(&document).expect("numbers, texts and lists are all that it holds")
     }
 
+    /// Appends the spans of one request: a child for each phase, and then their parent. `epoch_ns`
+    /// converts monotonic times to Unix times.
     fn add(&mut self, spans: &mut Vec<Span>, epoch_ns: u64, engine: u32, timing: &Timing) {
+        // Continue the client's trace, or start a new one.
         let trace = match timing.trace {
             Trace::Given(id) => id,
             Trace::Sampled | Trace::None => self.ids.id(),
         };
         let mut span = |name, begin: Time, end: Time| Span {
             trace_id: format!("{:032x}", u128::from_be_bytes(trace)),
+            // OTLP does not allow the span id 0.
             span_id: format!("{:016x}", self.ids.u64(1..)),
             parent_span_id: None,
             name,
@@ -138,7 +142,7 @@ impl Encoder {
         };
 
         let failure = timing.refusal.filter(|code| FAILURES.contains(code));
-        let whole = Span {
+        let parent = Span {
             kind: SERVER,
             attributes: attributes(engine, timing),
             status: failure.map(|code| Status { code: ERROR, message: code.slug() }),
@@ -146,10 +150,10 @@ impl Encoder {
         };
 
         for (part, begin, end) in timing.parts() {
-            let parent_span_id = Some(whole.span_id.clone());
+            let parent_span_id = Some(parent.span_id.clone());
             spans.push(Span { parent_span_id, ..span(part.name(), begin, end) });
         }
-        spans.push(whole);
+        spans.push(parent);
     }
 }
 

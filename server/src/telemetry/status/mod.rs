@@ -470,7 +470,7 @@ struct HistogramRow {
 impl<'a> Report<'a> {
     /// Builds the `/status` document from the node's state.
     pub fn new(facts: &'a Facts, gathered: &Gathered) -> Report<'a> {
-        let because = gathered.unready(facts);
+        let not_ready_because = gathered.unready(facts);
         let engines = &gathered.engines;
         let process = Process::now();
 
@@ -486,8 +486,8 @@ impl<'a> Report<'a> {
             incarnation: facts.incarnation.to_string(),
             pid: std::process::id(),
             phase: gathered.phase,
-            ready: because.is_none(),
-            not_ready_because: because,
+            ready: not_ready_because.is_none(),
+            not_ready_because,
             fatal: gathered.fatal.as_ref().map(Fatal::to_string),
             uptime_ms: millis(facts.started.elapsed()),
             startup_ms: millis(facts.startup),
@@ -510,6 +510,7 @@ impl<'a> Report<'a> {
             scrub: scrub::ScrubRow::of(gathered),
             cpu_ms: (process.cpu_seconds * 1e3).round() as u64,
             members: gathered.nodes.nodes().map(|it| member_row(it, &gathered.nodes)).collect(),
+            // The field is defined as 1 less than the epoch, and the CLI relies on that.
             nodes_epoch: gathered.topology_epoch(facts) - 1,
             level: gathered.nodes.level().0,
             level_max: facts.settings.level_max.unwrap_or(Level::NEWEST.0),
@@ -521,6 +522,7 @@ impl<'a> Report<'a> {
             requests: request_rows(gathered),
             notes: gathered.notes,
             config: Settings {
+                // Report the actual number of engines if none was configured.
                 engines: facts.settings.engines.or(Some(facts.engines)),
                 ..facts.settings.clone()
             },

@@ -86,10 +86,14 @@ impl SecurityRow {
         let of_engines = gathered.engines.iter().flat_map(|engine| &engine.access.anonymous);
         let mut clients: Vec<_> = of_engines.chain(&gathered.security.anonymous).collect();
 
-        // Omit the gateways' own connections, because the HTTP and Redis clients behind them are
-        // listed directly.
-        let is_optional = gathered.security.mode == SecurityMode::Optional;
-        clients.retain(|client| is_optional && !client.label.name.starts_with(GATEWAY_NAME));
+        if gathered.security.mode == SecurityMode::Optional {
+            // Omit the gateways' own connections, because the HTTP and Redis clients behind them
+            // are listed directly.
+            clients.retain(|client| !client.label.name.starts_with(GATEWAY_NAME));
+        } else {
+            // Anonymous clients are listed only while credentials are optional.
+            clients.clear();
+        }
 
         // List each client once, with its shortest absence.
         clients.sort_by_key(|it| (&it.label, it.absent_for));
