@@ -122,6 +122,7 @@ impl Keys {
         mut pipeline: Pipeline,
         layout: Layout,
     ) -> Vec<Result<Option<Entry>, Error>> {
+        // An invalid key is read on its own, so that it fails alone.
         let mut by_shard = vec![Vec::new(); layout.count() as usize];
         let mut singles = Vec::new();
         for at in 0..self.ranges.len() {
@@ -131,8 +132,9 @@ impl Keys {
             }
         }
 
+        // Sort the groups by their first key's position, which spreads the requests in flight over
+        // the shards.
         let mut groups = Vec::from_iter(by_shard.iter().flat_map(|it| it.chunks(APPLY_OPS_MAX)));
-        // In the caller's order, the requests in flight are spread over the shards.
         groups.sort_unstable_by_key(|group| group[0]);
 
         let mut results = Vec::from_iter(self.ranges.iter().map(|_| Ok(None)));
@@ -141,7 +143,7 @@ impl Keys {
             let replies = pipeline.run(fetches, FETCHES_IN_FLIGHT, entries_of).await;
             for (group, reply) in std::mem::take(&mut groups).into_iter().zip(replies) {
                 match reply {
-                    Ok(entries) if (1..=group.len()).contains(&entries.len()) => {
+                    Ok(entries) if !entries.is_empty() && entries.len() <= group.len() => {
                         // A reply ends at 1 MiB. Ask for the rest in groups of the size that did
                         // fit.
                         groups.extend(group[entries.len()..].chunks(entries.len()));
@@ -154,6 +156,7 @@ impl Keys {
             }
         }
 
+        // Read the invalid keys and those of failed groups one by one.
         let gets = singles.iter().map(|at| Op::new(CacheGet { key: self.get(*at) })).collect();
         let replies = pipeline.run(gets, CALLS_IN_FLIGHT, entry_of).await;
         for (at, reply) in singles.into_iter().zip(replies) {

@@ -147,6 +147,8 @@ impl Filler {
         ttl: Option<Duration>,
     ) -> Result<u64, Error> {
         let Fill { cache, key, note, .. } = &*self.fill;
+
+        // Remove an earlier filler's stale copy if this filler does not replace it.
         if self.has_stale && self.stale_ttl.is_none() {
             cache.delete(note).under(guard).await?;
         }
@@ -179,7 +181,7 @@ pub(crate) fn get_or_fill(
 ) -> Operation<Filled> {
     Operation::new(async move {
         let until = Moment::now() + wait;
-        let Some((name, note)) = lock_of(&key).zip(note_of(&key)) else {
+        let Some((lock_name, note)) = lock_of(&key).zip(note_of(&key)) else {
             let what = "a key to fill must have at most 505 bytes, and no } without a { before it";
             return Err(invalid("fill", &key, what.into()));
         };
@@ -187,17 +189,22 @@ pub(crate) fn get_or_fill(
             return Ok(Filled::Line(entry));
         }
 
+        // The key is missing. Move the names that its callers share under a prefix, if this
+        // client's permissions require that.
         let grants = Grants::of(&handle, &key).await?;
-        let unprefixed_bytes = name.len();
-        let [name, note] = permitted(&grants, &key, [name, note])?;
-        let marker = marker_of(&name, name.len() - unprefixed_bytes);
-        let fill = Fill { cache, key, lock: Lock::new(handle, name, None), note, marker };
+        let unprefixed_bytes = lock_name.len();
+        let [lock_name, note] = permitted(&grants, &key, [lock_name, note])?;
+        let prefix_bytes = lock_name.len() - unprefixed_bytes;
+        let marker = marker_of(&lock_name, prefix_bytes);
+        let fill = Fill { cache, key, lock: Lock::new(handle, lock_name, None), note, marker };
 
         let stale = match read_note(&fill.cache, &fill.note).await? {
             Some(Filled::Absent) => return Ok(Filled::Absent),
-            stale => stale.filter(|_| while_filling == WhileFilling::TakesStale),
+            stale if while_filling == WhileFilling::TakesStale => stale,
+            _ => None,
         };
 
+        // Try once to become the filler. If the lock is unavailable, use the stale copy or wait.
         match (fill.lock_exclusively(Duration::ZERO).await, stale) {
             (Ok(guard), _) => fill.begin(Some(guard)).await,
             (Err(error), _) if !is_taken(&error) && !is_at_quota(&error) => Err(error),
@@ -213,6 +220,9 @@ impl Fill {
     async fn await_filler(self, until: Moment) -> Result<Filled, Error> {
         // A wait of zero would not end in a timeout.
         let left = || until.since(Moment::now()).clamp(Duration::from_millis(1), LOCK_WAIT_MAX);
+
+        // Queue as the standby, which fills the key once it gets the lock, unless the marker makes
+        // it stand aside. If there already is a standby, wait in shared mode instead.
         let admitted = match self.lock_exclusively(left()).await {
             Ok(guard) if !self.is_marked().await => return self.begin(Some(guard)).await,
             Err(error) if error.code() == Some(Code::WaitersFull) => {
@@ -221,6 +231,7 @@ impl Fill {
             admitted => admitted,
         };
 
+        // The grant only shows that the filler has finished, so release it at once.
         match admitted {
             Ok(guard) => drop(guard),
             Err(error) if is_taken(&error) => return self.read_or(error).await,
@@ -231,6 +242,8 @@ impl Fill {
             return Ok(known);
         }
 
+        // No value was stored, so all admitted callers compute it. The one that gets the lock
+        // stores it.
         match self.lock_exclusively(LAST_WAIT).await {
             Err(error) if !is_taken(&error) => Err(error),
             granted => self.begin(granted.ok()).await,
@@ -345,6 +358,7 @@ fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u
         return Ok(names);
     }
 
+    // Report the longest key for which the note's name would fit.
     let [_, note] = &names;
     let most = NAME_BYTES_MAX.saturating_sub(note.len() - key.len());
     let what = format!(

@@ -80,7 +80,7 @@ impl List {
         let list = CacheList { cursor, rows_max: CACHE_ROWS_MAX, prefix: &self.pages.prefix };
         let op = Op::new(list);
         let handle = Arc::clone(&self.pages.handle);
-        let is_resumed = self.pages.needs_layout_check();
+        let needs_layout_check = self.pages.needs_layout_check();
 
         let finish = move |_, outcome: Outcome| {
             let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
@@ -104,7 +104,7 @@ impl List {
             Ok(Page { lines: entries, rest: continues.then_some(self) })
         };
 
-        match is_resumed {
+        match needs_layout_check {
             true => paging::ask_resumed(handle, op, shard, finish),
             false => handle.call_shard(op, shard, Duration::ZERO, finish),
         }

@@ -116,13 +116,13 @@ impl Cache {
         freshness: Freshness,
     ) -> Pending<Vec<Option<Entry>>> {
         let keys: Vec<_> = keys.into_iter().collect();
-        let key = keys.first().map_or(&[][..], AsRef::as_ref);
+        let first_key = keys.first().map_or(&[][..], AsRef::as_ref);
         let are_valid = keys.iter().all(|key| name::is_valid(key.as_ref()));
         if !are_valid || !(1..=READ_KEYS_MAX).contains(&keys.len()) {
             let what = format!(
                 "a read needs 1 to {READ_KEYS_MAX} keys of 1 to {NAME_BYTES_MAX} bytes each"
             );
-            return Pending::failed(invalid("read", key, what));
+            return Pending::failed(invalid("read", first_key, what));
         }
 
         let mut more = Vec::new();
@@ -130,20 +130,26 @@ impl Cache {
             put_key(&mut more, key.as_ref());
         }
 
+        // `at_least` is the watermark that a replica must have reached to serve this read. If it is
+        // 0, the read goes to the leader.
         let layout = self.handle.layout();
         let asked = Moment::now();
-        let shard = Watermarks::key(layout, key);
+        let shard = Watermarks::key(layout, first_key);
         let at_least = self.handle.watermarks().at_least(asked, shard, freshness);
-        let op = Op::new(CacheRead { at_least, key, more: &more });
+        let op = Op::new(CacheRead { at_least, key: first_key, more: &more });
 
         self.handle.call(op, Duration::ZERO, None, move |handle, outcome| {
             let OwnedReply::Rows { cursor: mark, rows } = outcome?.reply else {
                 unreachable!("a read is answered with rows")
             };
+
+            // Remember the leader's watermark for later reads. After a split, it may be that of
+            // another shard.
             if at_least == 0 && handle.layout() == layout {
                 handle.watermarks().on_watermark(asked, shard, mark);
             }
 
+            // Version 0 means that the key is missing.
             let entry = |(version, value)| {
                 (version > 0).then(|| Entry { version, value: rows.slice_ref(value) })
             };

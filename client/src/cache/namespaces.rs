@@ -97,6 +97,8 @@ impl Namespaces {
         self.configure(namespace.as_ref(), policy, Some(on_full))
     }
 
+    /// Sets a namespace's policy in each shard in turn. If `on_full` is `None`, that setting is
+    /// left unchanged.
     fn configure(&self, name: &[u8], policy: Policy, on_full: Option<OnFull>) -> Operation<()> {
         let handle = Arc::clone(&self.handle);
         let name = name.to_vec();
@@ -143,17 +145,18 @@ impl Namespaces {
         let handle = Arc::clone(&self.handle);
         Operation::new(async move {
             let all = list(Arc::clone(&handle), Op::new(CacheNamespaces { reserved: 0 })).await?;
-            let never = match list(handle, Op::new(CacheNeverEvicting { reserved: 0 })).await {
-                // If a node is too old to know `CacheNeverEvicting`, the cluster is below feature
-                // level 14. No namespace can have `OnFull::Refuse` below that level, so the list is
-                // empty.
+
+            // If a node is too old to know `CacheNeverEvicting`, the cluster is below feature level
+            // 14. No namespace can have `OnFull::Refuse` below that level, so the list is empty.
+            let op = Op::new(CacheNeverEvicting { reserved: 0 });
+            let never_evicting = match list(handle, op).await {
                 Err(Error::Refused { code: Code::UnknownKind, .. }) => Vec::new(),
-                never => never?,
+                listed => listed?,
             };
 
             let with_on_full = |listed: Listed| {
                 let name = &listed.namespace.name;
-                match never.iter().find(|it| it.namespace.name == *name) {
+                match never_evicting.iter().find(|it| it.namespace.name == *name) {
                     Some(never) => (listed.into_never_evicting(never), OnFull::Refuse),
                     None => (listed.into_namespace(), OnFull::Evict),
                 }

@@ -92,6 +92,7 @@ impl Watch {
         Watch::of(handle, prefix, shards).start()
     }
 
+    /// Starts a watch at the saved position `from`, which must belong to this cluster and prefix.
     pub(super) fn resume(handle: &Arc<Handle>, prefix: &[u8], from: &Position) -> Operation<Watch> {
         let subject = format!("resume the watch of \"{}\"", prefix.readable());
         let initial_shards = handle.shared().with(|inner, _| inner.core.birth_shards());
@@ -112,7 +113,8 @@ impl Watch {
             return Operation::new(Pending::failed(invalid));
         };
 
-        let shards = ranges.into_iter().zip(&from.cursors).map(|(it, at)| Watched::new(it, *at));
+        let cursors = ranges.into_iter().zip(&from.cursors);
+        let shards = cursors.map(|(range, cursor)| Watched::new(range, *cursor));
         Watch::of(handle, prefix, shards.collect()).start_resumed(subject)
     }
 
@@ -167,7 +169,9 @@ impl Watch {
             let mut at = 0;
             while at < self.shards.len() {
                 let reply = poll_fn(|context| self.poll_reply(at, Duration::ZERO, context)).await;
-                // After a split, the index has a half of the shard, which is polled next.
+
+                // If the shard has split, `poll_reply` has replaced it by its halves. Stay at this
+                // index, which now has the first of them.
                 let is_buffered = reply?;
                 if is_buffered {
                     at += 1;
@@ -266,16 +270,19 @@ impl Watch {
         })
     }
 
+    /// Polls the shards in round-robin order, and returns the first change or error.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Change, Error>> {
         let mut polled = 0;
-        // A split adds a shard, which must be polled too. That shifts the indexes, so the round
-        // restarts.
         while polled < self.shards.len() {
             let at = self.next_index;
-            let count = self.shards.len();
+            let shards_before = self.shards.len();
             let next = self.poll_shard(at, context);
             self.next_index = (at + 1) % self.shards.len();
-            polled = if self.shards.len() == count { polled + 1 } else { 0 };
+
+            // A split adds a shard, which must be polled too. That shifts the indexes, so the round
+            // restarts.
+            let has_added_shard = self.shards.len() != shards_before;
+            polled = if has_added_shard { 0 } else { polled + 1 };
 
             if let Poll::Ready(next) = next {
                 self.has_ended |= next.as_ref().is_err_and(|error| {
@@ -325,6 +332,7 @@ impl Watch {
             return Poll::Ready(Ok(true));
         }
 
+        // A prefix with a complete `{tag}` lies in one half. Any other prefix spans both.
         let hash = hash_of_prefix(&self.prefix);
         let halves =
             range.halves().into_iter().filter(|it| hash.is_none_or(|h| it.contains_hash(h)));

@@ -260,6 +260,7 @@ impl<A: ShardRequest> Core<A> {
         let map = settings.map.take();
         let layout = map.as_ref().map_or(Layout::even(1), ClusterMap::layout);
 
+        // Only the first session can be a resumed one. The others get random ids.
         let mut rng = Rng::new(settings.seed);
         let mut sessions = Vec::new();
         for key in 0..settings.sessions {
@@ -272,9 +273,14 @@ impl<A: ShardRequest> Core<A> {
         }
 
         let lease = minus_drift(settings.session_ttl);
+        // A dead connection must be replaced well before the session expires.
         let silence = SILENCE_MAX.min(settings.session_ttl / 3);
-        let unready =
-            map.is_none().then(|| Unready { begun: now, until: now + settings.ready_within });
+
+        // Without a map, the core first checks the seeds, and then fetches one before a deadline.
+        let needs_map = map.is_none();
+        let unready = needs_map.then(|| Unready { begun: now, until: now + settings.ready_within });
+        let seeds = if needs_map { SeedCheck::of(&settings.addresses) } else { None };
+
         let mut core = Core {
             lease,
             silence,
@@ -287,7 +293,7 @@ impl<A: ShardRequest> Core<A> {
             lone_node: None,
             routes: vec![None; layout.count() as usize],
             unready,
-            seeds: SeedCheck::of(&settings.addresses).filter(|_| map.is_none()),
+            seeds,
             map,
             fetch: Fetch::default(),
             zone: None,

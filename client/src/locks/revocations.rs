@@ -43,22 +43,25 @@ struct Checks {
 /// Registers a new guard for the periodic revocation checks. The client's first guard starts the
 /// background task.
 pub(super) fn register(handle: &Handle, held: &Arc<Held>) {
+    // A gateway does not check the locks that it acquires for its callers.
     if handle.is_proxied() {
         return;
     }
 
-    let first = handle.with_extension(|new: &mut Option<NewGuards>| {
-        let is_first = new.is_none();
-        let new = new.get_or_insert_default();
-        new.push(held);
-        is_first.then(|| new.clone())
+    // Add the guard to the list of new guards. The first guard creates that list, and must pass it
+    // to the task.
+    let created_list = handle.with_extension(|extension: &mut Option<NewGuards>| {
+        let is_first = extension.is_none();
+        let new_guards = extension.get_or_insert_default();
+        new_guards.push(held);
+        is_first.then(|| new_guards.clone())
     });
-    let Some(new) = first else { return };
+    let Some(new_guards) = created_list else { return };
 
     let interval = handle.shared().config.session_ttl / ROUNDS_PER_TTL;
     handle.shared().with(|inner, now| {
         inner.with_task(now, |checks: &mut Checks, _| {
-            checks.new = new;
+            checks.new = new_guards;
             checks.interval = interval;
             checks.round_at = Some(now + interval);
         });

@@ -220,6 +220,7 @@ impl Notices {
         });
         let key = WatchKey { guard: *number, event };
 
+        // Join the running watch, and forget the callers that no longer wait for it.
         if let Some(watch) = self.watches.get_mut(&key) {
             watch.slots.retain(|slot| cx.is_awaited(*slot));
             watch.slots.push(slot);

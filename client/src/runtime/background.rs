@@ -145,6 +145,7 @@ impl<T: Clone> Promise<T> {
 
 impl Wake for Job {
     fn wake(self: Arc<Self>) {
+        // If a poll is already in progress, its thread also handles this wake-up.
         let earlier_wakes = self.wakes.fetch_add(1, Ordering::AcqRel);
         if earlier_wakes > 0 {
             return;
@@ -152,8 +153,10 @@ impl Wake for Job {
 
         let _scope = NonBlocking::enter();
         let waker = Waker::from(Arc::clone(&self));
-        let mut covered = 1;
-        while covered > 0 {
+
+        // One poll handles all `unhandled` wake-ups that arrived before it.
+        let mut unhandled = 1;
+        while unhandled > 0 {
             let mut future = self.future.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some(running) = future.as_mut() {
                 let polled = running.as_mut().poll(&mut Context::from_waker(&waker));
@@ -164,7 +167,8 @@ impl Wake for Job {
             drop(future);
 
             // The wake-ups that arrived during this poll need another one.
-            covered = self.wakes.fetch_sub(covered, Ordering::AcqRel) - covered;
+            let total = self.wakes.fetch_sub(unhandled, Ordering::AcqRel);
+            unhandled = total - unhandled;
         }
     }
 }

@@ -175,6 +175,7 @@ impl Config {
         self
     }
 
+    /// Returns the first invalid setting as an error, starting with any from the connection string.
     pub(crate) fn check(&self) -> Result<(), Error> {
         if let Some(problem) = &self.problem {
             return Err(problem.clone());

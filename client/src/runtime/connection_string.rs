@@ -195,6 +195,9 @@ impl ConnectionString {
         Access::load(&self.fingerprints, files, token)
     }
 
+    /// Returns the function that rereads `@FILE` for each new connection, or `None` if there is no
+    /// such file. That function returns the new CAs and credentials, or `None` if they are
+    /// unchanged.
     fn reload(&self) -> Option<Reload> {
         let path = self.origin.0.clone()?;
         let mut last = self.clone();
@@ -255,10 +258,12 @@ impl ConnectionString {
         }
     }
 
+    /// Reads the connection string in the file of `@FILE`.
     fn from_file(path: &Path) -> Result<ConnectionString, String> {
         let text = read_text(path)?;
 
-        // The file may contain a key or another secret, so the error message quotes no part of it.
+        // A file without the scheme may contain a key or another secret, so the error message
+        // quotes no part of it.
         let parsed = match unwrapped(&text) {
             text if strip_scheme(text).is_some() => ConnectionString::from_text(text),
             text => ConnectionString::from_text(text).map_err(|_| {
@@ -267,6 +272,7 @@ impl ConnectionString {
         };
         let mut parsed = parsed.map_err(|why| format!("{}: {why}", path.display()))?;
 
+        // Remember the file for reloads, unless it is a pipe, which can be read only once.
         let absolute = std::path::absolute(path).unwrap_or_default();
         let directory = absolute.with_file_name("");
         parsed.origin = Origin((!is_pipe(path)).then_some(absolute));
@@ -316,10 +322,12 @@ impl ConnectionString {
         Ok(parsed)
     }
 
+    /// Applies one `name=value` parameter of the URL. Only `ca` may be repeated.
     fn set(&mut self, parameter: &str) -> Result<(), String> {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         let twice = || Err(format!("the connection string has {name}= twice. Remove one"));
 
+        // All parameters but the first two name a file, which is stored below.
         let file = match name {
             "io-threads" => {
                 let earlier = self.io_threads.replace(parse_io_threads(value)?);
@@ -342,6 +350,7 @@ impl ConnectionString {
             }
         };
 
+        // Refuse a misplaced token, which could leak into an error message about the file.
         if value.is_empty() || has_token(value) {
             return Err(format!("{name}= must be followed by the path of a file"));
         }
@@ -364,25 +373,32 @@ impl ConnectionString {
         Err(format!("the connection string {problem}"))
     }
 
+    /// Returns the text form, with `token` in place of the real token.
     fn format(&self, token: Option<&str>) -> String {
         let hosts = self.addresses.join(",");
         let threads = self.io_threads.map(|threads| format!("io-threads={threads}"));
         if !self.is_tls {
-            return threads.map(|threads| format!("{hosts}?{threads}")).unwrap_or(hosts);
+            return match threads {
+                Some(threads) => format!("{hosts}?{threads}"),
+                None => hosts,
+            };
         }
 
         let hex = |pin: &[u8; 32]| pin.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let pins: Vec<String> = self.fingerprints.iter().map(hex).collect();
-        let mut parameters =
-            Vec::from_iter((!pins.is_empty()).then(|| format!("ca={}", pins.join(","))));
+        let mut parameters = Vec::new();
+        if !pins.is_empty() {
+            parameters.push(format!("ca={}", pins.join(",")));
+        }
         for (name, file) in [
             ("ca-file", &self.ca_file),
             ("token-file", &self.token_file),
             ("cert", &self.cert),
             ("key", &self.key),
         ] {
-            let file = file.as_ref().map(|file| encoded(&file.to_string_lossy()));
-            parameters.extend(file.map(|file| format!("{name}={file}")));
+            if let Some(file) = file {
+                parameters.push(format!("{name}={}", encoded(&file.to_string_lossy())));
+            }
         }
         parameters.extend(threads);
 

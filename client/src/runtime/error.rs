@@ -191,21 +191,24 @@ impl fmt::Display for DetailSuffix<'_> {
 impl Error {
     /// Returns the error for a failed connection to the cluster, given each address's error.
     pub(crate) fn unreached(tried: &[(Arc<str>, ConnectionError)]) -> Error {
+        // A refused credential takes precedence over the other errors.
         if let Some((node, why)) = tried.iter().find(|(_, why)| why.denial().is_some()) {
             return Error::at_node("connect", node, why);
         }
 
+        // If the seed check has found several clusters, each address's error names its cluster.
         let code = Code::WrongCluster;
         let names_cluster = |why: &ConnectionError| match why {
             ConnectionError::Said(said) => said.code == code.number(),
             _ => false,
         };
-        let is_split = tried.len() > 1 && tried.iter().all(|(_, why)| names_cluster(why));
+        let has_several_clusters =
+            tried.len() > 1 && tried.iter().all(|(_, why)| names_cluster(why));
 
         let node = tried.first().map(|(address, _)| address.to_string()).unwrap_or_default();
         let tried = tried.iter().map(|(address, why)| format!("{address}: {why}"));
         let tried = tried.collect::<Vec<_>>().join("; ");
-        if !is_split {
+        if !has_several_clusters {
             return Error::Connect { tried };
         }
 

@@ -49,6 +49,7 @@ impl Grants {
             return Ok(Grants::anonymous());
         }
 
+        // Share the shard's recent lookup, or register a new one.
         let shard = handle.layout().shard(name);
         let now = Moment::now();
         let (lookup, is_new) = handle.with_extension(|lookups: &mut Lookups| {
@@ -64,11 +65,11 @@ impl Grants {
         // The call is made outside the handle's mutex, because it may poll a background future.
         if is_new {
             let op = Op::new(AuthWho { reserved: 0 });
-            let shared = Arc::clone(&lookup);
+            let promise = Arc::clone(&lookup);
             let reply = handle.shared().ask_shard(op, shard, Duration::ZERO, Grants::read);
             spawn(async move {
                 let grants = reply.await;
-                shared.set(grants);
+                promise.set(grants);
             });
         }
         lookup.get().await

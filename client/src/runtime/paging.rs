@@ -121,23 +121,29 @@ impl Pages {
         let layout = self.handle.layout();
         let range = layout.range(shard);
         let only = self.only(layout);
+
+        // Stay in this shard while it has more pages, unless a split has moved the wanted names.
         if cursor > 0 && only.is_none_or(|only| only == shard) {
             self.at = Some(Cursor { shard, place: cursor });
             return true;
         }
 
-        // If the shard split while it was listed, some of its items may appear again in a child.
-        if shard >= self.begun_in.count() || self.begun_in.range(shard) != range {
+        // This shard is finished. If it split while it was listed, some of its items may appear
+        // again in a child. That is also assumed of a shard that `begun_in` does not have.
+        let may_have_split = shard >= self.begun_in.count() || self.begun_in.range(shard) != range;
+        if may_have_split {
             self.inherited.extend(&self.seen);
         }
         self.seen.clear();
         self.covered.push(range);
         self.begun_in = layout;
 
-        let is_due = |shard: &u32| !self.covered.iter().any(|range| range.leads_to(*shard));
+        // Choose the next shard. Skip those that split off from a range after it was listed.
+        let is_unlisted = |later: &u32| !self.covered.iter().any(|done| done.leads_to(*later));
         let next = match only {
-            Some(only) => Some(only).filter(|only| *only != shard),
-            None => (shard + 1..layout.count()).find(is_due),
+            Some(only) if only == shard => None,
+            Some(moved_to) => Some(moved_to),
+            None => (shard + 1..layout.count()).find(is_unlisted),
         };
         self.at = Some(Cursor { shard: next.unwrap_or(shard + 1), place: 0 });
         next.is_some()

@@ -112,6 +112,8 @@ impl<T> Pending<T> {
         block_on(|context| self.advance(context))
     }
 
+    /// Polls the current stage. Once a call has its outcome, its `finish` function turns that into
+    /// the result or into further steps.
     fn advance(&mut self, context: &mut Context<'_>) -> Poll<Result<T, Error>> {
         let stage = self.stage.as_mut().expect("a future is not polled after it was ready");
         let outcome = match stage {
@@ -121,6 +123,7 @@ impl<T> Pending<T> {
             Stage::Detached { slot, shared, .. } => ready!(poll_slot(*slot, shared, context)),
         };
 
+        // The call has ended. Take the stage, because `finish` can be called only by value.
         match self.stage.take().expect("it was there a moment ago") {
             Stage::Call { handle, finish, .. } => match finish(handle, outcome)? {
                 Next::Done(result) => Poll::Ready(Ok(result)),

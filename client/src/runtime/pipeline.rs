@@ -50,12 +50,16 @@ impl Pipeline {
     ) -> Vec<Result<T, Error>> {
         let mut results = Vec::with_capacity(ops.len());
         let mut open = VecDeque::<InFlight<T>>::new();
+        // The name hashes of the writes in flight.
         let mut written = HashSet::<u64>::default();
         let mut open_bytes = 0;
 
         for op in ops {
             let name_hash = written.hasher().hash_one(op.name());
             let is_write = op.facts().is_call;
+
+            // Collect the oldest results until there is room, and no earlier write to this name is
+            // in flight.
             while open.len() >= window
                 || open_bytes >= BYTES_IN_FLIGHT
                 || (is_write && written.contains(&name_hash))
@@ -71,9 +75,14 @@ impl Pipeline {
 
             let shard = self.layout.shard(op.name());
             let bytes = op.bytes();
-            let call = match self.unavailable.get(&shard).filter(|_| op.has_valid_name()) {
-                Some(cause) => Pending::failed(not_sent(op.to_string(), self.begun, cause)),
-                None => self.handle.call(op, Duration::ZERO, None, move |_, it| finish(it)),
+
+            // Send nothing to a shard that has timed out. An invalid name still gets its own error
+            // from `Handle::call`.
+            let call = match self.unavailable.get(&shard) {
+                Some(cause) if op.has_valid_name() => {
+                    Pending::failed(not_sent(op.to_string(), self.begun, cause))
+                }
+                _ => self.handle.call(op, Duration::ZERO, None, move |_, it| finish(it)),
             };
             open_bytes += bytes;
             open.push_back(InFlight { call, shard, bytes, name_hash });

@@ -55,6 +55,7 @@ fn whoami() -> String {
     format!("{} {}", if host.is_empty() { "?" } else { host }, std::process::id())
 }
 
+/// Converts the client's configuration to the core's settings.
 fn settings(config: &Config, seed: [u8; 16]) -> Settings {
     // A resumed session must not reuse a call sequence number, or the cluster would take a new call
     // for a retry. Start at the Unix time in microseconds, which exceeds every number that the

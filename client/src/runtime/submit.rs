@@ -155,6 +155,7 @@ fn check(op: &Op) -> Result<(), Error> {
     if op.has_valid_name() && op.bytes() <= VALUE_BYTES_MAX { Ok(()) } else { check_fully(op) }
 }
 
+/// The slow path of `check`, which decodes the request to apply the size limit of its kind.
 #[cold]
 fn check_fully(op: &Op) -> Result<(), Error> {
     let invalid = |what: String| Err(Error::Invalid { subject: op.to_string(), what });

@@ -109,6 +109,7 @@ impl Near {
         let invalidations = CacheNews { tenure, lease_ms, last, keys };
         let (shard, _, _) = poll;
 
+        // The keys also carry the shard's requests to report or give up owned keys.
         self.report_if_asked(shard, keys);
         self.on_recalled(keys);
         let (is_leased, announcement) = self.with_entries(|entries, _| {
@@ -135,6 +136,8 @@ async fn poll(near: Weak<Near>, shared: Arc<Shared>, shard: u32) {
     while let Some((request, sent)) = near.upgrade().and_then(|near| near.next_poll(shard)) {
         let wait = Duration::from_millis(u64::from(request.wait_ms));
         let reply = shared.ask_shard(Op::new(request), shard, wait, |it| Ok(it?.reply)).await;
+
+        // The leader has answered, so poll again before it forgets this near cache.
         if reply.is_ok() {
             pause = pause.min(REFUSED_PAUSE_MAX);
         }

@@ -92,16 +92,17 @@ impl Near {
             return Ok(permit);
         }
 
+        // Wait for the head of the queue. Each writer wakes the next when it drops its permit.
         let key = &permit.key;
         let until = Moment::now() + self.shared.config.deadline;
-        let is_first = self.wait(until, |state, waker| {
+        let turn = self.wait(until, |state, waker| {
             if state.writer(key) == Some(ticket) {
                 return Some(());
             }
             state.writers.get_mut(key).expect("it is queued").insert(ticket, Some(waker.clone()));
             None
         });
-        match is_first.await {
+        match turn.await {
             Some(()) => Ok(permit),
             None => Err(self.gave_up(Access::Put, key, "other threads are writing the key")),
         }
@@ -178,8 +179,12 @@ impl Near {
             }));
         }
 
-        let owned = state.owned.get(now, key).filter(|_| access != Access::Put);
-        let Some((version, value)) = owned else { return Some(Ok(None)) };
+        // The call is admitted. A put does not need the current value.
+        if access == Access::Put {
+            return Some(Ok(None));
+        }
+
+        let Some((version, value)) = state.owned.get(now, key) else { return Some(Ok(None)) };
         let is_clean = state.owned.state(key) == State::Exclusive;
         self.table.counters.count(if is_clean { Counter::Exclusive } else { Counter::Modified });
         Some(Ok(Some(Entry { version, value: value.clone() })))
@@ -234,7 +239,8 @@ impl Near {
         drop(state);
         self.wake_waiters();
 
-        if let WriteBackOutcome::Done(1..) = answer {
+        let is_owned = matches!(answer, WriteBackOutcome::Done(version) if version > 0);
+        if is_owned {
             // Keep polling the key's shard, because recalls of owned keys arrive with its
             // invalidations.
             let shard = self.with_entries(|entries, layout| {
@@ -332,6 +338,7 @@ impl Near {
 
     /// Ensures that [`Near::on_timer`] runs by `at`.
     fn set_timer(self: &Arc<Near>, at: Moment) {
+        // `Moment::MAX` means that nothing is due.
         if at == Moment::MAX {
             return;
         }
@@ -344,6 +351,7 @@ impl Near {
         state.timer = at;
         drop(state);
 
+        // The weak reference keeps a pending timer from prolonging the near cache's life.
         let timer = sleep(&self.shared, at);
         let near = Arc::downgrade(self);
         spawn(async move {
@@ -354,9 +362,13 @@ impl Near {
         });
     }
 
+    /// Handles the timer that was set for `at`: sends the due write-backs, and wakes the waiting
+    /// calls if a deadline has passed.
     fn on_timer(self: &Arc<Near>, at: Moment) {
         let mut state = self.ownership();
         let now = Moment::now();
+
+        // Timers are never cancelled, so `state.timer` may belong to another one.
         if state.timer == at {
             state.timer = Moment::MAX;
         }

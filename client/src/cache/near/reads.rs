@@ -100,6 +100,9 @@ impl NearCache {
         loop {
             let now = Moment::now();
             let is_late = now > begun + DEADLINE_SLACK;
+
+            // An attempt that starts late cannot rely on its fetch's deadline, and races a timer.
+            // It must not block the thread, or the timer could not end it.
             let caller = if is_late { Caller::Async } else { caller };
             let plan = near.plan(now, key, &mut miss);
             let attempt = self.try_read(plan, miss, key, caller);
@@ -116,6 +119,7 @@ impl NearCache {
         }
     }
 
+    /// Carries out `plan`. Returns `None` if the read must be planned again.
     async fn try_read(
         &self,
         plan: Plan,
@@ -137,6 +141,7 @@ impl NearCache {
             Plan::Fetch { id, promise, request } => (id, promise, request),
         };
 
+        // Start the fetch, unless this read has joined one.
         if let Some((op, shard)) = request {
             near.table.counters.count(Counter::Miss);
             let is_lookup = op.facts().kind() == CacheLookup::KIND;
@@ -152,7 +157,8 @@ impl NearCache {
 
         // A fetch that began before this read may have returned a stale value.
         let fetched = promise.get().await;
-        fetched.filter(|_| miss.is_some_and(|miss| miss.may_use(id)))
+        let is_usable = miss.is_some_and(|miss| miss.may_use(id));
+        if is_usable { fetched } else { None }
     }
 
     /// Reads a key from the cluster without caching it.
@@ -175,6 +181,7 @@ impl Near {
                 return Plan::Cached(entry);
             }
 
+            // Join a fetch of the key that is in flight.
             let mut open = self.fetches.open();
             let joined = entries.fill_in_flight(key).and_then(|id| open.get_key_value(&id));
             if let Some((id, promise)) = joined {
@@ -186,10 +193,13 @@ impl Near {
                 return Plan::Uncached;
             }
 
+            // Begin a new fetch. Use the older `CacheFill` if a node has recently rejected
+            // `CacheLookup`.
             let shard = layout.shard(key);
             let (id, fill) = entries.begin_fill(now, shard, key);
             let CacheFill { agent: near_cache_id, epoch, key } = fill;
-            let op = match now.0 < self.fetches.fallback_until.load(Ordering::Relaxed) {
+            let falls_back = now.0 < self.fetches.fallback_until.load(Ordering::Relaxed);
+            let op = match falls_back {
                 true => Op::new(fill),
                 false => Op::new(CacheLookup { agent: near_cache_id, epoch, key }),
             };

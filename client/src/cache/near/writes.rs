@@ -164,6 +164,8 @@ impl NearCache {
         self.write(write, caller).await
     }
 
+    /// Implements [`NearCache::update`]: reads the value, applies `next`, and writes the result if
+    /// the version is unchanged. It starts over after a conflict, until the deadline.
     async fn update_as(
         &self,
         key: &[u8],
@@ -176,8 +178,13 @@ impl NearCache {
         let intent = Intent { access: Access::Update, is_through: ttl_ms > 0 };
 
         loop {
-            let owned = self.near.admit(key, intent).await?;
-            let before = match owned.map(Some).or_else(|| self.near.table.lookup(key)) {
+            // Prefer a local copy: an owned entry, or a cached one, which may record that the key
+            // is missing.
+            let local = match self.near.admit(key, intent).await? {
+                Some(owned) => Some(Some(owned)),
+                None => self.near.table.lookup(key),
+            };
+            let before = match local {
                 Some(entry) => entry,
                 // Do not cache this read: the write that follows would invalidate the entry at
                 // once.
@@ -188,6 +195,7 @@ impl NearCache {
             let expect = before.map_or(Expect::Absent, |entry| Expect::Version(entry.version));
             let write = Write::new(Arc::clone(&permit), Some(value.clone()), Access::Update);
             match self.write(Write { expect, ttl_ms, ..write }, caller).await {
+                // Another client has written or deleted the key since the read.
                 Err(Error::Refused { code: Code::VersionMismatch | Code::KeyUnknown, .. })
                     if Moment::now() < until => {}
                 done => return done.map(|()| value),
@@ -280,13 +288,15 @@ impl Write {
             let claims = self.claims.into();
             let is_older = &near.is_cluster_older;
             let op = Op::new(CacheUpdate { call, agent, version, expect, claims, key, value });
+
+            // If the cluster was too old last time, do not wait for its feature level to rise.
             let op = if is_older.load(Ordering::Relaxed) { op.at_present_level() } else { op };
             let answer = ask(op).await;
 
             let code = answer.as_ref().err().and_then(Error::code);
-            let is_unknown = matches!(code, Some(Code::LevelTooLow | Code::UnknownKind));
-            is_older.store(is_unknown, Ordering::Relaxed);
-            if !is_unknown {
+            let is_unsupported = matches!(code, Some(Code::LevelTooLow | Code::UnknownKind));
+            is_older.store(is_unsupported, Ordering::Relaxed);
+            if !is_unsupported {
                 return answer;
             }
         }

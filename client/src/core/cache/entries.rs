@@ -59,10 +59,11 @@ const FOLLOWED_IDLE: Duration = Duration::from_secs(60);
 /// Bounds the number of entries that a shard still tracks although the near cache has evicted or
 /// discarded them. They accumulate because the near cache does not report evictions.
 ///
-/// The limit is this constant plus 4 per cached entry. Above it, the near cache drops all of the
-/// shard's entries and increments the `epoch` in its requests. The higher epoch makes the shard
-/// forget all entries of this near cache.
+/// The limit is this constant plus `DISCARDED_PER_ENTRY` per cached entry. Above it, the near cache
+/// drops all of the shard's entries and increments the `epoch` in its requests. The higher epoch
+/// makes the shard forget all entries of this near cache.
 const DISCARDED_MAX: usize = 1024;
+const DISCARDED_PER_ENTRY: usize = 4;
 /// The maximum number of entries that one eviction scans. The scan must be short, because no lease
 /// can be renewed while it runs.
 const EVICTION_SCAN_MAX: usize = 1024;
@@ -311,6 +312,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// the child a `CacheAnnounce`, the child overwrites keys without invalidating the entries that
     /// were cached from the parent.
     pub fn on_layout(&mut self, layout: Layout) -> Vec<u32> {
+        // Replay the splits one at a time. The first call only records the layout.
         let mut known = self.layout.unwrap_or(layout);
         let mut children = Vec::new();
         while known < layout {
@@ -504,11 +506,13 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             return;
         }
 
+        // Replace any older entry of the key, and make room for the new one.
         self.drop_entry(&key);
         while self.bytes + cost > self.bytes_max {
             self.evict_one();
         }
 
+        // Insert the entry as the newest in the eviction order.
         self.number += 1;
         let number = self.number;
         self.order.insert(number, Arc::clone(&key));
@@ -561,7 +565,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         }
 
         let followed = self.shard(shard);
-        if followed.discarded > 4 * followed.entries.len() + DISCARDED_MAX {
+        if followed.discarded > DISCARDED_PER_ENTRY * followed.entries.len() + DISCARDED_MAX {
             // Start a new epoch, so that the shard stops tracking the entries that this near cache
             // has discarded.
             self.drop_all(shard);
@@ -572,6 +576,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         // first.
         fence(Ordering::SeqCst);
 
+        // The shard may delay its reply for only a part of the remaining lease, which must last
+        // until the next poll is answered. Without a lease, the poll does not wait.
         let Followed { epoch, dropped, lease, .. } = self.shard(shard);
         let left = lease.until().map_or(Duration::ZERO, |until| until.since(now) / FOLLOW_PART);
         let wait_ms = u32::try_from(left.as_millis()).map_or(FOLLOW_MS, |left| left.min(FOLLOW_MS));
@@ -592,11 +598,16 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         let keys = read_keys(invalidations.keys)?;
         let is_closed = self.is_closed;
         let followed = self.shard(shard);
+
+        // Ignore a reply that grants no lease, or that concerns entries that were all dropped after
+        // the poll was sent.
         if is_closed || followed.epoch != epoch || invalidations.lease_ms == 0 {
             return Ok(());
         }
 
-        // A new leader does not know which entries are cached, so all of them must be dropped.
+        // Drop all entries if the lease has lapsed, because invalidations may have been missed, or
+        // if the leader is new, because it does not know which entries are cached. That starts a
+        // new epoch, which this reply's lease does not cover. `tenure` is 0 before the first reply.
         let is_new_leader = followed.tenure != invalidations.tenure && followed.tenure > 0;
         if followed.lease.is_over(now) || is_new_leader {
             self.drop_all(shard);
@@ -662,7 +673,9 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         self.changes.push(entry);
     }
 
+    /// Evicts the first entry from `hand` on that was not read since the last scan passed it.
     fn evict_one(&mut self) {
+        // One lap runs from `hand` to the newest entry, and then on from the oldest.
         let lap = self.order.range(self.hand..).chain(self.order.range(..self.hand));
         let mut lap = lap.map(|(_, key)| &self.by_key[key]).peekable();
         let first = *lap.peek().expect("a full cache has an entry");

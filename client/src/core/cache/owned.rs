@@ -243,12 +243,14 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     /// Decides how to carry out an application's write: buffer it in memory, claim ownership of the
     /// key, or write through to the shard.
     pub fn write(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
-        let before = self.entries.get(key).map_or(0, |entry| entry.value.as_ref().len());
-        let bytes = self.bytes - before + value.as_ref().len();
+        // `bytes` is the total size of all values if this write is buffered.
+        let replaced_bytes = self.entries.get(key).map_or(0, |entry| entry.value.as_ref().len());
+        let bytes = self.bytes - replaced_bytes + value.as_ref().len();
         let has_room = bytes <= self.bytes_max;
         let may_claim = self.entries.len() < ENTRIES_MAX && self.unreported.len() < UNREPORTED_MAX;
 
         if has_room && !self.entries.contains_key(key) && may_claim {
+            // The new entry is unowned, so the `Write` event below claims the key.
             self.entries.insert(key.into(), OwnedEntry::new(now, value.clone()));
         } else if !has_room || self.get(now, key).is_none() {
             // The write cannot be buffered. Release the key if it is owned, because the shard
@@ -312,6 +314,8 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
                 entry.until = entry.asked + minus_drift(LEASE);
                 Event::Owned
             }
+            // An unanswered write-back is retried until one more lease period has passed after the
+            // lease's end, and then counts as refused. A claim has no lease yet.
             WriteBackOutcome::Unanswered
                 if entry.state == State::Claimed || now < entry.until + LEASE =>
             {
@@ -372,6 +376,7 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
                 let value = entry.value.clone();
                 self.sends.push(WriteBack { key: key.into(), version, back, value });
             }
+            // Buffered writes may be lost. Record that for `take_lost` and `take_loss`.
             Action::Mourn => {
                 self.lost.lines += 1;
                 self.unreported.insert(key.into(), false);

@@ -164,6 +164,7 @@ impl Acquisition {
         let (key, wait_ms) = match self.stage {
             Stage::Try => (key.unwrap_or_default(), 0),
             Stage::Wait => {
+                // Wait for the remaining time, but at least 1 ms, because 0 means a single try.
                 let left = self.wait_ms.saturating_sub(millis(self.sent.since(self.begun)));
                 (key.unwrap_or(self.random), left.max(1))
             }
@@ -193,6 +194,7 @@ impl Acquisition {
     /// the error code, if there is one.
     pub fn on_answer(&mut self, now: Moment, answer: Result<u64, Option<Code>>) -> Progress {
         let ttl = Duration::from_millis(self.order.ttl_ms.into());
+        let has_lease = !ttl.is_zero();
         let renewed = self.sent;
 
         // Compute how long the lease is guaranteed to last, counted from `self.begun`. Its TTL
@@ -201,7 +203,7 @@ impl Acquisition {
         // `minus_drift` shortens the time from `self.begun` to `renewed`, in case the local clock
         // runs fast. The shard keeps a lease a quarter longer than its TTL, which covers the drift
         // during `ttl` but not during a long wait.
-        let held_for = (!ttl.is_zero()).then(|| minus_drift(renewed.since(self.begun)) + ttl);
+        let held_for = has_lease.then(|| minus_drift(renewed.since(self.begun)) + ttl);
 
         self.stage = match (self.stage, answer) {
             (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => Stage::Wait,
@@ -209,12 +211,13 @@ impl Acquisition {
             // attempt got the lock, its reply was lost, and the lease that held the lock expired
             // before the resent request was answered.
             (Stage::Wait, Err(Some(Code::OwnerUnknown)))
-                if !ttl.is_zero() && millis(now.since(self.begun)) < self.wait_ms =>
+                if has_lease && millis(now.since(self.begun)) < self.wait_ms =>
             {
                 Stage::Wait
             }
+            // The grant came late, so little of the lease may be left. Renew it first.
             (Stage::Try | Stage::Wait, Ok(fence))
-                if !ttl.is_zero() && now.since(renewed) > ttl / LATE_DIVISOR =>
+                if has_lease && now.since(renewed) > ttl / LATE_DIVISOR =>
             {
                 Stage::Renew(Granted { fence, held_for })
             }
@@ -222,6 +225,7 @@ impl Acquisition {
             | (Stage::Renew(Granted { fence, .. }), Ok(_)) => {
                 return Progress::Granted(Granted { fence, held_for });
             }
+            // The lock was not granted, or its lease expired before the renewal.
             (Stage::Try | Stage::Wait, Err(_))
             | (Stage::Renew(_), Err(Some(Code::OwnerUnknown))) => {
                 return Progress::Failed;

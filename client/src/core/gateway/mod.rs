@@ -70,6 +70,7 @@ impl Behalf {
         };
 
         Some(match (self, request) {
+            // Only a request that changes state needs the idempotency key.
             (Behalf::Once(key), _) if request.facts().is_call => {
                 let kind = request.facts().kind().0;
                 CacheOnce { call, key, kind, name, request: enclose(scratch) }.into()
@@ -135,6 +136,7 @@ pub fn undo<'a>(
             Reply::Queue(QueueRows { rows, .. }),
         ) if !rows.is_empty() => {
             let QueueReceiveAs { owner, leases, name, .. } = receive;
+            // Give all received messages back to the queue.
             let mut receipts = Vec::new();
             for Envelope { label, .. } in Envelope::each(rows).flatten() {
                 Receipt { id: label.id, number: label.delivery }.write(&mut receipts);

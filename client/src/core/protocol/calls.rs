@@ -225,7 +225,7 @@ impl<A: ShardRequest> Call<A> {
 ///
 /// The exempt calls are still bounded: a near cache has at most one open call per shard and one per
 /// owned entry.
-fn is_awaited(kind: Kind) -> bool {
+fn is_exempt_from_limits(kind: Kind) -> bool {
     matches!(kind, CacheWriteBack::KIND | CacheFollow::KIND | CacheAnnounce::KIND)
 }
 
@@ -235,7 +235,10 @@ impl<A: ShardRequest> Core<A> {
     #[inline]
     pub fn submit(&mut self, now: Moment, mut order: Submission<A>) -> CallId {
         let refused = match self.phase {
-            Phase::Running => self.excess(&order).filter(|_| !is_awaited(order.ask.kind())),
+            Phase::Running => match self.excess(&order) {
+                Some(_) if is_exempt_from_limits(order.ask.kind()) => None,
+                excess => excess,
+            },
             Phase::Leaving | Phase::Gone => Some(Failure::Closed),
         };
         if let Some(failure) = refused {
@@ -245,10 +248,14 @@ impl<A: ShardRequest> Core<A> {
         }
 
         assert!(self.map.is_some(), "calls are made once the topology is known");
+
+        // A lock must end with its session's lease, so the first request for one stops the sessions
+        // from outlasting outages.
         if !self.patience.is_zero() && asks_for_lock(order.ask.facts()) {
             self.end_patience(now);
         }
 
+        // The caller may have chosen its shard before a split.
         let shard = match order.shard {
             Some(shard) => self.present_shard(shard, order.ask.name()),
             None => self.layout.shard(order.ask.name()),
@@ -338,8 +345,10 @@ impl<A: ShardRequest> Core<A> {
         call.routed = Routed::Yes;
         let shard = call.shard;
 
+        // A call that changes state needs an identity: its session and a sequence number, which it
+        // keeps across attempts. Other requests use no session.
         let mut identity = wire::Call::NONE;
-        let mut is_open = true;
+        let mut needs_session_open = false;
         if call.ask.facts().is_call {
             let session = &mut self.sessions[call.session.0 as usize];
             let session_id = session.id;
@@ -357,6 +366,7 @@ impl<A: ShardRequest> Core<A> {
                         self.sessions_due = self.sessions_due.min(in_shard.beat_at);
                         self.due_at = self.due_at.min(in_shard.beat_at);
                     }
+                    // In a session that gateways share, move on to this gateway's current numbers.
                     if let Some(run) = self.proxied.run(now, call.session) {
                         in_shard.catch_up(run);
                     }
@@ -370,7 +380,7 @@ impl<A: ShardRequest> Core<A> {
                 }
             };
             identity = in_shard.identity(session_id, sequence);
-            is_open = in_shard.opening.is_known();
+            needs_session_open = !in_shard.opening.is_known();
         }
 
         // Only the first attempt may go to any replica. Retries go to the leader.
@@ -378,7 +388,7 @@ impl<A: ShardRequest> Core<A> {
         let to_any = is_first && call.ask.is_for_any_replica();
 
         // The fast path: the session is open, and the leader's connection is up and has credit.
-        if is_open
+        if !needs_session_open
             && !to_any
             && let Some(Some(to)) = self.routes.get(shard as usize).copied()
             && let Some(link) = self.links.get_mut(to.0)
@@ -416,12 +426,13 @@ impl<A: ShardRequest> Core<A> {
                 self.place(id, Place::Queued(link));
                 self.pump(now, link);
             }
-            Err((why, until)) => {
-                let at = match until {
+            // Wait until the address's backoff ends. If no leader is known, use the call's own.
+            Err((why, backoff_until)) => {
+                let retry_at = match backoff_until {
                     Some(until) => until,
                     None => now + self.pause(id),
                 };
-                self.park(now, id, at, why);
+                self.park(now, id, retry_at, why);
                 self.want_map(now);
             }
         }
@@ -442,6 +453,8 @@ impl<A: ShardRequest> Core<A> {
             return self.fail(now, id, Failure::Closed);
         }
 
+        // A call that has given up its sequence number must not be resent with it. A cancelled call
+        // ends, and a pop starts over as a new call.
         match call.freed_early {
             FreedEarly::No => call.last = Some(why),
             FreedEarly::Cancelled => {
@@ -461,6 +474,7 @@ impl<A: ShardRequest> Core<A> {
         if pause.is_zero() {
             self.dispatch(now, id);
         } else {
+            // Each pause lengthens the next one, except for an urgent call.
             if !call.is_urgent(now) {
                 call.pauses += 1;
             }
@@ -630,8 +644,8 @@ impl<A: ShardRequest> Core<A> {
     pub fn end_wait(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         let Some(WindowSlot { sequence, incarnation }) = call.slot else { return };
-        let is_over = incarnation != self.sessions[call.session.0 as usize].incarnation;
-        if call.ask.wait_ms() == 0 || is_over {
+        let has_session_ended = incarnation != self.sessions[call.session.0 as usize].incarnation;
+        if call.ask.wait_ms() == 0 || has_session_ended {
             return;
         }
 

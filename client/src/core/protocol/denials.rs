@@ -89,6 +89,7 @@ impl<A: ShardRequest> Core<A> {
             return;
         }
 
+        // Give up the wait for the first topology, if no seed is left that could supply it.
         if let Some(Unready { begun, .. }) = self.unready
             && self.settings.addresses.iter().all(|seed| self.backoffs.contains_key(seed))
             && !self.has_open_link()
@@ -103,7 +104,9 @@ impl<A: ShardRequest> Core<A> {
         let can_end = |call: &Call<A>| call.caller == Caller::Waits || call.deadline != Moment::MAX;
         for id in self.calls_that(can_end) {
             let denial = self.calls.get(id.0).and_then(|call| self.denial_of(now, call));
-            if let Some((by, node_error)) = denial.filter(|(by, _)| by == address) {
+            if let Some((by, node_error)) = denial
+                && by == *address
+            {
                 self.deny(now, id, by, node_error);
             }
         }

@@ -23,6 +23,8 @@ const CLOSE_MAX: Duration = Duration::from_secs(10);
 /// A heartbeat that could not be sent or was not confirmed is retried after the lease duration
 /// divided by this number.
 const BEAT_AGAIN_DIVISOR: u32 = 20;
+/// The minimum delay before a heartbeat that had no route is tried again.
+const BEAT_AGAIN_MIN: Duration = Duration::from_millis(10);
 /// How long a session outlasts its lease, after [`Core::outlast_outages`]. A shard remembers an
 /// ended session for twice as long, so that a late request cannot open it again.
 const PATIENCE: Duration = Duration::from_millis(wire::limits::SESSION_ENDED_MS as u64 / 2);
@@ -139,6 +141,8 @@ impl<A: ShardRequest> Core<A> {
         let session = &mut self.sessions[key.0 as usize];
         let Session { id, incarnation, .. } = *session;
         let in_shard = session.in_shard_or_insert(shard, now);
+
+        // The lease counts from the first `SessionOpen`, so a repeated one keeps that time.
         let since = match in_shard.opening {
             Opening::Confirmed | Opening::Resumed { .. } => return,
             Opening::Sent { on, .. } if on == link => return,
@@ -305,6 +309,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
+    /// Sends one session's due heartbeats, one per connection, and schedules the next ones.
     fn beat_for(&mut self, now: Moment, key: SessionKey) {
         let lease = self.lease_of(key);
         let by_shard = self.sessions[key.0 as usize].by_shard();
@@ -312,9 +317,10 @@ impl<A: ShardRequest> Core<A> {
         let due: Vec<_> =
             due.map(|(shard, in_shard)| (shard, in_shard.opening.is_known())).collect();
 
+        // Group the due shards by the connection to their leader.
         let mut by_link = BTreeMap::<LinkId, Vec<u32>>::new();
         for (shard, is_open) in due {
-            let again = match self.leader_link(now, shard) {
+            let next_beat_at = match self.leader_link(now, shard) {
                 // The shard has not confirmed the session, so send `SessionOpen` instead of a
                 // heartbeat. This happens only after a split; see `Session::inherit`.
                 Ok(link) if self.links[link.0].up && !is_open => {
@@ -328,16 +334,17 @@ impl<A: ShardRequest> Core<A> {
                 // The connection is not up yet, so try again later. `on_connected` makes the
                 // heartbeat due as soon as it is up.
                 Ok(_) => now + lease / BEAT_AGAIN_DIVISOR,
-                Err((_, until)) => {
+                // The leader is unknown, or its address is in backoff.
+                Err((_, backoff_until)) => {
                     self.want_map(now);
-                    let at = until.unwrap_or(now + lease / BEAT_AGAIN_DIVISOR);
-                    at.max(now + Duration::from_millis(10))
+                    let at = backoff_until.unwrap_or(now + lease / BEAT_AGAIN_DIVISOR);
+                    at.max(now + BEAT_AGAIN_MIN)
                 }
             };
 
             let in_shard = self.sessions[key.0 as usize].in_shard_mut(shard);
-            in_shard.expect("it is due").beat_at = again;
-            self.session_due(again);
+            in_shard.expect("it is due").beat_at = next_beat_at;
+            self.session_due(next_beat_at);
         }
 
         for (link, shards) in by_link {
@@ -375,7 +382,8 @@ impl<A: ShardRequest> Core<A> {
         let patience = self.patience;
         let Some(session) = self.current_session(key, incarnation) else { return };
 
-        let mut late = None;
+        // Renew the lease in each confirmed shard, unless it has already expired there.
+        let mut expired_shard = None;
         let mut renewed = Vec::with_capacity(alive.len());
         for shard in alive {
             let shard = u32::from_le_bytes(*shard);
@@ -388,27 +396,31 @@ impl<A: ShardRequest> Core<A> {
                     in_shard.beat_at = in_shard.beat_at.max(sent + lease / HEARTBEATS_PER_TTL);
                     renewed.push(shard);
                 }
-                Renewal::TooLate => late = Some(shard),
+                Renewal::TooLate => expired_shard = Some(shard),
             }
         }
 
-        let mut missing = false;
+        // A shard that is missing from the reply may have a new leader. Repeat its heartbeat soon,
+        // and fetch the topology below.
+        let mut is_any_missing = false;
         for shard in expected.iter().filter(|s| !alive.contains(&s.to_le_bytes())) {
             if let Some(in_shard) = session.in_shard_mut(*shard) {
                 in_shard.beat_at = in_shard.beat_at.min(now + lease / BEAT_AGAIN_DIVISOR);
             }
-            missing = true;
+            is_any_missing = true;
         }
 
         let wake_at = session.wake_at(lease, patience);
         for shard in renewed {
             self.report_lease(key, shard);
         }
-        if missing {
+        if is_any_missing {
             self.want_map(now);
         }
         self.session_due(wake_at);
-        if let Some(shard) = late {
+
+        // A session that has expired in one shard ends in all.
+        if let Some(shard) = expired_shard {
             self.end_session(now, key, SessionEnd::Silent { shard, tenure: lease });
         }
     }
@@ -447,6 +459,8 @@ impl<A: ShardRequest> Core<A> {
         let replacement = Session::new(self.rng.session_id(), incarnation.wrapping_add(1));
         self.sessions[key.0 as usize] = replacement;
 
+        // Fail or restart the open calls. If a gateway's failed acquire may have obtained a lock,
+        // remember the request that looks that grant up.
         let mut lookups = Vec::new();
         for call_id in self.calls_that(|call| call.session == key) {
             match self.recovery(call_id) {
@@ -465,7 +479,8 @@ impl<A: ShardRequest> Core<A> {
             }
         }
 
-        // A shard that is paused extends the session, so its locks would stay held after the pause.
+        // Close the old session in its shards. After silence, keep trying for longer: a shard that
+        // is paused extends the session, so its locks would stay held after the pause.
         let close_limit =
             if matches!(why, SessionEnd::Silent { .. }) { PATIENCE } else { CLOSE_MAX };
         for shard in shards {

@@ -172,6 +172,8 @@ impl Link {
         }
     }
 
+    /// Returns whether the connection's flow-control credit allows sending `ask` now. Releases,
+    /// long waits and ordinary requests each have their own limit.
     #[inline]
     fn has_credit(&self, ask: &impl ShardRequest) -> bool {
         // A release may exceed the connection's flow-control credit by `CREDIT_GIVE_BACK` frames.
@@ -182,7 +184,8 @@ impl Link {
             return self.unanswered < self.credit_frames + CREDIT_GIVE_BACK;
         }
 
-        let more = ask.bytes() + CALL_FRAME_BYTES_MAX;
+        // Long waits are counted separately, and a near cache's lease renewals get extra room.
+        let frame_bytes = ask.bytes() + CALL_FRAME_BYTES_MAX;
         if ask.facts().apart {
             let mut frames_max = WINDOW_WAITS_MAX as usize;
             let mut extra_bytes = 0;
@@ -191,10 +194,11 @@ impl Link {
                 extra_bytes = CREDIT_NEAR_BYTES as usize;
             }
             return self.long_waits < frames_max
-                && self.long_wait_bytes + more <= self.credit_bytes + extra_bytes;
+                && self.long_wait_bytes + frame_bytes <= self.credit_bytes + extra_bytes;
         }
 
-        let bytes = self.bytes + more;
+        // A single request is always allowed, even if it is larger than the credit.
+        let bytes = self.bytes + frame_bytes;
         self.unanswered == 0 || (self.unanswered < self.credit_frames && bytes <= self.credit_bytes)
     }
 
@@ -317,6 +321,14 @@ impl Link {
     }
 }
 
+/// Returns the delay, before jitter, after `failures` failed attempts to connect to an address. It
+/// doubles with each failure, up to `REST_MAX`.
+fn reconnect_delay(failures: u32) -> Duration {
+    const FIRST_DELAY: Duration = Duration::from_millis(10);
+    const DOUBLINGS_MAX: u32 = 8;
+    (FIRST_DELAY * (1 << failures.min(DOUBLINGS_MAX))).min(REST_MAX)
+}
+
 /// The reconnection backoff of an address that has failed.
 pub(in crate::core) struct Backoff {
     failures: u32,
@@ -372,11 +384,14 @@ impl<A: ShardRequest> Core<A> {
         link.up = true;
         link.node = welcome.node;
         link.heard = now;
+
+        // Calls get the node's credit without the reserve for heartbeats and `SessionOpen`.
         let frames = usize::try_from(welcome.credit_frames).unwrap_or(usize::MAX);
         link.credit_frames = frames.saturating_sub(CREDIT_RESERVED).max(1);
         let bytes = usize::try_from(welcome.credit_bytes).unwrap_or(usize::MAX);
         link.credit_bytes = bytes.saturating_sub(CREDIT_RESERVED_BYTES);
 
+        // Record that the address works, and what the welcome says about its node.
         self.backoffs.remove(&link.key.address);
         if let Some(seeds) = &mut self.seeds {
             seeds.on_welcome(now, &link.key.address, welcome.cluster);
@@ -386,6 +401,7 @@ impl<A: ShardRequest> Core<A> {
         self.on_engine_count(address, welcome);
 
         // Send everything that was waiting for this connection. The layout request must be first.
+        // During the seed check, `end_seed_check` sends it later.
         if self.seeds.is_none() {
             self.follow_layout(now, id);
         }
@@ -410,25 +426,31 @@ impl<A: ShardRequest> Core<A> {
         }
 
         let address = link.key.address;
-        // An open connection gets no new welcome, so nothing else would correct the count in an
-        // outdated topology.
+
+        // Forget the node's engine count only with its last connection. An open connection gets no
+        // new welcome, so nothing else would correct the count in an outdated topology.
         let is_still_connected =
             self.links.iter().any(|(_, other)| other.up && other.key.address == address);
         if !is_still_connected {
             self.engine_counts.remove(&address);
         }
 
-        // Back off from the address. Only a failed attempt to connect lengthens the backoff.
+        // An earlier error on this connection is reported as the cause of the close, unless the
+        // node has refused the credential.
         let earlier = self.backoffs.get(&address);
         let denial = Denial::after(earlier.and_then(|backoff| backoff.denial.as_ref()), now, &why);
-        let why = link.last_error.filter(|_| denial.is_none()).unwrap_or(why);
-        let failures = earlier.map_or(0, |r| r.failures) + u32::from(!link.up);
-        let full = (Duration::from_millis(10) * (1 << failures.min(8))).min(REST_MAX);
-        let until = now + self.rng.jitter(full);
-        let until = denial.as_ref().map_or(until, |denial| until.min(denial.retry_by(now)));
+        let why = if denial.is_some() { why } else { link.last_error.unwrap_or(why) };
+
+        // Back off from the address. Only a failed attempt to connect lengthens the backoff.
+        let failures = earlier.map_or(0, |backoff| backoff.failures) + u32::from(!link.up);
+        let mut until = now + self.rng.jitter(reconnect_delay(failures));
+        if let Some(denial) = &denial {
+            until = until.min(denial.retry_by(now));
+        }
         self.backoffs
             .insert(Arc::clone(&address), Backoff { failures, until, why: why.clone(), denial });
 
+        // Retry the requests that were sent on this connection.
         let lost = match link.up {
             true => Obstacle::Lost(Arc::new((Arc::clone(&address), why))),
             false => self.unreachable(Arc::clone(&address)),
@@ -460,6 +482,7 @@ impl<A: ShardRequest> Core<A> {
         mut unanswered: BTreeMap<u64, (Purpose, Sent)>,
         lost: &Obstacle,
     ) {
+        // Add the latest attempts of the open calls, which `Link::others` does not contain.
         for (key, call) in self.calls.iter().filter(|(_, call)| call.is_in_flight_on(id)) {
             if let Some(sent) = call.sent {
                 unanswered.insert(sent.request, (Purpose::Call(CallId(key)), sent));
@@ -472,6 +495,8 @@ impl<A: ShardRequest> Core<A> {
                 Purpose::Open { session, incarnation, shard } => {
                     self.on_unopened(id, session, incarnation, shard)
                 }
+                // `on_closed` restarts heartbeats, topology fetches and subscriptions. The other
+                // requests are not retried.
                 Purpose::Beat(_)
                 | Purpose::Map
                 | Purpose::Layout
@@ -629,11 +654,11 @@ impl<A: ShardRequest> Core<A> {
     /// Probes silent connections with a heartbeat, and closes those that stay silent.
     pub(in crate::core) fn tick_links(&mut self, now: Moment) {
         let silence = self.silence;
-        let is_due = |link: &Link| link.up && (link.prompts > 0 || link.has_subscription);
-        let waits = self.links.iter().filter(|(_, link)| is_due(link));
-        let waits: Vec<LinkId> = waits.map(|(key, _)| LinkId(key)).collect();
+        let expects_frames = |link: &Link| link.up && (link.prompts > 0 || link.has_subscription);
+        let watched = self.links.iter().filter(|(_, link)| expects_frames(link));
+        let watched: Vec<LinkId> = watched.map(|(key, _)| LinkId(key)).collect();
 
-        for id in waits {
+        for id in watched {
             let Some(link) = self.links.get(id.0) else { continue };
             if now.since(link.heard) < self.half_silence {
                 let check_at = link.heard + self.half_silence;
@@ -648,6 +673,8 @@ impl<A: ShardRequest> Core<A> {
                 continue;
             };
 
+            // A reply is due. Probe after half of the allowed silence, unless a heartbeat is
+            // already in flight, and disconnect after all of it.
             let quiet = now.since(since);
             if quiet >= silence {
                 self.disconnect(now, id, ConnectionError::Silent(quiet));
@@ -679,6 +706,7 @@ impl<A: ShardRequest> Call<A> {
         // this function assigns `self.place` directly, so the timer must be correct already.
         debug_assert!(self.timer == self.deadline);
 
+        // In the header, 0 means no deadline.
         let deadline_ms = match self.deadline {
             Moment::MAX => 0,
             at => at.millis_since(now),

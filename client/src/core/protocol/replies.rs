@@ -30,6 +30,7 @@ impl<A: ShardRequest> Core<A> {
         header: &Header,
         body: &'f [u8],
     ) -> Option<Finished<'f, A>> {
+        // An error reply has one of two formats. Both are handled as a `Refusal`.
         let refusal = match header.kind {
             Error::KIND => Some(Error::decode(body).map(Refusal::from)),
             Refusal::KIND => Some(Refusal::decode(body)),
@@ -47,6 +48,7 @@ impl<A: ShardRequest> Core<A> {
             None => None,
         };
 
+        // Most frames answer the latest attempt of an open call.
         let has_queued = link.has_queued();
         let answered = link.answers(link_id, &mut self.calls, header.request);
         let finished = match answered {
@@ -80,11 +82,11 @@ impl<A: ShardRequest> Core<A> {
         let answered = link.other_answered(header.request);
 
         match (answered, refusal) {
-            (Some((purpose, at)), refusal) => {
-                let took = now.since(at);
+            (Some((purpose, sent_at)), refusal) => {
+                let took = now.since(sent_at);
                 link.round_trip = Some(link.round_trip.map_or(took, |least| least.min(took)));
 
-                let handled = self.on_other_answer(now, link_id, purpose, at, refusal, body);
+                let handled = self.on_other_answer(now, link_id, purpose, sent_at, refusal, body);
                 if let Err(error) = handled {
                     self.disconnect(now, link_id, ConnectionError::Malformed(error));
                 }
@@ -94,6 +96,7 @@ impl<A: ShardRequest> Core<A> {
                 let said = NodeError::of(&refusal).into_owned();
                 self.disconnect(now, link_id, ConnectionError::Said(said));
             }
+            // The node announces a shard split.
             (None, None) if header.kind == ShardLayout::KIND => {
                 let handled = self.on_layout(now, link_id, body);
                 if let Err(error) = handled {
@@ -110,7 +113,7 @@ impl<A: ShardRequest> Core<A> {
         now: Moment,
         link_id: LinkId,
         purpose: Purpose,
-        at: Moment,
+        sent_at: Moment,
         refusal: Option<Refusal<'_>>,
         body: &[u8],
     ) -> Result<(), WireError> {
@@ -124,6 +127,8 @@ impl<A: ShardRequest> Core<A> {
                 Done::decode(body)?;
                 self.on_opened(now, link_id, session, incarnation, shard);
             }
+            // These replies need no action. The next heartbeat is already scheduled, and the caller
+            // has measured the round trip.
             (Purpose::Beat(_) | Purpose::PushesRead | Purpose::Zone, Some(_))
             | (Purpose::PushesRead, None)
             | (Purpose::RoundTrip, _) => {}
@@ -137,7 +142,7 @@ impl<A: ShardRequest> Core<A> {
             (Purpose::Beat(beat), None) => {
                 let Beat { session, incarnation, shards } = *beat;
                 let (alive, _) = Alive::decode(body)?.shards.as_chunks::<4>();
-                self.on_alive(now, at, session, incarnation, &shards, alive);
+                self.on_alive(now, sent_at, session, incarnation, &shards, alive);
             }
             (Purpose::Zone, None) => self.on_zone(body)?,
             (Purpose::Layout, None) => self.on_layout(now, link_id, body)?,
@@ -181,7 +186,8 @@ impl<A: ShardRequest> Core<A> {
             return None;
         };
 
-        let Call { session, shard, caller, slot, freed_early, .. } = *call;
+        let Call { session: key, shard, caller, slot, freed_early, .. } = *call;
+
         // The reply does not say when a grant was made, so assume the earliest possible time: the
         // call's first send. Using `now` would overestimate the grant's remaining time if the reply
         // was delayed or the client stalled.
@@ -190,22 +196,24 @@ impl<A: ShardRequest> Core<A> {
         self.forget(ask.bytes());
 
         // A call with a sequence number reports its session's lease, and frees its window slot.
-        let state = &mut self.sessions[session.0 as usize];
+        let session = &mut self.sessions[key.0 as usize];
         let lease = self.lease;
         let mut standing = None;
         let mut is_slot_awaited = false;
-        if let Some(slot) = slot.filter(|slot| slot.incarnation == state.incarnation) {
-            let in_shard = state.in_shard(shard).expect("a numbered call has a window");
-            let until = state.capped_by_children(in_shard, in_shard.holds_until(lease), lease);
-            standing = Some(SessionLease { session: state.id, shard, until });
+        if let Some(slot) = slot
+            && slot.incarnation == session.incarnation
+        {
+            let in_shard = session.in_shard(shard).expect("a numbered call has a window");
+            let until = session.capped_by_children(in_shard, in_shard.holds_until(lease), lease);
+            standing = Some(SessionLease { session: session.id, shard, until });
 
-            let in_shard = state.in_shard_mut(shard).expect("it was just found");
+            let in_shard = session.in_shard_mut(shard).expect("it was just found");
             if freed_early == FreedEarly::No {
                 is_slot_awaited = in_shard.free(slot.sequence);
             }
         }
         if is_slot_awaited {
-            self.fill_window(now, session, shard);
+            self.fill_window(now, key, shard);
         }
 
         match caller {
@@ -213,11 +221,12 @@ impl<A: ShardRequest> Core<A> {
                 let outcome = Outcome::Done { reply, standing, granted_at };
                 Some(Finished { call: id, ask, outcome })
             }
+            // No caller receives the reply, so release any lock or messages that it grants.
             Caller::Nobody => {
                 if let Some(undo) = ask.undo(&reply)
                     && let Some(standing) = standing
                 {
-                    self.give_back(now, session, undo, standing);
+                    self.give_back(now, key, undo, standing);
                 }
                 None
             }
@@ -274,6 +283,7 @@ impl<A: ShardRequest> Core<A> {
         let waited = now.since(call.begun);
 
         match code {
+            // Follow the first few redirects without a pause. Node 0 means that no leader is known.
             Code::NotLeader => {
                 self.set_leader(now, shard, refusal.node);
                 let at_once = refusal.node != 0 && attempts <= REDIRECTS_AT_ONCE;
@@ -293,6 +303,7 @@ impl<A: ShardRequest> Core<A> {
             Code::LevelTooLow if call.ask.awaits_level() && waited < LEVEL_RISES_WITHIN => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
+            // If the shard has denied the preceding `SessionOpen`, that denial is the real cause.
             Code::SessionUnknown if call.slot.is_some() => match self.denied_opening(id) {
                 Some(said) => return self.on_call_denied(now, id, address, said),
                 None => self.on_session_unknown(now, id, why()),
@@ -317,9 +328,11 @@ impl<A: ShardRequest> Core<A> {
             Code::LockTimeout | Code::QueueEmpty if call.has_wait_left() => {
                 self.wait_on(now, id, why())
             }
+            // The call has given up its sequence number, so `retry` ends it or starts it over.
             Code::SequenceStale if call.freed_early != FreedEarly::No => {
                 self.retry(now, id, Duration::ZERO, why());
             }
+            // Another gateway has used later sequence numbers in the shared session.
             Code::SequenceStale if superseded => self.renumber(now, id, why()),
             Code::OutcomeUnknown | Code::SequenceStale => {
                 self.fail(now, id, Failure::Unknown(UnknownReason::Told(why())));
@@ -446,15 +459,21 @@ impl<A: ShardRequest> Core<A> {
             return self.retry(now, id, pause, last_error.unwrap_or(why));
         }
 
+        // The shard knew the session, so it has ended there. A gateway's waiting call does not
+        // fail: `end_session` resends it in the new session.
         if self.waits.repeats(call) {
             return self.end_session(now, session, SessionEnd::Told(why));
         }
 
+        // An earlier attempt may have been applied. That no longer matters if its effects have
+        // ended with the session.
         let failure = match call.ambiguous && !self.proxied.only_holds(session) {
             true => Failure::Unknown(UnknownReason::Told(why.clone())),
             false => Failure::SessionLost(SessionLoss::Told(why.clone())),
         };
         self.fail(now, id, failure);
+
+        // A proxied session belongs to a gateway's caller, so this core does not replace it.
         if !self.proxied.has(session) {
             self.end_session(now, session, SessionEnd::Told(why));
         }

@@ -201,6 +201,7 @@ impl<A: ShardRequest> Core<A> {
 
     /// Fetches the topology if a fetch has been requested and its scheduled time has come.
     pub(in crate::core) fn tick_fetch(&mut self, now: Moment) {
+        // No topology is fetched before the seed check has passed.
         if self.seeds.is_some() {
             return self.tick_seeds(now);
         }
@@ -229,20 +230,27 @@ impl<A: ShardRequest> Core<A> {
         let up: Vec<LinkId> = up.map(|(key, _)| LinkId(key)).collect();
         let rotation = self.fetch.cursor;
         self.fetch.cursor += 1;
-        let chosen = if rotation.is_multiple_of(2) && !up.is_empty() {
-            Some(up[rotation / 2 % up.len()])
+
+        // Even turns use an open connection, and odd turns any address. Both are round-robin.
+        let prefers_open = rotation.is_multiple_of(2);
+        let position = rotation / 2;
+        let engine = 0;
+        let chosen = if prefers_open && !up.is_empty() {
+            Some(up[position % up.len()])
         } else {
-            self.any_link(now, 0, rotation / 2)
+            self.any_link(now, engine, position)
         };
 
         match chosen {
             Some(link) => {
                 self.fetch.asked = Some(Asked { link, at: now });
                 self.due(now + TOPOLOGY_MAX);
+                // On a new connection, `on_connected` sends the request.
                 if self.links[link.0].up {
                     self.send_fetch(now, link);
                 }
             }
+            // Every address is in backoff.
             None => self.delay_fetch(now, FetchResult::Unchanged),
         }
     }
@@ -334,6 +342,9 @@ impl<A: ShardRequest> Core<A> {
             }
         };
 
+        // Adopt the reply's layout. Once the core has a map, the reply must be from the same
+        // cluster, and new splits are applied. Before that, keep a later layout that a node has
+        // already announced.
         let layout = map.layout();
         let is_related = self.is_related(layout);
         match &self.map {
@@ -353,9 +364,11 @@ impl<A: ShardRequest> Core<A> {
 
         self.fetch.asked = None;
         self.fetch.wanted = false;
-        let same = self.map.as_ref().is_some_and(|old| *old == map);
-        self.delay_fetch(now, if same { FetchResult::Unchanged } else { FetchResult::Changed });
+        let is_same = self.map.as_ref().is_some_and(|old| *old == map);
+        self.delay_fetch(now, if is_same { FetchResult::Unchanged } else { FetchResult::Changed });
 
+        // Install the map unless it is older than the current one. Leaders may have moved, so
+        // forget the cached routes.
         if self.map.as_ref().is_none_or(|old| old.epoch <= map.epoch) {
             self.routes.clear();
             self.routes.resize(self.layout.count() as usize, None);

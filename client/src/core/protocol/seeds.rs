@@ -85,7 +85,9 @@ impl<A: ShardRequest> Core<A> {
             return;
         };
 
-        let has_majority = 2 * check.answers().count() > check.seeds.len();
+        // Wait briefly for the seeds that are still connecting. The wait takes at most a quarter of
+        // the startup timeout, which must also cover the topology fetch.
+        let has_majority = check.answers().count() > check.seeds.len() / 2;
         let wait = if has_majority { WAIT_AFTER_MAJORITY } else { WAIT };
         let until = first_answer_at + wait.min(self.settings.ready_within / 4);
         if now < until && self.seed_links().iter().any(|link| !self.links[link.0].up) {
@@ -94,34 +96,51 @@ impl<A: ShardRequest> Core<A> {
         self.end_seed_check(now);
     }
 
+    /// Compares the seeds' answers. If they name one cluster, starts the topology fetch. Otherwise
+    /// the startup fails with `Event::Unreached`.
     fn end_seed_check(&mut self, now: Moment) {
+        // Set `is_over` first, because closing a connection below calls `tick_seeds` again.
         let check = self.seeds.as_mut().expect("the check is under way");
         check.is_over = true;
-        let answers: Vec<_> = check.answers().map(|(at, cluster)| (&**at, cluster)).collect();
-        let conflict = conflict(answers.into_iter());
+        let answers: Vec<_> =
+            check.answers().map(|(address, cluster)| (&**address, cluster)).collect();
 
-        // Keep one seed connection to fetch the topology, and close the rest. If left open, they
-        // would count towards the connection limits of nodes that the client may never use.
-        let links = self.seed_links();
-        let kept = links.iter().find(|link| self.links[link.0].up && conflict.is_none());
-        for link in links.iter().filter(|link| Some(*link) != kept) {
-            let address = Arc::clone(&self.links[link.0].key.address);
-            self.disconnect(now, *link, ConnectionError::Unwanted);
-            self.backoffs.remove(&address);
-        }
+        if let Some(tried) = conflict(answers.into_iter()) {
+            self.close_seed_links(now, None);
 
-        if let Some(tried) = conflict {
+            // Cancel the startup deadline, so that the failure is not reported a second time.
+            // `self.seeds` stays set, which prevents any topology fetch.
             self.unready = None;
             return self.event(Event::Unreached { tried: tried.into() });
         }
 
-        // `on_connected` does not follow the layout while the check is in progress.
+        // Keep one seed connection to fetch the topology, and close the rest. If left open, they
+        // would count towards the connection limits of nodes that the client may never use.
+        let kept = self.seed_links().into_iter().find(|link| self.links[link.0].up);
+        self.close_seed_links(now, kept);
         self.seeds = None;
+
+        // Send the layout requests, which `on_connected` omits while the check is in progress.
         let up = self.links.iter().filter(|(_, link)| link.up).map(|(key, _)| LinkId(key));
         for link in up.collect::<Vec<_>>() {
             self.follow_layout(now, link);
         }
         self.want_map(now);
+    }
+
+    /// Closes all connections to the seed addresses, except `kept`.
+    fn close_seed_links(&mut self, now: Moment, kept: Option<LinkId>) {
+        for link in self.seed_links() {
+            if Some(link) == kept {
+                continue;
+            }
+
+            // `disconnect` starts a backoff, as after a failure. Remove it, because this address
+            // has not failed and a call may need it at once.
+            let address = Arc::clone(&self.links[link.0].key.address);
+            self.disconnect(now, link, ConnectionError::Unwanted);
+            self.backoffs.remove(&address);
+        }
     }
 
     fn seed_keys(&self) -> Vec<LinkKey> {

@@ -124,6 +124,7 @@ pub(in crate::core) struct ShardSession {
 }
 
 impl ShardSession {
+    /// Creates a session's state in a shard that it uses for the first time.
     fn new(origin: Origin, now: Moment) -> ShardSession {
         let (opening, until, beat_at, first) = match origin {
             // The lease end, `until`, starts at `Moment::MAX`. A lock or message can be granted
@@ -132,6 +133,7 @@ impl ShardSession {
             Origin::Own => (Opening::Due { since: None }, Moment::MAX, Moment::MAX, 1),
             // The remaining lease of a resumed session is unknown, so a heartbeat is due now.
             Origin::Resumed(first) => (Opening::Resumed { since: now }, Moment(0), now, first),
+            // The session's owner opens and renews it, so it never expires or is due here.
             Origin::Proxied => (Opening::Confirmed, Moment::MAX, Moment::MAX, 1),
         };
         ShardSession {
@@ -202,6 +204,9 @@ impl ShardSession {
     #[inline]
     pub fn reserve(&mut self, call: CallId, class: CallClass) -> Option<u64> {
         let index = u32::try_from(call.0.index()).expect("a key's index has 32 bits");
+
+        // In a session that gateways share, a window that has used up its block of sequence numbers
+        // moves to the next one.
         if let Some(run) = self.run {
             self.window.renew_exhausted_run(run);
             if let Some(wait_window) = &mut self.wait_window {

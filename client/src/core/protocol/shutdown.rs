@@ -29,6 +29,7 @@ impl<A: ShardRequest> Core<A> {
             }
         }
 
+        // No session was open. Otherwise `forget` emits the event after the last `SessionClose`.
         if self.calls.is_empty() {
             self.event(Event::Left);
         }

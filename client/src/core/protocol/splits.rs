@@ -131,11 +131,14 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
+    /// Applies one split: copies the sessions to `child`, and moves the calls whose names it has
+    /// taken over.
     fn follow_split(&mut self, now: Moment, parent: u32, child: Range) {
         for session in &mut self.sessions {
             session.inherit(now, parent, child.shard);
         }
 
+        // Assign each open call to its half, and leave it queued only there.
         let calls = self.calls_that(|call| call.shard == parent);
         for &id in &calls {
             self.assign(id, parent, child);
@@ -149,6 +152,7 @@ impl<A: ShardRequest> Core<A> {
         for id in calls {
             let Some(call) = self.calls.get(id.0) else { continue };
             if call.shard == child.shard && call.anchor.is_some() {
+                // The request contains no name, so the parent cannot tell that it has moved.
                 self.resend(now, id);
             } else if call.ask.kind() == SessionClose::KIND && call.caller == Caller::Nobody {
                 // The child has inherited the session, so it must be closed there too.
@@ -157,6 +161,8 @@ impl<A: ShardRequest> Core<A> {
             }
         }
 
+        // Each half has freed the sequence numbers of the other half's calls, which makes room for
+        // queued calls.
         for key in (0..).map(SessionKey).take(self.sessions.len()) {
             self.fill_window(now, key, parent);
             self.fill_window(now, key, child.shard);

@@ -265,6 +265,7 @@ impl<A: ShardRequest> Core<A> {
         refusal: Option<Refusal<'_>>,
         body: &[u8],
     ) {
+        // A notification carries the request id of its subscription.
         let place = Place::On(link, header.request);
         let is_addressed = |id: &SubscriptionId| self.subscriptions.flows[id.0].place == place;
         let Some(id) = self.subscriptions.on(link).into_iter().find(is_addressed) else { return };

@@ -77,7 +77,9 @@ async fn lease_end(guard: &LockGuard, asked: Lock) -> Result<Option<Moment>, Err
             |left: Duration| sent + minus_drift(left.saturating_sub(Duration::from_millis(1)));
         return Ok(Some(grant.left.map_or(Moment::MAX, end)));
     }
-    if seen.held.len() == seen.holders as usize {
+
+    let lists_all_holders = seen.held.len() == seen.holders as usize;
+    if lists_all_holders {
         return Ok(None);
     }
 

@@ -110,10 +110,13 @@ impl Plain {
         })
     }
 
+    /// Acquires the lock with `LockAcquire`, once no earlier guard or acquire of this client
+    /// conflicts with it.
     async fn acquire_for_session(self, handle: Arc<Handle>) -> Result<LockGuard, Error> {
         let Plain { name, mode, wait, lease } = self;
         let until = Moment::now() + wait;
 
+        // Wait in the client's own queue first.
         let (place, ahead) = handle.with_extension(|it: &mut WaitQueues| it.join(&name, mode));
         while ahead.iter().filter_map(Weak::upgrade).any(|it| it.blocks(mode)) {
             if Moment::now() >= until {

@@ -258,50 +258,36 @@ impl Lock {
         Operation::new(waiting::break_deadlocks(handle, name, acquire))
     }
 
-    /// Sends the acquire request.
-    fn send(self, Owner { transaction, begun_ms }: Owner) -> Pending<LockGuard> {
-        let Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, .. } = self;
-        let Lock { hold_min, permits, weight, .. } = self;
-        let wait_ms = millis(wait);
-        let lease_ms = lease.map_or(0, millis);
-        let hold_min_ms = millis(hold_min);
+    /// Sends the acquire request. `effective_owner` is `self.owner` for a lock in a transaction,
+    /// and otherwise a new owner for this guard alone.
+    fn send(self, effective_owner: Owner) -> Pending<LockGuard> {
+        if let Some(what) = self.wrong_duration() {
+            let subject = format!("acquire lock \"{}\"", self.name.readable());
+            return Pending::failed(Error::Invalid { subject, what });
+        }
 
-        let holder = self.holder.as_ref().unwrap_or(&handle.shared().whoami);
-        let mut note = full_note(holder, &self.note);
+        let mut note = self.holder_note();
         nesting::declare(&mut note, &self.outer);
-
-        let subject = || format!("acquire lock \"{}\"", name.readable());
-        if wait_ms > WAIT_MS_MAX {
-            let what = out_of_range("the wait", 0, WAIT_MS_MAX, wait);
-            return Pending::failed(Error::Invalid { subject: subject(), what });
-        }
-        if let Some(what) = wrong_lease(lease) {
-            return Pending::failed(Error::Invalid { subject: subject(), what });
-        }
-        if hold_min_ms > HOLD_MS_MAX || (hold_min_ms > 0 && mode != Mode::Exclusive) {
-            let got = crate::runtime::text::format_duration(hold_min);
-            let what =
-                format!("a minimum hold time needs an exclusive lock and at most 30d; got {got}");
-            return Pending::failed(Error::Invalid { subject: subject(), what });
-        }
-
+        let hold_min_ms = millis(self.hold_min);
         let op = Op::new(LockAcquireFor {
             call: Call::NONE,
-            transaction,
-            begun_ms,
-            wait_ms,
-            lease_ms,
+            transaction: effective_owner.transaction,
+            begun_ms: effective_owner.begun_ms,
+            wait_ms: millis(self.wait),
+            lease_ms: self.lease.map_or(0, millis),
             hold_min_ms,
-            ahead_max,
-            permits,
-            weight,
-            mode,
-            name: &name,
+            ahead_max: self.ahead_max,
+            permits: self.permits,
+            weight: self.weight,
+            mode: self.mode,
+            name: &self.name,
             note: note.as_bytes(),
         });
 
+        let is_standalone = self.owner.is_none();
+        let Lock { handle, name, grants, mode, wait, ahead_max, lease, .. } = self;
+
         // Only an acquire that `LockAcquire` can also express may fall back to that older request.
-        let is_standalone = owner.is_none();
         let is_plain = mode != Mode::Counted && hold_min_ms == 0 && ahead_max == u32::MAX;
         if is_plain && is_standalone && !handle.is_proxied() {
             return legacy::Plain { name, mode, wait, lease }.acquire(&handle, op);
@@ -311,6 +297,31 @@ impl Lock {
             Ok(LockGuard::new(handle, outcome?, name, lease, mode, is_standalone)
                 .in_transaction(grants))
         })
+    }
+
+    /// Returns the reason, if any, why the wait, the lease or the minimum hold time is invalid.
+    fn wrong_duration(&self) -> Option<String> {
+        if millis(self.wait) > WAIT_MS_MAX {
+            return Some(out_of_range("the wait", 0, WAIT_MS_MAX, self.wait));
+        }
+        if let Some(what) = wrong_lease(self.lease) {
+            return Some(what);
+        }
+
+        let hold_min_ms = millis(self.hold_min);
+        if hold_min_ms > HOLD_MS_MAX || (hold_min_ms > 0 && self.mode != Mode::Exclusive) {
+            let got = crate::runtime::text::format_duration(self.hold_min);
+            return Some(format!(
+                "a minimum hold time needs an exclusive lock and at most 30d; got {got}"
+            ));
+        }
+        None
+    }
+
+    /// Returns the note that is sent with the request: the holder's identity and the caller's text.
+    fn holder_note(&self) -> String {
+        let holder = self.holder.as_ref().unwrap_or(&self.handle.shared().whoami);
+        full_note(holder, &self.note)
     }
 
     /// Takes over a lock from an earlier session, ahead of all waiters, for example after a
@@ -323,6 +334,7 @@ impl Lock {
     /// acquire the lock normally. If the cluster applies the takeover after the deadline, the
     /// client releases the lock to the next waiter.
     pub fn resume(self, token: impl AsRef<str>) -> Pending<LockGuard> {
+        let note = self.holder_note();
         let Lock { handle, name, owner, grants, lease, .. } = self;
 
         let subject = || format!("resume lock \"{}\"", name.readable());
@@ -336,8 +348,6 @@ impl Lock {
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
 
-        let holder = self.holder.as_ref().unwrap_or(&handle.shared().whoami);
-        let note = full_note(holder, &self.note);
         let is_standalone = owner.is_none();
         let Owner { transaction, begun_ms } = owner.unwrap_or_else(|| standalone_owner(&handle));
         let op = Op::new(LockResume {
@@ -427,6 +437,8 @@ impl LockGuard {
             *answer.grant.expect("a grant has a session lease");
         let (release_op, _) = undo.expect("what was granted can be given back");
 
+        // Count the lease from the earliest possible time of the grant, so that it ends here no
+        // later than in the cluster.
         let until = lease.map_or(Moment::MAX, |lease| granted_at + minus_drift(lease));
         let held = Held::new(name, fence, session_lease, until);
         revocations::register(&handle, &held);
@@ -572,6 +584,7 @@ impl LockGuard {
         self.convert(Mode::Shared, Duration::ZERO)
     }
 
+    /// Upgrades or downgrades the lock to `mode`.
     fn convert(mut self, mode: Mode, wait: Duration) -> Pending<LockGuard> {
         let wait_ms = millis(wait);
         if wait_ms > WAIT_MS_MAX {
@@ -580,6 +593,7 @@ impl LockGuard {
             return Pending::failed(Error::Invalid { subject, what });
         }
 
+        // Below feature level 6, the client must keep its own later acquires out.
         if let Some(place) = &self.place {
             place.make_exclusive();
         }
@@ -589,7 +603,10 @@ impl LockGuard {
         let op = Op::new(LockConvert { call: Call::NONE, fence, wait_ms, mode, name });
         let handle = Arc::clone(&self.handle);
         let bound = Some(self.session());
-        let converting = (!self.is_standalone).then(Arc::<OnceLock<CallId>>::default);
+
+        // In a transaction, `drop` must send the release after this call, and so needs its id. The
+        // guard moves into the call before the id is known, so a shared cell receives it below.
+        let converting = if self.is_standalone { None } else { Some(Arc::new(OnceLock::new())) };
         self.converting = converting.clone();
 
         // If the call fails, the guard is dropped, which releases the lock.
@@ -668,6 +685,7 @@ impl LockGuard {
         // If the call fails, the guard is dropped, which releases the lock.
         handle.call(op, Duration::ZERO, bound, move |_, outcome| match outcome {
             Ok(_) => {
+                // The waiter has the lock now, so there is nothing to release.
                 self.detach();
                 Ok(None)
             }
@@ -733,6 +751,8 @@ impl LockGuard {
                 Ok(())
             }
             Err(error) => {
+                // After a definite refusal the lock may still be held, so dropping the guard must
+                // release it. After an unknown outcome, the client keeps retrying this call.
                 if !error.is_outcome_unknown() {
                     self.release_when_dropped(release_op);
                 }
@@ -764,6 +784,9 @@ impl Drop for LockGuard {
         }
 
         let session = &self.held.session_lease.session_state;
+
+        // Send no release if the guard was released or detached, or the lock ended with its
+        // session.
         let Some(release_op) = self.release_op.take() else { return };
         if session.ended.get().is_some() {
             return;

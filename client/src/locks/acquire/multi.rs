@@ -45,6 +45,7 @@ pub(crate) fn all(
             match locks[at].clone().within(&transaction).wait(wait).acquire().await {
                 Ok(guard) => together.on_granted(guard),
                 Err(error) => {
+                    // Dropping the guards releases the locks acquired so far.
                     drop(together.give_back());
                     return Err(error);
                 }
@@ -76,31 +77,33 @@ pub(crate) fn any(mut locks: Vec<Lock>, wait: Duration, first: u64) -> Operation
         let mut timeout = locks[0].handle().sleep(Moment::now() + TRIES_TIMEOUT);
         let mut tries = locks.iter().map(|lock| lock.clone().try_once().acquire());
         let mut refused = None;
-        let mut open = Vec::new();
+        let mut in_flight = Vec::new();
         for mut tried in tries.by_ref() {
             match during(&mut tried, &mut timeout).await {
                 ControlFlow::Break(done @ (Ok(_) | Err(Error::Invalid { .. }))) => return done,
                 // Remember the error and try the next lock, which may be free.
                 ControlFlow::Break(Err(error)) => refused = Some(error),
+                // The timeout has passed. Leave this try in flight, and stop trying one by one.
                 ControlFlow::Continue(_) => {
-                    open.push(tried);
+                    in_flight.push(tried);
                     break;
                 }
             }
         }
 
+        // Request the locks concurrently: without a wait only the untried ones, and otherwise all.
         if wait.is_zero() {
-            open.extend(tries);
+            in_flight.extend(tries);
         } else {
             // Wait at least 1 ms, so that the error is a timeout even if the earlier attempts used
             // all the time.
             let wait = until.since(Moment::now()).max(Duration::from_millis(1));
-            open.extend(locks.into_iter().map(|lock| lock.wait(wait).acquire()));
+            in_flight.extend(locks.into_iter().map(|lock| lock.wait(wait).acquire()));
         }
 
-        match open.is_empty() {
+        match in_flight.is_empty() {
             true => Err(refused.expect("there is a lock")),
-            false => first_of(open).await,
+            false => first_of(in_flight).await,
         }
     })
 }

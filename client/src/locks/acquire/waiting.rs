@@ -49,22 +49,28 @@ struct NextSearch(Option<Moment>);
 /// Implements [`Lock::acquire_within`].
 pub(super) async fn acquire_within(lock: Lock, wait: Duration) -> Acquired {
     let until = Moment::now() + wait;
-    let may_resume = lock.owner.is_none() && !lock.handle.is_proxied();
+
+    // Only a lock outside a transaction, in the client's own session, can go on in a new session. A
+    // full wait queue is retried unless the caller has limited the waiters ahead.
+    let survives_outages = lock.owner.is_none() && !lock.handle.is_proxied();
     let may_queue_later = lock.ahead_max == u32::MAX;
     let is_full = |error: &Error| error.code() == Some(Code::WaitersFull) && may_queue_later;
 
     let mut left = wait;
     loop {
         let result = lock.clone().wait(left.min(WAIT_MAX)).acquire().await;
-        let continues = match &result {
-            Ok(guard) => may_resume && guard.held.session_lease.lost(Moment::now()).is_some(),
+        let retries = match &result {
+            // A grant is useless if its session was lost before it arrived.
+            Ok(guard) => survives_outages && guard.held.session_lease.lost(Moment::now()).is_some(),
+            // The request may have covered only a part of the wait.
             Err(error) if error.code() == Some(Code::LockTimeout) => left > WAIT_MAX,
-            Err(error) => is_full(error) || (may_resume && error.is_transient()),
+            Err(error) => is_full(error) || (survives_outages && error.is_transient()),
         };
-        if !continues || wait.is_zero() {
+        if !retries || wait.is_zero() {
             return result;
         }
 
+        // Retry after a pause, unless the wait would be over by then.
         let again_at = Moment::now() + BACKOFF_MAX;
         left = until.since(again_at);
         if left.is_zero() {
@@ -81,6 +87,7 @@ pub(super) async fn acquire_within(lock: Lock, wait: Duration) -> Acquired {
             };
         }
 
+        // Drop any useless guard before the pause.
         drop(result);
         lock.handle.sleep(again_at).await?;
     }
@@ -103,16 +110,20 @@ pub(super) async fn explain_timeout(
     mut acquire: Pending<LockGuard>,
 ) -> Acquired {
     let search_at = begun + (wait - SEARCH_LEAD_MAX.min(wait / 4));
-    // Most waits are short, and the client keeps a timer until it is due.
+
+    // Wait until shortly before the timeout, while a cycle still exists. Use a short timer first:
+    // most waits are short, and the client keeps each timer until it is due.
     for at in [begun + EXPLAINED_WAIT_MIN / 4, search_at] {
         if let ControlFlow::Break(acquired) = during(&mut acquire, handle.sleep(at)).await {
             return acquired;
         }
     }
 
+    // Search while the acquire continues. A search that fails leaves the timeout unexplained.
     let search = async {
-        handle.sleep(take_turn(&handle)?).await.ok()?;
-        find_cycle(&handle, &name, Waits::All).await.ok()?
+        let turn = take_turn(&handle)?;
+        handle.sleep(turn).await.ok()?;
+        find_cycle(&handle, &name, Waits::All).await.unwrap_or(None)
     };
     let cycle = match during(&mut acquire, search).await {
         ControlFlow::Break(acquired) => return acquired,
@@ -175,6 +186,8 @@ async fn until_victim(handle: &Arc<Handle>, name: &[u8]) -> Option<Cycle> {
 
         match find_cycle(handle, name, Waits::Certain).await {
             Ok(Some(cycle)) => {
+                // All requests in the cycle choose the same victim. If the cycle persists, the
+                // victim has not given up, so this request does.
                 times_found += 1;
                 let is_victim = cycle.victim() == Some(own_number(handle));
                 if is_victim || times_found == NESTED_SEARCHES_MAX {

@@ -274,18 +274,19 @@ impl Search {
             self.visited.insert(lock.clone());
             self.note(Finding::Lock(lock.clone(), seen.clone()));
 
-            let mut others = seen.holders as usize;
+            // Report the first holders, and any later one that waits. The rest are only counted.
+            let mut unreported = seen.holders as usize;
             for (at, party) in seen.held.iter().enumerate() {
                 let hops = self.hops_from(&lock, party).await?;
                 if at < HOLDERS_MAX || !hops.is_empty() {
-                    others -= 1;
+                    unreported -= 1;
                     self.note(Finding::Holder(party.clone()));
                     self.follow_hops(hops).await?;
                 }
             }
 
-            if others > 0 {
-                self.note(Finding::OtherHolders(others));
+            if unreported > 0 {
+                self.note(Finding::OtherHolders(unreported));
             }
             Ok(())
         })

@@ -10,6 +10,9 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 /// The number of locks that are read concurrently.
 const READS_AT_ONCE: usize = 64;
+/// The maximum number of rounds in which a layout deepens its wait chains. Longer chains are
+/// compressed.
+const LAYOUT_ROUNDS_MAX: usize = 16;
 
 /// The identity of a holder or waiter: its owner number and transaction number.
 pub type PartyId = (u64, u64);
@@ -32,6 +35,7 @@ impl Locks {
     pub fn graph(&self, waits_max: usize) -> Operation<Graph> {
         let inspector = self.clone();
         Operation::new(async move {
+            // Ask for one wait more than the limit, to learn whether the graph is truncated.
             let waits = inspector.list().waits().first(waits_max.saturating_add(1)).await?;
             let is_cut = waits.len() > waits_max;
 
@@ -40,15 +44,19 @@ impl Locks {
                 wait_queues.entry(wait.name).or_default().push(wait.party);
             }
 
+            // Read the awaited locks in batches. `show` sends its request at once, so the reads of
+            // a batch run concurrently.
             let mut locks = BTreeMap::new();
             while !wait_queues.is_empty() {
-                let some = std::iter::from_fn(|| wait_queues.pop_first()).take(READS_AT_ONCE);
-                let asked: Vec<_> =
-                    some.map(|(name, listed)| (inspector.show(&name), name, listed)).collect();
-                for (seen, name, listed) in asked {
-                    locks.insert(name, with_all_waiters(seen.await?, listed));
+                let batch = std::iter::from_fn(|| wait_queues.pop_first()).take(READS_AT_ONCE);
+                let reads: Vec<_> =
+                    batch.map(|(name, waiters)| (inspector.show(&name), name, waiters)).collect();
+                for (read, name, waiters) in reads {
+                    locks.insert(name, with_all_waiters(read.await?, waiters));
                 }
             }
+
+            // A lock's waiters may have left since the listing.
             locks.retain(|_, lock| !lock.line.is_empty());
 
             let cycles = cycles(&edges(&locks));
@@ -103,7 +111,7 @@ impl Graph {
 
         // Each round makes a waiter's depth exceed that of the holders it waits for. Edges in a
         // cycle are skipped, because the depths would never converge.
-        for _ in 0..depths.len().min(16) {
+        for _ in 0..depths.len().min(LAYOUT_ROUNDS_MAX) {
             let before = depths.clone();
             for (waits, holds, _) in self.waits() {
                 if self.is_in_cycle(waits, holds) {
@@ -118,9 +126,10 @@ impl Graph {
             }
         }
 
-        let last = depths.values().copied().max().unwrap_or(0);
+        // The deepest waiters get column 0, on the left.
+        let deepest = depths.values().copied().max().unwrap_or(0);
         let rows = self.rows(&depths);
-        depths.into_iter().map(|(node, depth)| (node, (last - depth, rows[&node]))).collect()
+        depths.into_iter().map(|(node, depth)| (node, (deepest - depth, rows[&node]))).collect()
     }
 
     /// Assigns rows in depth-first order. Each connected part gets rows of its own, and the waiters
@@ -132,6 +141,7 @@ impl Graph {
             neighbours.entry(holds.id()).or_default().insert(waits.id());
         }
 
+        // Start each connected part at its shallowest party.
         let mut roots: Vec<PartyId> = depths.keys().copied().collect();
         roots.sort_by_key(|node| depths[node]);
 
@@ -141,14 +151,18 @@ impl Graph {
         for root in roots {
             let below_all = free_rows.values().copied().max().unwrap_or(0);
             let mut pending = vec![(root, below_all)];
-            while let Some((node, least)) = pending.pop() {
+            while let Some((node, row_min)) = pending.pop() {
+                // Place the party in the first free row of its depth, but not above the neighbour
+                // from which it was reached.
                 let Entry::Vacant(unplaced) = rows.entry(node) else { continue };
-                let free = free_rows.entry(depths[&node]).or_insert(0);
-                let row = *unplaced.insert(least.max(*free));
-                *free = row + 1;
+                let free_row = free_rows.entry(depths[&node]).or_insert(0);
+                let row = row_min.max(*free_row);
+                unplaced.insert(row);
+                *free_row = row + 1;
 
-                let next = neighbours.get(&node).into_iter().flatten();
-                pending.extend(next.rev().map(|next| (*next, row)));
+                // Push the neighbours in reverse, so that they are popped in order.
+                let adjacent = neighbours.get(&node).into_iter().flatten();
+                pending.extend(adjacent.rev().map(|neighbour| (*neighbour, row)));
             }
         }
         rows

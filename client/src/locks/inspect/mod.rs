@@ -183,7 +183,8 @@ impl Locks {
         let name = name.as_ref().to_vec();
         let reason = String::from(reason.as_ref());
 
-        // Use a listing, because `show` does not report the fencing token of a closed lock.
+        // Use a listing, because `show` does not report the fencing token of a closed lock. The
+        // anchor limits it to the lock's shard.
         let mut list = self.list().prefix(&name);
         list.pages.anchor = Some(wire::name::hash(&name));
 
@@ -194,6 +195,8 @@ impl Locks {
                 let page = list.page().await?;
                 let is_closed = |lock: &&Listed| lock.name == name && lock.closed().is_some();
                 if let Some(lock) = page.locks.iter().find(is_closed) {
+                    // Revoking by the old token cannot affect a later grant. `NotHolder` means that
+                    // there is nothing left to reopen.
                     return match locks.revoke(&name, Some(lock.party.number), reason).await {
                         Err(Error::Refused { code: Code::NotHolder, .. }) => Ok(None),
                         taken => taken.map(Some),
@@ -268,7 +271,7 @@ impl List {
         };
         let op = Op::new(list);
         let handle = Arc::clone(&self.pages.handle);
-        let is_resumed = self.pages.needs_layout_check();
+        let needs_layout_check = self.pages.needs_layout_check();
 
         let finish = move |_, outcome: Outcome| {
             let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
@@ -292,7 +295,7 @@ impl List {
             Ok(Page { locks, rest: continues.then_some(self) })
         };
 
-        match is_resumed {
+        match needs_layout_check {
             true => paging::ask_resumed(handle, op, shard, finish),
             false => handle.call_shard(op, shard, Duration::ZERO, finish),
         }

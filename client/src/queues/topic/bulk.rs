@@ -36,6 +36,7 @@ impl Topic {
                 let sent = topic.send_all(batch).await;
                 results.extend(sent.unwrap_or_else(|error| vec![Err(error); count]));
 
+                // After a timeout, fail the messages of all later batches without sending them.
                 let mut errors = results[first..].iter().filter_map(|it| it.as_ref().err());
                 if let Some(cause) = errors.find(|error| is_timeout(error)) {
                     let subject = format!("{SEND} \"{}\"", topic.name().readable());
@@ -51,8 +52,7 @@ impl Topic {
     /// Validates the messages, and divides them into the largest batches that `send_all` accepts.
     fn batches(&self, messages: Vec<Outgoing>) -> Result<Vec<Vec<Outgoing>>, Error> {
         let mut batches = Vec::<Vec<_>>::new();
-        // The encoded size of the last batch.
-        let mut bytes = 0;
+        let mut last_batch_bytes = 0;
         let mut encoded = Vec::new();
         for (at, message) in messages.into_iter().enumerate() {
             if let Some(why) = message.validation_error() {
@@ -61,14 +61,14 @@ impl Topic {
 
             encoded.clear();
             message.draft().write(&mut encoded);
-            bytes += encoded.len();
+            last_batch_bytes += encoded.len();
 
+            // Add the message to the last batch if it fits, and start a new batch otherwise.
+            let fits = last_batch_bytes <= VALUE_BYTES_MAX;
             match batches.last_mut() {
-                Some(batch) if batch.len() < SEND_MESSAGES_MAX && bytes <= VALUE_BYTES_MAX => {
-                    batch.push(message);
-                }
+                Some(batch) if fits && batch.len() < SEND_MESSAGES_MAX => batch.push(message),
                 _ => {
-                    bytes = encoded.len();
+                    last_batch_bytes = encoded.len();
                     batches.push(vec![message]);
                 }
             }

@@ -98,6 +98,9 @@ impl Topic {
         self.steps(|topic| topic.change(which, Action::Redrive, 0, rate))
     }
 
+    /// Applies `action` to the selected messages, partition by partition, at most `rate` per
+    /// second. `amount` is the action's delay in milliseconds or its priority. Returns the number
+    /// of messages changed.
     async fn change(
         self,
         which: Selection,
@@ -123,9 +126,18 @@ impl Topic {
                 continue;
             }
 
+            if !which.reaches(partition) {
+                continue;
+            }
             let name = &self.partition(partition);
-            let (mut from, to) = id.map_or((1, state.mark), |it| (it.id, it.id));
-            while which.reaches(partition) && (1..=to).contains(&from) {
+
+            // Cover the selected id, or all ids that exist now, so that later messages are spared.
+            // Each reply has the id at which to continue, or 0 at the end.
+            let (mut from, to) = match id {
+                Some(only) => (only.id, only.id),
+                None => (1, state.mark),
+            };
+            while from != 0 && from <= to {
                 let begun = Moment::now();
                 let change = QueueChange {
                     call: Call::NONE,
@@ -143,12 +155,13 @@ impl Topic {
                 let page =
                     self.ask(change).await.map_err(|error| self.failed_after(count, error))?;
 
-                let Receipt { id: next, number } = page.only()?;
+                let Receipt { id: next, number: changed } = page.only()?;
                 from = next;
-                count += u64::from(number);
+                count += u64::from(changed);
 
+                // Stretch this step to the time that its messages may take at `rate`.
                 if let Some(rate) = rate {
-                    let step_time = Duration::from_secs(number.into()) / rate.get();
+                    let step_time = Duration::from_secs(changed.into()) / rate.get();
                     self.handle.sleep(begun + step_time).await?;
                 }
             }

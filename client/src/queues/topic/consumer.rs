@@ -86,13 +86,16 @@ impl Topic {
             });
         }
 
+        // Any other options need a temporary consumer.
         let mut lanes = Lanes::new(self.clone(), ConsumerOptions { prefetch: 0, ..how });
         self.steps(|topic| async move {
             loop {
                 match poll_fn(|context| lanes.poll_or_error(context, demand)).await {
+                    // Retry a transient error while the wait lasts.
                     Err(error) if topic.is_transient(&error) && Moment::now() < demand.until => {}
-                    Ok(none) if none.is_empty() => {
-                        return lanes.last_error.take().map_or(Ok(none), Err);
+                    // A partition that failed may have messages, so report its error instead.
+                    Ok(batch) if batch.is_empty() => {
+                        return lanes.last_error.take().map_or(Ok(batch), Err);
                     }
                     result => return result,
                 }

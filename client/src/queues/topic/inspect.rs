@@ -116,6 +116,7 @@ pub(super) fn per_shard(mut pages: Pages, shards: Vec<u32>) -> Vec<Pages> {
 /// Reads listings of queues until they end or `partitions_max` is reached, and sums the partitions
 /// of each topic.
 async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>, Error> {
+    // Maps a topic's name to its partitions by number, so that a repeated row counts once.
     let mut found = BTreeMap::<Vec<u8>, BTreeMap<u32, _>>::new();
     let mut partitions = 0;
     for mut pages in listings {
@@ -227,6 +228,7 @@ impl Topic {
         pages.iter().map(|page| page.only().map(nameless)).collect()
     }
 
+    /// Reads the report `shown` from all partitions, and sums its rows by `key`.
     fn shares<K: Ord + 'static>(
         &self,
         shown: QueueReport,
@@ -234,12 +236,14 @@ impl Topic {
     ) -> Operation<BTreeMap<K, Breakdown>> {
         self.steps(|topic| async move {
             let partitions = topic.read().await?.policy.partitions;
+            // Request all first pages at once, and then each partition's remaining pages.
             let firsts = all((0..partitions).map(|it| topic.show(it, shown, 0))).await?;
             let mut pages = Vec::new();
             for (partition, first) in (0..).zip(firsts) {
                 pages.extend(topic.tallies(partition, shown, first).await?);
             }
 
+            // A `Tally::NONE` row only marks the restart of a report; see `tallies`.
             let mut shares = BTreeMap::<K, Breakdown>::new();
             for page in &pages {
                 for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {
@@ -317,6 +321,7 @@ impl Tail {
     }
 }
 
+/// Returns a copy of `state` without its name, so that it no longer borrows from the reply.
 pub(super) fn nameless(state: QueueState<'_>) -> QueueState<'static> {
     let QueueState { version, partition, policy, halt, has_strays, mark, totals, .. } = state;
     let QueueState { ready, in_flight, delayed, dead, kept, bytes, groups, .. } = state;

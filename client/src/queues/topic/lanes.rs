@@ -99,6 +99,8 @@ impl Lanes {
         }
     }
 
+    /// Advances all lanes, and returns the next batch for the application. The batch is empty once
+    /// the wait is over and all partitions are known to be empty.
     pub fn poll(
         &mut self,
         context: &mut Context<'_>,
@@ -110,6 +112,8 @@ impl Lanes {
             let now = Moment::now();
             self.reconcile(now, context)?;
 
+            // Handle all replies and timers. A new deadline means that the application has begun a
+            // new receive; see `polled_until`.
             let was_waiting = self.polled_until == demand.until;
             self.polled_until = demand.until;
             for at in 0..self.lanes.len() {
@@ -119,6 +123,7 @@ impl Lanes {
                 }
             }
 
+            // The next lane hands out its messages, or first fetches them if it was only signalled.
             if let Some(at) = self.next_lane(now) {
                 if !matches!(self.lanes[at], Lane::Signalled) {
                     return Poll::Ready(Ok(self.hand_out(at, demand.most)));
@@ -174,6 +179,8 @@ impl Lanes {
         })
     }
 
+    /// Cancels the open receive requests, and gives back all messages that the application has not
+    /// received.
     pub fn drain(&mut self) -> Operation<()> {
         let lanes = std::mem::take(&mut self.lanes);
         for lane in &lanes {
@@ -183,6 +190,7 @@ impl Lanes {
         }
 
         Operation::new(async move {
+            // A cancelled request may still return messages, so await each reply.
             let mut left = Vec::new();
             for lane in lanes {
                 let deliveries = match lane {
@@ -206,26 +214,29 @@ impl Lanes {
 
     /// Refreshes the topic's policy periodically, and maintains one lane per partition.
     fn reconcile(&mut self, now: Moment, context: &mut Context<'_>) -> Result<(), Error> {
+        // Start a refresh when one is due. The first only needs the partition count, so it may use
+        // the cached policy.
         let is_first = self.lanes.is_empty();
-        let done = self.reconciled;
+        let reconciled = self.reconciled;
         if self.reconciling.is_none() && now >= self.reconcile_at {
             self.reconcile_at = now + POLICY_READ_EVERY;
             self.reconciling = Some(self.topic.steps(|topic| async move {
                 if is_first {
-                    topic.known().await.map(|_| done)
+                    topic.known().await.map(|_| reconciled)
                 } else {
-                    topic.reconcile(done).await
+                    topic.reconcile(reconciled).await
                 }
             }));
         }
 
         let Some(reconciling) = &mut self.reconciling else { return Ok(()) };
         match Pin::new(reconciling).poll(context) {
+            // No lane can be created before the partition count is known.
             Poll::Pending if is_first => return Ok(()),
             Poll::Pending => {}
-            Poll::Ready(Ok(done)) => {
+            Poll::Ready(Ok(version)) => {
                 self.reconciling = None;
-                self.reconciled = done;
+                self.reconciled = version;
             }
             Poll::Ready(Err(error)) => {
                 self.reconciling = None;
@@ -233,6 +244,7 @@ impl Lanes {
             }
         }
 
+        // A new lane's backoff is already over, so it probes its partition at once.
         let partitions = self.topic.cache().known.map_or(1, |known| known.policy.partitions);
         self.lanes.resize_with(partitions as usize, || Lane::Backoff(Moment(0)));
         Ok(())
@@ -270,6 +282,7 @@ impl Lanes {
             Lane::Backoff(until) | Lane::Unreachable(until) if *until <= now => {
                 self.ask(at, ReceiveKind::Probe)
             }
+            // The messages are too old to hand out. Dropping them gives them back to the queue.
             Lane::Holding(_, deliveries) if !deliveries.is_fresh(now) => {
                 self.lanes[at] = Lane::Signalled
             }
@@ -301,16 +314,22 @@ impl Lanes {
             (ReceiveKind::LongPoll { .. }, Ok(_)) if self.how.overflow => {
                 self.lanes[at] = Lane::Backoff(now + OVERFLOW_GRACE);
             }
+            // `confirm_empty` cancelled this long poll to get a current answer from a probe.
             (ReceiveKind::Cancelled(_), _) => self.ask(at, ReceiveKind::Probe),
+            // A success without messages signals that a message is ready.
             (ReceiveKind::Probe | ReceiveKind::LongPoll { .. }, Ok(_)) => {
                 self.lanes[at] = Lane::Signalled;
             }
+            // The partition is empty, or a take found nothing.
             (_, Ok(_) | Err(Error::Refused { code: Code::QueueEmpty, .. })) => {
                 self.ask(at, ReceiveKind::LongPoll { empty_at: was_waiting.then_some(now) });
             }
             (_, Err(error)) => {
-                let paused = if error.is_transient() { Lane::Unreachable } else { Lane::Backoff };
-                self.lanes[at] = paused(now + BACKOFF_MAX);
+                let until = now + BACKOFF_MAX;
+                self.lanes[at] = match error.is_transient() {
+                    true => Lane::Unreachable(until),
+                    false => Lane::Backoff(until),
+                };
                 self.tolerate(error)?;
             }
         }
@@ -359,6 +378,8 @@ impl Lanes {
         in_turn.find(|at| matches!(self.lanes[*at], Lane::Signalled | Lane::Holding(..)))
     }
 
+    /// Builds a batch of up to `most` messages from the lanes that have some, in round-robin order
+    /// from lane `first`.
     fn hand_out(&mut self, first: usize, most: usize) -> Vec<Received> {
         let count = self.lanes.len();
         let mut batch = Vec::new();
@@ -373,16 +394,19 @@ impl Lanes {
             let handed = deliveries.len().min(most - batch.len());
             batch.extend(deliveries.drain(..handed));
 
-            let is_taken = matches!(kind, ReceiveKind::Take { .. });
-            if is_taken || deliveries.is_empty() {
+            // Restart a lane that is exhausted or has served a take, which gives back the take's
+            // surplus. Without prefetch, the lane assumes that more messages are ready.
+            let is_take = matches!(kind, ReceiveKind::Take { .. });
+            if is_take || deliveries.is_empty() {
                 match self.share() {
                     0 => self.lanes[at] = Lane::Signalled,
                     _ => self.ask(at, ReceiveKind::LongPoll { empty_at: None }),
                 }
             }
 
+            // The messages of a take never share a batch with others.
             self.rotation = at + 1;
-            if is_taken || batch.len() == most {
+            if is_take || batch.len() == most {
                 break;
             }
         }

@@ -121,6 +121,7 @@ impl NewMessage {
         self.headers.iter().find(|(it, _)| it == name.as_ref()).map(|(_, value)| &value[..])
     }
 
+    /// Decodes the messages in a reply from `partition`. They share the reply's bytes.
     pub(super) fn all_of(page: &Page, partition: u32) -> Result<Vec<NewMessage>, Error> {
         let keep = |part: &[u8]| page.bytes.slice_ref(part);
         let header = |Header { name, value }| (keep(name), keep(value));
@@ -220,27 +221,30 @@ impl Received {
         messages: &[Received],
         verdict: AckKind,
     ) -> Operation<Vec<Result<(), Error>>> {
-        let mut parts = BTreeMap::<_, Vec<usize>>::new();
+        // Group the messages' indexes by client handle and partition.
+        let mut groups = BTreeMap::<_, Vec<usize>>::new();
         for (at, Received { topic, message, .. }) in messages.iter().enumerate() {
             let queue = (topic.name(), topic.named_subscription(), message.id.partition);
-            let part = (Arc::as_ptr(&topic.handle), queue);
-            parts.entry(part).or_default().push(at);
+            groups.entry((Arc::as_ptr(&topic.handle), queue)).or_default().push(at);
         }
 
-        let parts = parts.values().flat_map(|part| part.chunks(RECEIVE_MESSAGES_MAX as usize));
-        let calls = parts.map(|places| {
-            let topic = &messages[places[0]].topic;
+        // Send all requests now, so that they are sent even if the operation is dropped.
+        let chunks = groups.values().flat_map(|it| it.chunks(RECEIVE_MESSAGES_MAX as usize));
+        let calls = chunks.map(|indexes| {
+            let topic = &messages[indexes[0]].topic;
             let delivery = |at: &usize| (messages[*at].id, messages[*at].delivery);
-            let part: Vec<_> = places.iter().map(delivery).collect();
-            (places.to_vec(), topic.ack_in_partition(&part, verdict, Ok))
+            let deliveries: Vec<_> = indexes.iter().map(delivery).collect();
+            (indexes.to_vec(), topic.ack_in_partition(&deliveries, verdict, Ok))
         });
         let calls: Vec<_> = calls.collect();
 
+        // Return the results in the order of `messages`. A failed request fails all of its
+        // messages.
         let mut results = vec![Ok(()); messages.len()];
         Operation::new(async move {
-            for (places, call) in calls {
-                let part = call.await.unwrap_or_else(|error| vec![Err(error); places.len()]);
-                for (at, result) in places.into_iter().zip(part) {
+            for (indexes, call) in calls {
+                let replies = call.await.unwrap_or_else(|error| vec![Err(error); indexes.len()]);
+                for (at, result) in indexes.into_iter().zip(replies) {
                     results[at] = result;
                 }
             }
@@ -265,13 +269,13 @@ impl Topic {
     /// Acks or nacks deliveries of one partition in one request.
     fn ack_in_partition<T>(
         &self,
-        part: &[(MessageId, u32)],
+        deliveries: &[(MessageId, u32)],
         verdict: AckKind,
         finish: impl FnOnce(Vec<Result<(), Error>>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
         let topic = self.clone();
-        let (MessageId { partition, .. }, _) = part[0];
-        let count = part.len();
+        let (MessageId { partition, .. }, _) = deliveries[0];
+        let count = deliveries.len();
 
         let (how, time_ms) = match verdict {
             AckKind::Ack => (Settlement::Ack, 0),
@@ -288,7 +292,7 @@ impl Topic {
 
         let name = &topic.partition(partition);
         let mut receipts = Vec::new();
-        for (message, delivery) in part {
+        for (message, delivery) in deliveries {
             Receipt { id: message.id, number: *delivery }.write(&mut receipts);
         }
         let op = Op::new(QueueSettle { call: Call::NONE, time_ms, how, name, receipts: &receipts });

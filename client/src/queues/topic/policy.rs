@@ -137,7 +137,10 @@ impl Topic {
     pub fn declare(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Operation<Policy> {
         self.steps(|topic| async move {
             topic.check_not_subscription("configure topic")?;
-            if topic.read().await?.version == 0 {
+
+            // Create the topic if it is missing. It is no error if another client does so first.
+            let is_missing = topic.read().await?.version == 0;
+            if is_missing {
                 let quota: Quota = topic.show(0, QueueReport::Quota, 0).await?.only()?;
                 let mut policy = quota.policy;
                 change(&mut policy);
@@ -147,6 +150,7 @@ impl Topic {
                 }
             }
 
+            // Apply `change` to the topic that now exists, but never reduce its partitions.
             let declared = topic.configure(move |policy| {
                 let partitions = policy.partitions;
                 change(policy);
@@ -169,9 +173,12 @@ impl Topic {
         }
 
         self.steps(|topic| async move {
+            // Read, change and write the policy, and start over if another client has written
+            // first.
             for _ in 0..POLICY_CHANGES_MAX {
                 let before = topic.open().await?;
-                if before.version == 0 && topic.is_unused().await? {
+                let is_topic = before.version > 0;
+                if !is_topic && topic.is_unused().await? {
                     return Err(topic.refused("configure topic", 0, Code::TopicUnknown));
                 }
 
@@ -232,7 +239,8 @@ impl Topic {
             let delete = |partition| topic.order(partition, PolicyAction::Delete, known);
             let partition_states = topic.partition_states(known.policy.partitions).await?;
 
-            // Skip any partition name that belongs to another topic.
+            // Delete partition 0, which has the authoritative policy, after the others. Skip any
+            // partition name that belongs to another topic.
             let is_own =
                 |(at, state): &(u32, &QueueState<'_>)| state.version == 0 || state.partition == *at;
             let own = (0..).zip(&partition_states).filter(is_own);
@@ -256,6 +264,7 @@ impl Topic {
     /// queue. From feature level 14 on the servers also check this, atomically, but their error
     /// does not identify the name.
     async fn validate_names(&self, added: Range<u32>) -> Result<(), Error> {
+        // An excessive partition count is left for the server to refuse.
         if added.is_empty() || added.end > wire::limits::PARTITIONS_MAX {
             return Ok(());
         }
@@ -346,6 +355,8 @@ impl Topic {
         new
     }
 
+    /// Returns the cached policy without waiting. Also starts a background refresh when one is due,
+    /// and applies the result of a finished one.
     fn cached(&self) -> Option<KnownPolicy> {
         let now = Moment::now();
         let mut cache = self.cache();
@@ -357,11 +368,13 @@ impl Topic {
             if let Poll::Ready(page) = polled {
                 let read = page.and_then(|page| KnownPolicy::of(&page)).ok();
                 cache.known = match read {
-                    // A subscription's version stays the same when its topic grows.
+                    // Accept an equal version too: a subscription's version stays the same when its
+                    // topic grows.
                     Some(read) if read.version >= known.version => Some(read),
                     // Either the topic was deleted or this reply is stale. Clear the cache, so that
                     // a new lookup finds out which.
                     Some(read) if read.version == 0 && known.version > 0 => None,
+                    // The refresh has failed, or has returned an older version.
                     _ => Some(known),
                 };
                 cache.reading = None;
@@ -464,29 +477,40 @@ impl Topic {
         Ok(self.whole_topic().reconcile_topic(done).await.unwrap_or(done))
     }
 
+    /// Implements [`Topic::reconcile`] for the topic itself. While work may remain, it returns
+    /// `done` unchanged, so that the next call checks again.
     async fn reconcile_topic(&self, done: u64) -> Result<u64, Error> {
         let KnownPolicy { version, policy } = self.read().await?;
-        if version == done || version == 0 {
+        let is_plain_queue = version == 0;
+        if version == done || is_plain_queue {
             return Ok(version);
         }
 
+        // First, all partitions must have the current policy.
         let partition_states = self.partition_states(policy.partitions).await?;
         if partition_states.iter().any(|it| it.version != version) {
             self.propagate().await?;
-        } else if policy.settled == policy.partitions {
+            return Ok(done);
+        }
+        if policy.settled == policy.partitions {
             return Ok(version);
-        } else if partition_states.iter().all(|it| !it.has_strays) {
-            let policy = Policy { settled: policy.partitions, ..policy };
-            let set = self.set(KnownPolicy { version, policy }).await;
-            // This client is not allowed to change the policy, so leave `settled` to a consumer
-            // that is. The topic works correctly in the meantime.
-            if is_denied(&set) {
-                return Ok(version);
-            }
-            if !is_outdated(&set) {
-                set?;
-                self.propagate().await?;
-            }
+        }
+
+        // The topic has grown. That is complete once no partition has keys that belong in another.
+        if partition_states.iter().any(|it| it.has_strays) {
+            return Ok(done);
+        }
+        let policy = Policy { settled: policy.partitions, ..policy };
+        let set = self.set(KnownPolicy { version, policy }).await;
+
+        // If this client is not allowed to change the policy, leave `settled` to a consumer that
+        // is. The topic works correctly in the meantime.
+        if is_denied(&set) {
+            return Ok(version);
+        }
+        if !is_outdated(&set) {
+            set?;
+            self.propagate().await?;
         }
         Ok(done)
     }

@@ -126,6 +126,7 @@ impl Pop {
         let known = self.topic.known().await;
         let Some(known) = self.tolerate(known)? else { return Ok(true) };
 
+        // With one partition there is nothing to choose, so take from it directly.
         if known.policy.partitions == 1 {
             self.take_only(0, self.demand.most).await?;
             if !self.is_empty() || self.last_error.is_some() {
@@ -160,6 +161,7 @@ impl Pop {
         }
 
         let Policy { partitions, ageing_ms, .. } = self.cached_policy();
+        // Adjust the reads to the partition count that was just read.
         reads.truncate(partitions as usize);
         reads.extend((reads.len() as u32..partitions).map(read));
 
@@ -192,25 +194,28 @@ impl Pop {
                 return Ok(());
             };
 
-            let mut sole_take = Some(self.demand.most);
             let may_combine =
                 self.demand.most > 1 && backlogs.iter().filter(|it| !it.is_empty()).count() > 1;
+            let mut whole_batch_max = self.demand.most;
             if may_combine {
                 // This receive cannot return a suspect. A reply without messages means that one is
                 // next, and it is then taken alone.
                 let reply = self.take(partition, most, true).await;
-                let is_suspect = reply.as_ref().is_ok_and(|it| it.messages.is_empty());
+                let is_suspect_next = reply.as_ref().is_ok_and(|it| it.messages.is_empty());
                 self.add_to_batch(reply, &mut backlogs[partition as usize])?;
-                sole_take = is_suspect.then_some(1);
+                if !is_suspect_next {
+                    continue;
+                }
+                whole_batch_max = 1;
             }
 
-            if let Some(most) = sole_take {
-                self.take_only(partition, most).await?;
-                if !self.is_empty() {
-                    return Ok(());
-                }
-                backlogs[partition as usize] = Backlog::default();
+            // This receive may return a suspect, so its messages are the whole batch. If it returns
+            // none, rule the partition out.
+            self.take_only(partition, whole_batch_max).await?;
+            if !self.is_empty() {
+                return Ok(());
             }
+            backlogs[partition as usize] = Backlog::default();
         }
 
         self.take_more(backlogs, rotation).await
@@ -229,6 +234,7 @@ impl Pop {
                 return Ok(());
             }
 
+            // A call that misses the time limit is dropped, which gives its messages back.
             let mut timeout = self.timeout(until);
             for (take, call) in calls {
                 if let Some(reply) = timeout.race(call).await {
@@ -295,6 +301,8 @@ impl Pop {
         let mut partitions = 0;
         let mut reconciled = 0;
         while self.is_empty() && Moment::now() < self.demand.until {
+            // Keep a long poll open in each partition, and one policy refresh. Start them in the
+            // first iteration, and again whenever the partition count changes.
             let current = self.cached_policy().partitions;
             if partitions != current {
                 partitions = current;
@@ -306,13 +314,15 @@ impl Pop {
             let Some(wake) = timeout.race(next).await else { break };
             self.last_error = None;
 
+            // Handle the call that has ended, and start another in its place.
             let renewed = match wake? {
                 Wake::Partition(partition, ready) => {
                     let is_ready = self.tolerate(ready)?.is_some();
                     if is_ready {
                         self.take_only(partition, self.demand.most).await?;
                     }
-                    self.watch(partition, self.last_error.is_some())
+                    let backs_off = self.last_error.is_some();
+                    self.watch(partition, backs_off)
                 }
                 Wake::Policy(done) => {
                     reconciled = self.tolerate(done)?.unwrap_or(reconciled);

@@ -51,6 +51,7 @@ impl Backlog {
 /// each additional receive costs a log write. Successive values of `rotation` serve the partitions
 /// equally.
 pub(super) fn plan(backlogs: &[Backlog], mut most: usize, rotation: u64) -> Vec<Take> {
+    // For each rank, list the partitions that have such messages, with their counts.
     let mut ranks = BTreeMap::<i64, Vec<(u32, usize)>>::new();
     for (partition, backlog) in (0..).zip(backlogs) {
         for (rank, messages) in &backlog.0 {
@@ -58,6 +59,7 @@ pub(super) fn plan(backlogs: &[Backlog], mut most: usize, rotation: u64) -> Vec<
         }
     }
 
+    // Spend `most` on the ranks, the most urgent first. A partition gets one `Take` for all ranks.
     let mut takes = Vec::<Take>::new();
     for mut equals in ranks.into_values() {
         let first = rotation % equals.len() as u64;

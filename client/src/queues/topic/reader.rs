@@ -119,15 +119,25 @@ impl Source {
 
     /// Reads a partition's next non-empty page, if there is one.
     async fn read(&self, partition: u32, most: u32) -> Result<Vec<NewMessage>, Error> {
+        if !self.which.reaches(partition) {
+            return Ok(Vec::new());
+        }
+
         let Selection { sub_queue, states, ref group, ref tag, id } = self.which;
         let name = &self.topic.partition(partition);
         let reader = &self.name;
         let most = if id.is_some() { 1 } else { most };
 
-        let (first, last) = id.map_or((1, u64::MAX), |it| (it.id, it.id));
-        let first_unread = self.place().passed.get(&partition).map_or(1, |id| id + 1);
+        // Start after the last message that this reader has returned. A page's cursor is the id at
+        // which to continue, or 0 at the partition's end.
+        let (first, last) = match id {
+            Some(only) => (only.id, only.id),
+            None => (1, u64::MAX),
+        };
+        let first_unread = self.place().passed.get(&partition).map_or(1, |passed| passed + 1);
         let mut from = first.max(first_unread);
-        while self.which.reaches(partition) && (1..=last).contains(&from) {
+        while from != 0 && from <= last {
+            // `within_ms` limits the messages' age, and 0 means no limit.
             let within_ms =
                 self.since.map_or(0, |it| millis(it.elapsed().unwrap_or_default()).max(1));
             let peek = QueuePeek {
@@ -144,7 +154,11 @@ impl Source {
             let page = self.topic.ask(peek).await?;
 
             let messages = NewMessage::all_of(&page, partition)?;
-            if let Some(end) = messages.last().filter(|message| message.id.id <= last) {
+
+            // If the selected message is gone, the page can have a later one instead.
+            if let Some(end) = messages.last()
+                && end.id.id <= last
+            {
                 self.place().passed.insert(partition, end.id.id);
                 return Ok(messages);
             }

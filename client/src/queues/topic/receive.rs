@@ -87,6 +87,7 @@ impl Topic {
             // Use the remaining visibility timeout that the reply reports, not the requested one.
             // If the call was retried, the timeout may have been running since an earlier attempt.
             let left = decoded.iter().map(|message| message.due).min().unwrap_or(visibility);
+
             // Messages are given back unless the application takes them within half of `left`. With
             // a very short visibility timeout it would never get one, so use `TAKE_TIMEOUT`
             // instead, except for a prefetch.

@@ -46,6 +46,8 @@ impl Topic {
             let name = topic.reply_queue(&correlation).await?;
             let exchange =
                 trace::traced(trace_id, || topic.exchange(request, &name, correlation, within));
+
+            // A promise clones its result, so pass the operation in a shared cell.
             Ok::<_, Error>(Arc::new(Mutex::new(Some(exchange))))
         });
 
@@ -86,6 +88,7 @@ impl Topic {
         correlation: String,
         within: Duration,
     ) -> Operation<Option<NewMessage>> {
+        // The request expires with its timeout. Use at least 1 ms, because a TTL of 0 means none.
         let within = within.max(Duration::from_millis(1));
         let request = request.ttl(within).header(DEADLINE, within.as_millis().to_string());
         let sent = self.send(request.header(REPLY_TO, name).header(CORRELATION, correlation));
@@ -140,6 +143,7 @@ impl Received {
             let correlation = request.header(CORRELATION).ok_or_else(not_a_request)?;
             let left = request.time_left().ok_or_else(not_a_request)?;
 
+            // Send no reply once the requester has stopped waiting.
             if !left.is_zero() {
                 let reply = reply.header(CORRELATION, correlation).ttl(left);
                 request.topic.plain(to).send(reply).await?;

@@ -118,6 +118,7 @@ impl Topic {
                 ));
             }
 
+            // Looking up the policy creates the topic, if it is missing and may be created.
             topic.known().await?;
             match (topic.set_schedule(&label, &schedule).await, rule) {
                 // Retry with this host's POSIX rule in place of the zone's name. The cluster's

@@ -173,14 +173,18 @@ fn exceeds_bytes_max(messages: &[Outgoing]) -> bool {
 }
 
 impl Sending {
+    /// Sends the messages until each has a result. If some cannot be placed under the policy
+    /// `known`, it refreshes the policy and sends those again.
     async fn run(&mut self, mut known: KnownPolicy) -> Result<(), Error> {
         let rotation = self.topic.next_rotation();
         for tried in 0..POLICY_CHANGES_MAX {
+            // Route each message without a result to its first partition.
             let mut round = Round::new();
             for at in (0..self.messages.len()).filter(|at| self.results[*at].is_none()) {
                 round.entry(self.first(at, &known, rotation)).or_default().push(at);
             }
 
+            // Follow the redirects, and collect the partitions whose policy is outdated.
             let mut behind = Vec::new();
             while !round.is_empty() {
                 round = self.round(round, &known, &mut behind).await;
@@ -189,8 +193,9 @@ impl Sending {
                 return Ok(());
             }
 
+            // Retry at once twice. Then back off, because after a restore the servers may still be
+            // creating a partition.
             if tried > 1 {
-                // Back off, because after a restore the servers may still be creating a partition.
                 self.topic.handle.sleep(Moment::now() + BACKOFF_MAX).await?;
             }
             known = self.topic.repair(&behind).await?;
@@ -237,9 +242,12 @@ impl Sending {
     /// Sends to several partitions at once. Returns the redirected messages, grouped by the
     /// partition to try next. Adds partitions with an outdated policy to `behind`.
     async fn round(&mut self, round: Round, known: &KnownPolicy, behind: &mut Vec<u32>) -> Round {
+        // Each request has at most `width` of its partition's messages.
         let width = self.width;
-        let call = |(to, all): (&u32, &Vec<_>)| self.call(*to, &all[..all.len().min(width)], known);
-        let calls: Vec<_> = round.iter().map(call).collect();
+        let send = |(partition, places): (&u32, &Vec<_>)| {
+            self.call(*partition, &places[..places.len().min(width)], known)
+        };
+        let calls: Vec<_> = round.iter().map(send).collect();
 
         let mut moved = Round::new();
         for ((partition, mut places), call) in round.into_iter().zip(calls) {
@@ -250,12 +258,14 @@ impl Sending {
                     behind.push(partition);
                     continue;
                 }
-                // The messages of a keyed batch must stay in one request.
+                // Retry with half as many messages per request. That is impossible for a keyed
+                // batch, whose messages must stay in one request.
                 Err(Some(Code::SendTooWide)) if self.batch.is_none() && count > 1 => {
                     self.width = self.width.min(count / 2);
                     moved.entry(partition).or_default().extend(places);
                     continue;
                 }
+                // The messages that did not fit in this request go in the next round.
                 Ok(_) if count < places.len() => {
                     moved.entry(partition).or_default().extend(places.drain(count..));
                 }
@@ -265,6 +275,7 @@ impl Sending {
             self.record(partition, places, &receipts, known, &mut moved);
         }
 
+        // Restore the caller's order among messages that come from different partitions.
         for places in moved.values_mut() {
             places.sort_unstable();
         }
@@ -281,6 +292,7 @@ impl Sending {
         known: &KnownPolicy,
         moved: &mut Round,
     ) {
+        // If `spreads` is true, the batch gives up its shared routing key.
         let spreads = self.must_spread(&places, receipts);
         for (row, at) in places.into_iter().enumerate() {
             let receipt = receipts.as_ref().map(|all| (all[row].id, all[row].send_status()));

@@ -107,6 +107,8 @@ impl Summaries {
         Ok(())
     }
 
+    /// Adds a page of subscription partitions to their topics' summaries, and notes which topics
+    /// have a default subscription.
     fn add_subscriptions(&mut self, page: &Page, pages: &mut Pages) -> Result<(), Error> {
         for row in page.rows::<SubscriptionState<'_>>()? {
             // The rows of default subscriptions have the names of their topics' partitions, and are
@@ -126,6 +128,8 @@ impl Summaries {
             let state = nameless(row.state);
             let Some(summary) = self.of(address.topic, &state) else { continue };
             summary.add_subscription(&state);
+
+            // Count each subscription once, at its first partition.
             if address.partition == 0 {
                 summary.subscriptions += 1;
             }

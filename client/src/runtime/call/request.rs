@@ -113,7 +113,7 @@ impl ShardRequest for CallRequest {
         }
 
         let call = Call::NONE;
-        let back = match (self.op.request(), *reply) {
+        let release = match (self.op.request(), *reply) {
             (
                 Request::Lock(
                     LockRequest::LockAcquireFor(LockAcquireFor { name, .. })
@@ -138,9 +138,10 @@ impl ShardRequest for CallRequest {
                 }
                 Op::new(QueueSettle { call, time_ms: 0, how, name, receipts: &receipts })
             }
+            // Any other grant was requested by a gateway for one of its callers.
             (request, reply) => Op::new(gateway::undo(&request, &reply, &mut Vec::new())?),
         };
-        Some(back.into())
+        Some(release.into())
     }
 
     fn grant_lookup(&self) -> Option<CallRequest> {

@@ -94,11 +94,14 @@ pub(crate) fn block_until<T>(
     deadline: Moment,
     mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
 ) -> Option<T> {
+    // Reuse this thread's parker, unless an outer call has it or the thread is exiting.
     let mut parker = PARKER.try_with(Cell::take).ok().flatten().unwrap_or_else(Parker::new);
 
     let result = loop {
         // The signal is cleared before the poll, so that a wake-up during the poll is not lost.
         parker.signal.is_set.swap(false, Ordering::SeqCst);
+
+        // During the poll, `poll_slot` records the client that the future waits for.
         let outer = swap_awaited(Awaited::Unknown);
         let polled = poll(&mut Context::from_waker(&parker.waker));
         let awaited = swap_awaited(outer);
@@ -114,6 +117,9 @@ pub(crate) fn block_until<T>(
             parker.park(deadline);
             continue;
         };
+
+        // Only the first blocked thread reads the client's sockets. If it was woken while it read
+        // them, `park` returns at once.
         let others_blocked = shared.blocked.fetch_add(1, Ordering::Relaxed);
         if others_blocked == 0 {
             parker.read(&shared, deadline);
@@ -207,6 +213,7 @@ impl Parker {
         while !self.signal.is_set() && now < deadline {
             shared.flush();
 
+            // Busy-poll the sockets until `spin_until`, and then sleep on them.
             let has_events = if now < spin_until {
                 reader.wait(Some(Duration::ZERO))
             } else {

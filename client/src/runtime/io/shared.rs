@@ -171,6 +171,7 @@ impl Shared {
         (result, inner.take_todo(now))
     }
 
+    /// Does the work that was deferred until the mutex was released.
     fn perform(self: &Arc<Shared>, todo: &mut Todo) {
         if todo.wakes_io_thread {
             self.poller.wake_sleeper();
@@ -239,6 +240,8 @@ impl Shared {
         let waiting = inner.connections.unsent();
         drop(inner);
 
+        // Bound the number of writes, because other threads can keep adding output. Each write runs
+        // without the mutex.
         for _ in 0..waiting {
             let next = {
                 let inner = &mut *self.lock();
@@ -262,7 +265,9 @@ impl Shared {
     /// `reader` is released before the callers are woken, because a woken caller may preempt this
     /// thread and want to read the sockets itself.
     pub(super) fn read(self: &Arc<Shared>, reader: impl Deref<Target = Reader>) {
-        let (mut reads, done) = SPARE.try_with(Cell::take).unwrap_or_default();
+        let (mut reads, spare_done) = SPARE.try_with(Cell::take).unwrap_or_default();
+
+        // Take the ready connections' buffers under the mutex, and read the sockets without it.
         let mut inner = self.lock();
         let now = Moment::now();
         for event in reader.events() {
@@ -276,8 +281,9 @@ impl Shared {
             read.run();
         }
 
+        // Handle the frames. Publish the layout before any caller sees a reply that depends on it.
         let ((), mut todo) = self.change(|inner, now| {
-            inner.on_reads(now, &mut reads, done);
+            inner.on_reads(now, &mut reads, spare_done);
             self.publish(inner.core.layout());
         });
         drop(reader);
@@ -311,6 +317,7 @@ impl Shared {
             return Step::Exit;
         }
 
+        // All output is written, so callers may submit their calls directly again.
         if inner.connections.unsent() == 0 {
             inner.stop_batching();
         }
@@ -319,10 +326,11 @@ impl Shared {
             inner.tick(now);
         }
 
+        // Sleep only if no work is left. The submission queue counts too: it is still open if a
+        // timer has just closed the connection that had bytes waiting.
         let mut todo = inner.take_todo(now);
-        // The submission queue is still open if a timer has just closed the connection that had
-        // bytes waiting.
-        if todo.is_empty() && inner.connections.unsent() == 0 && !inner.is_batching {
+        let is_idle = todo.is_empty() && inner.connections.unsent() == 0 && !inner.is_batching;
+        if is_idle {
             let sleep = inner.wake_at().since(now).min(SLEEP_MAX);
             inner.io_sleeps_until = Some(now + sleep);
             return Step::Sleep(sleep);

@@ -320,6 +320,7 @@ impl Inner {
 
         for mut read in reads.drain(..) {
             let link = read.link;
+            // A new connection's first frame is the reply to its hello.
             let mut is_greeting = read.is_greeting;
             let framed = read.inbox.frames(|header, body| {
                 if is_greeting {
@@ -332,6 +333,7 @@ impl Inner {
 
             match framed {
                 Ok(()) => {}
+                // Not even the first frame is valid, so the port probably serves another protocol.
                 Err(_) if is_greeting => self.connections.fail(link, WRONG_PORT.into()),
                 Err(error) => {
                     self.connections.close(link);
@@ -368,6 +370,7 @@ impl Inner {
 
     /// Takes the work that is to be done once the mutex is released.
     pub fn take_todo(&mut self, now: Moment) -> Todo {
+        // Submit each deferred release whose preceding call has finished.
         while let Some(at) = self.deferred.iter().position(|(call, _)| !self.core.is_open(*call)) {
             let (_, release) = self.deferred.swap_remove(at);
             self.submit(now, release);
@@ -386,7 +389,8 @@ impl Inner {
             }
         }
 
-        // More calls are likely to follow one that waits for a write, and a batch of replies.
+        // Open the submission queue if more calls are likely to follow: output is waiting for a
+        // write, or a batch of replies has arrived. The I/O thread must be awake to empty it.
         let is_busy =
             self.connections.unsent() > 0 || self.todo.done.len() > DIRECT_WRITES_MAX as usize;
         let is_io_awake = self.io_sleeps_until.is_none();
@@ -426,6 +430,7 @@ impl Inner {
         }
     }
 
+    /// Carries out one of the core's events.
     fn on_event(&mut self, now: Moment, event: Event) {
         match event {
             Event::Connect { link, address, engine } => {
@@ -453,6 +458,7 @@ impl Inner {
             Event::Untold { subscription, tried } => {
                 self.notify(subscription, FeedEvent::Outage(Error::unreached(&tried)));
             }
+            // Only the main session holds locks and messages, so the others' leases are ignored.
             Event::Renewed { session: BUFFER_SESSION, .. }
             | Event::Ended { session: BUFFER_SESSION, .. } => {}
             Event::Renewed { session, .. } | Event::Ended { session, .. }
@@ -466,6 +472,8 @@ impl Inner {
                 // If the session has already ended, keep the reason that was recorded first.
                 let _already = self.session_state.ended.set(why.to_string());
                 self.leases.clear();
+
+                // The core has started a new session, unless it is shutting down.
                 if self.session() != self.session_state.id {
                     self.session_state = SessionState::new(self.session());
                 }
@@ -497,6 +505,7 @@ impl Inner {
         let outcome = match finished.outcome {
             CoreOutcome::Done { reply, standing, granted_at } => {
                 let grant = match standing {
+                    // Prepare the release now, in case no caller collects the answer.
                     Some(standing) if op.facts().grants => {
                         let undo = finished.ask.undo(&reply).map(|undo| (undo.op, standing));
                         let session_lease = self.shared_lease(&standing);

@@ -133,10 +133,13 @@ impl Channel {
             }
         }
 
+        // If any node has answered with an error frame, return that frame to the caller.
+        if let Some(refusal) = refused {
+            return Ok(refusal);
+        }
+
         errors.dedup();
-        refused.ok_or_else(|| {
-            if errors.is_empty() { failed(NO_ADDRESS) } else { failed(errors.join("; ")) }
-        })
+        Err(if errors.is_empty() { failed(NO_ADDRESS) } else { failed(errors.join("; ")) })
     }
 
     fn dial(target: SocketAddr, session: Option<Session>) -> io::Result<Channel> {
@@ -155,11 +158,14 @@ impl Channel {
         self.read_frame(within)
     }
 
+    /// Reads until a frame is complete. The socket's read timeout is already set, and `within` only
+    /// reports it in the error.
     fn read_frame(&mut self, within: Duration) -> Result<Frame, ConnectionError> {
+        // If the first frame is malformed, the port probably serves another protocol.
         let is_first = self.request == 0;
         let malformed = |error| if is_first { failed(WRONG_PORT) } else { failed(error) };
 
-        let mut read = io::Result::Ok(());
+        let mut last_read = io::Result::Ok(());
         loop {
             if let Some(frame) = wire::split(&self.input, FRAME_BYTES_MAX).map_err(malformed)? {
                 let header = frame.header;
@@ -171,14 +177,14 @@ impl Channel {
 
             // Check the last read's error only now, because a failed read may still have delivered
             // a complete frame.
-            match read {
+            match last_read {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     return Err(ConnectionError::NoAnswer(within));
                 }
                 Err(error) if error.kind() != ErrorKind::Interrupted => return Err(failed(error)),
                 _ => {}
             }
-            read = self.read();
+            last_read = self.read();
         }
     }
 

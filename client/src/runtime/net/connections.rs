@@ -31,8 +31,9 @@ use std::sync::Arc;
 use wire::Header;
 use wire::message::Hello;
 
-/// A larger send buffer is freed after a write that used little of it.
+/// A larger send buffer is freed after a write that used less than `1 / OUTBOX_SLACK_FACTOR` of it.
 const OUTBOX_KEPT_BYTES: usize = 256 << 10;
+const OUTBOX_SLACK_FACTOR: usize = 16;
 
 const BOTH: Interest = Interest::READABLE.add(Interest::WRITABLE);
 /// The maximum length of `Connections::unwelcomed`, the list of socket addresses that recently
@@ -120,6 +121,7 @@ impl Write {
     /// Writes as many bytes as the socket accepts.
     pub fn run(&mut self) {
         let Outbox { bytes, sent, encryptor, is_begun } = &mut *self.outbox;
+        // The rest of an unfinished write is already encrypted.
         if let Some(encryptor) = encryptor
             && !*is_begun
         {
@@ -138,7 +140,9 @@ impl Write {
             }
         }
 
-        if bytes.capacity() > OUTBOX_KEPT_BYTES.max(16 * bytes.len()) {
+        // Everything is sent. Keep the buffer for the next write, unless it is large and this write
+        // used little of it.
+        if bytes.capacity() > OUTBOX_KEPT_BYTES.max(OUTBOX_SLACK_FACTOR * bytes.len()) {
             *bytes = Vec::new();
         }
         bytes.clear();
@@ -241,7 +245,7 @@ impl Connections {
         let (encryptor, decryptor) = session.map(tunnel::split).unzip();
 
         let index = link.0.index();
-        let literal = address.parse();
+        let numeric_address = address.parse::<SocketAddr>();
         if self.table.len() <= index {
             self.table.resize_with(index + 1, || None);
         }
@@ -261,9 +265,11 @@ impl Connections {
         });
 
         // An IP address needs no lookup.
-        if let Ok(target) = literal {
+        if let Ok(target) = numeric_address {
             return self.connect(now, link, vec![target], handshake::NO_ADDRESS.into());
         }
+
+        // Queue the host name for a lookup thread. `tick` adds a thread if it waits too long.
         self.enter(link, Stage::LookingUp, now + LOOKUP_QUEUE_MAX);
         if self.resolvers == 0 {
             self.add_resolver();
@@ -317,6 +323,7 @@ impl Connections {
         let mut is_lookup_stuck = false;
         for link in self.links_that(|it| it.deadline <= now) {
             match self.get(link).expect("it was just found").stage {
+                // A lookup never times out. Its deadline only triggers the check below.
                 Stage::LookingUp => {
                     self.enter(link, Stage::LookingUp, now + LOOKUP_QUEUE_MAX);
                     is_lookup_stuck = true;
@@ -326,6 +333,7 @@ impl Connections {
                 Stage::Open => unreachable!("an open connection has no deadline"),
             }
         }
+
         // Start another lookup thread if all are busy and a host name is still queued. A DNS lookup
         // cannot be interrupted, so one slow name would otherwise delay all queued names.
         let are_all_busy = self.resolvers == self.lookups.len();
@@ -381,8 +389,8 @@ impl Connections {
         for link in self.links_that(waits) {
             match &found {
                 Ok(targets) => {
-                    // Addresses that failed recently are tried last, and `connect` starts at the
-                    // end.
+                    // Sort the addresses that failed recently behind the others, whose key is
+                    // `None`. Then reverse the list, because `connect` starts at its end.
                     let mut targets = targets.clone();
                     targets
                         .sort_by_key(|target| self.unwelcomed.iter().position(|bad| bad == target));
@@ -481,13 +489,17 @@ impl Connections {
         let link = connection.link;
         let socket = Arc::clone(connection.socket.as_ref()?);
 
+        // Queue a write if the socket has just connected, so that the hello is sent, or if its full
+        // send buffer has room again.
         if let Stage::Connecting(_) = connection.stage {
             if let Ok(Some(error)) | Err(error) = socket.take_error() {
                 self.try_next(now, link, error.to_string());
                 return None;
             }
             // A socket without a peer is still connecting.
-            socket.peer_addr().ok()?;
+            if socket.peer_addr().is_err() {
+                return None;
+            }
 
             let limit =
                 if connection.decryptor.is_some() { TLS_HANDSHAKE_MAX } else { CONNECT_MAX };
@@ -499,7 +511,13 @@ impl Connections {
         }
 
         let is_closing = event.is_read_closed() || event.is_error();
-        let connection = self.get(link).filter(|_| event.is_readable() || is_closing)?;
+        let needs_read = event.is_readable() || is_closing;
+        if !needs_read {
+            return None;
+        }
+
+        // The inbox is missing while another thread reads this socket.
+        let connection = self.get(link)?;
         let is_greeting = matches!(connection.stage, Stage::Greeting);
         let inbox = connection.inbox.take()?;
         let decryptor = connection.decryptor.take();

@@ -122,13 +122,15 @@ impl Inbox {
     ) -> Result<(), WireError> {
         let is_large = |size: usize| size * PARTS_MAX >= self.whole;
         let mut sizes = self.frames.iter().map(|(_, size)| *size);
-        let used = sizes.clone().sum();
+        let used: usize = sizes.clone().sum();
 
         // If any frame is large, the frames are split off the buffer, so that callers can keep
         // parts of it without a copy.
         let has_large = sizes.any(is_large);
         let shared = if has_large { Some(self.buffer.split_to(used).freeze()) } else { None };
 
+        // A large frame shares the split-off bytes. Values from a small frame are copied instead,
+        // so that they do not keep those bytes alive.
         let mut rest = shared.as_deref().unwrap_or_else(|| &self.buffer[..used]);
         let mut values = Values::new(rest);
         for (header, size) in &self.frames {

@@ -67,11 +67,16 @@ impl Decryptor {
         };
 
         let mut session = lock(&self.session);
-        let Err(why) = session.open(&self.ciphertext[..count], &mut self.plaintext) else {
-            self.wants_write = session.wants_write();
-            return Ok(count == self.ciphertext.len());
+        let why = match session.open(&self.ciphertext[..count], &mut self.plaintext) {
+            Ok(()) => {
+                self.wants_write = session.wants_write();
+                let is_buffer_full = count == self.ciphertext.len();
+                return Ok(is_buffer_full);
+            }
+            Err(why) => why,
         };
 
+        // TLS has failed. Sealing no data returns the session's pending alert.
         let mut alert = Vec::new();
         session.seal(&mut alert);
         drop(session);

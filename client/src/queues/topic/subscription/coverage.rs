@@ -143,6 +143,7 @@ impl Topic {
         pages.prefix = [self.name(), b"@"].concat();
         pages.anchor = Some(wire::name::hash(self.name()));
 
+        // List the named subscriptions. A topic whose name is too long for the prefix has none.
         let mut names = BTreeSet::new();
         let mut continues = wire::name::is_valid(&pages.prefix);
         while continues {
@@ -156,13 +157,19 @@ impl Topic {
             continues = pages.advance(shard, page.cursor);
         }
 
+        // Add the default subscription, if it exists and the caller may see it. A topic that cannot
+        // have other subscriptions always has the default one.
         let has_default = match self.may_have_subscriptions() {
             true => self.has_default().await,
             false => self.policy().await.map(|it| it.is_some()),
         };
         match has_default {
+            Ok(true) => {
+                names.insert(DEFAULT.to_vec());
+            }
+            Ok(false) => {}
             Err(error) if error.code() == Some(Code::NotAllowed) => {}
-            has_default => names.extend(has_default?.then(|| DEFAULT.to_vec())),
+            Err(error) => return Err(error),
         }
         Ok(names.into_iter().collect())
     }

@@ -52,6 +52,7 @@ impl Topic {
                 return Err(subscription.invalid(CHANGE, "a gateway's session cannot own one"));
             }
 
+            // Read the topic's partition count, and the settings that the subscription inherits.
             let partitions = match topic.open().await {
                 Ok(known) => {
                     options.take_inherited(&known.policy);
@@ -133,6 +134,8 @@ impl Topic {
         partitions: Option<u32>,
     ) -> Result<(), Error> {
         let filter = options.encoded_filter();
+
+        // Read, change and write the settings, and start over if another client has written first.
         for _ in 0..POLICY_CHANGES_MAX {
             let page = self.show_subscription(0).await?;
             let found = page.rows::<SubscriptionState<'_>>()?.pop();
@@ -146,10 +149,14 @@ impl Topic {
             };
 
             // Changing only the policy keeps the owner, which the server then checks.
-            let is_temporary = partitions.map_or(before.is_temporary, |_| options.is_temporary);
+            let is_policy_change = partitions.is_none();
+            let is_temporary =
+                if is_policy_change { before.is_temporary } else { options.is_temporary };
             let after = Subscription { is_temporary, ..options.apply(before, filter.as_deref()) };
             self.validate_change(&before, &after)?;
 
+            // Skip the write for a named subscription that is unchanged. A temporary one is always
+            // written, because its settings do not show which session owns it.
             let version = found.map_or(0, |it| it.state.version);
             let is_unchanged = found.is_some() && after == before && !is_temporary;
             let changed = if is_unchanged && self.named_subscription().is_some() {

@@ -127,6 +127,8 @@ impl Topics {
     }
 }
 
+/// Reads a listing of subscriptions until it ends or `partitions_max` is reached, and sums the
+/// partitions of each subscription.
 async fn list(mut pages: Pages, partitions_max: usize) -> Result<Vec<SubscriptionStats>, Error> {
     let mut sums = Sums::default();
     let mut partitions = 0;
@@ -138,6 +140,8 @@ async fn list(mut pages: Pages, partitions_max: usize) -> Result<Vec<Subscriptio
         let page = page.await?;
 
         for row in page.rows::<SubscriptionState<'_>>()? {
+            // The row of a default subscription has the name of its topic's partition, which does
+            // not parse as a subscription's address.
             let QueueState { name, partition, .. } = row.state;
             let topic = partition::topic(name, partition);
             let default = Address { topic, subscription: DEFAULT, partition };

@@ -159,6 +159,7 @@ impl Worker {
             return Err(self.topic.invalid("receive from queue", what));
         }
 
+        // Unless the caller has its own stop flag, catch the signals until this function returns.
         let stop = self.stop.clone().unwrap_or_default();
         #[cfg(feature = "signals")]
         let _caught = match self.stop {
@@ -170,6 +171,8 @@ impl Worker {
         let mut consumer = self.topic.consumer(self.consumer);
         let received = self.receive(&mut consumer, &mut pool, &stop);
 
+        // Give back the prefetched messages, and wait for the running jobs. An idle worker lets
+        // them finish, unless it must stop meanwhile.
         let mut drained = consumer.drain();
         let _ = wait_timeout(&mut drained, LAST_CALLS_WAIT);
         pool.finish(&self, || received.is_err() || stop.load(SeqCst));
@@ -183,7 +186,7 @@ impl Worker {
         pool: &mut Pool,
         stop: &AtomicBool,
     ) -> Result<(), Error> {
-        let mut next: Option<Operation<Vec<Received>>> = None;
+        let mut open_receive: Option<Operation<Vec<Received>>> = None;
         while !stop.load(SeqCst) {
             pool.update(self, Duration::ZERO);
             let free = pool.free(self.concurrency);
@@ -195,9 +198,10 @@ impl Worker {
             // The receive stays open across iterations, so that the time limits and the stop flag
             // are checked while it waits.
             let wait = self.idle.unwrap_or(RECEIVE_WAIT);
-            let call = next.get_or_insert_with(|| consumer.next_batch(free, wait));
-            let Some(messages) = wait_timeout(call, CHECK_EVERY).transpose()? else { continue };
-            next = None;
+            let call = open_receive.get_or_insert_with(|| consumer.next_batch(free, wait));
+            let Some(result) = wait_timeout(call, CHECK_EVERY) else { continue };
+            let messages = result?;
+            open_receive = None;
 
             if messages.is_empty() && self.idle.is_some() {
                 break;
@@ -226,6 +230,7 @@ struct Pool {
 }
 
 impl Pool {
+    /// Creates a pool without threads. `start` spawns them on demand.
     fn new(
         worker: &Worker,
         handler: impl Fn(&Job) -> Result<(), String> + Send + Sync + 'static,
@@ -235,17 +240,22 @@ impl Pool {
         let queued = Mutex::new(queued);
         let report = Arc::clone(&worker.report);
 
+        // The body of each thread: it runs queued jobs until the pool is dropped.
         let thread = Arc::new(move || {
             let take = || queued.lock().unwrap_or_else(PoisonError::into_inner).recv();
             while let Ok(job) = take() {
                 let result = catch_unwind(AssertUnwindSafe(|| handler(&job)));
                 let result = result.unwrap_or_else(|_| Err("the handler panicked".into()));
 
+                // Ack or nack the message, unless its delivery has already ended. Report the
+                // handler's error, or else that of the ack.
                 let verdict = if result.is_ok() { AckKind::Ack } else { AckKind::Backoff };
                 let ended = job.end_with(verdict).map_or(Ok(()), Pending::wait);
                 if let Err(why) = result.and(ended.map_err(|it| it.to_string())) {
                     report(&job, &why);
                 }
+
+                // The pool may be gone if this job has outlasted the grace period.
                 let _ = done.send(job);
             }
         });
@@ -315,16 +325,16 @@ impl Pool {
     /// Waits for the running jobs, but only for the grace period once `must_stop`. Gives the rest
     /// back.
     fn finish(mut self, worker: &Worker, must_stop: impl Fn() -> bool) {
-        let mut stopped: Option<Instant> = None;
-        while !self.running.is_empty() && stopped.is_none_or(|at| at.elapsed() < worker.grace) {
-            if stopped.is_none() && must_stop() {
-                stopped = Some(Instant::now());
+        let mut grace_begun: Option<Instant> = None;
+        while !self.running.is_empty() && grace_begun.is_none_or(|at| at.elapsed() < worker.grace) {
+            if grace_begun.is_none() && must_stop() {
+                grace_begun = Some(Instant::now());
             }
             self.update(worker, CHECK_EVERY);
         }
 
-        // A job whose delivery has already ended stays in `running`, because its thread may still
-        // be waiting for the reply to its ack.
+        // Give back the messages of the unfinished jobs. A job whose delivery has already ended
+        // stays in `running`, because its thread may still be waiting for the reply to its ack.
         let mut at = 0;
         while at < self.running.len() {
             match self.running[at].end_with(AckKind::GiveBack) {
@@ -336,6 +346,7 @@ impl Pool {
             }
         }
 
+        // Wait briefly for the replies to those acks, and to the pool's own last calls.
         let until = Instant::now() + LAST_CALLS_WAIT;
         while !self.running.is_empty() && Instant::now() < until {
             self.update(worker, CHECK_EVERY);
