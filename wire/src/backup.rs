@@ -138,25 +138,31 @@ pub fn version_of_level(level: u32) -> u32 {
 /// Only feature levels up to 13 use the older backup version, so only their snapshot formats are
 /// parsed. For any other snapshot, this returns the newest version.
 pub fn version_of_snapshot(front: &[u8]) -> u32 {
-    let level = || {
-        // Skip the member list: a count, 24 bytes per member, and 8 more bytes if the count's
-        // highest bit is set.
-        let mut from = Reader::new(front);
-        let count = from.u32().ok()?;
-        let members = u64::from(count & (u32::MAX >> 1));
-        let extra_bytes = if count >> 31 == 1 { 8 } else { 0 };
-        from.take(usize::try_from(members * 24 + extra_bytes).ok()?).ok()?;
+    level_of_old_snapshot(front).map_or(VERSION, version_of_level)
+}
 
-        let magic = from.array().ok()?;
-        let format = from.u32().ok()?;
-        match (&magic, format) {
-            // Snapshot format 2 predates feature levels, so treat it as level 1.
-            (b"TCMM", 2) => Some(1),
-            (b"TCMM", 3) => from.u32().ok(),
-            _ => None,
-        }
-    };
-    level().map_or(VERSION, version_of_level)
+/// Reads the feature level from the start of the meta shard's snapshot. Returns `None` unless the
+/// snapshot has one of the two oldest formats.
+fn level_of_old_snapshot(front: &[u8]) -> Option<u32> {
+    const MEMBER_BYTES: u64 = 24;
+    const HAS_EXTRA: u32 = 1 << 31;
+
+    // Skip the member list: a count, the members, and 8 more bytes if the count has the flag.
+    let mut from = Reader::new(front);
+    let count = from.u32().ok()?;
+    let members = u64::from(count & !HAS_EXTRA);
+    let extra_bytes = if count & HAS_EXTRA != 0 { 8 } else { 0 };
+    let list_bytes = usize::try_from(members * MEMBER_BYTES + extra_bytes).ok()?;
+    from.take(list_bytes).ok()?;
+
+    let magic = from.array().ok()?;
+    let format = from.u32().ok()?;
+    match (&magic, format) {
+        // Snapshot format 2 predates feature levels, so treat it as level 1.
+        (b"TCMM", 2) => Some(1),
+        (b"TCMM", 3) => from.u32().ok(),
+        _ => None,
+    }
 }
 
 impl Head {
@@ -174,6 +180,7 @@ impl Head {
         head
     }
 
+    /// Validates and decodes a file header. The module's documentation has the offsets.
     fn decode(head: &[u8]) -> Result<Head, BackupError> {
         if head[..8] != *MAGIC {
             return Err(BackupError::NoBackup);
@@ -186,6 +193,7 @@ impl Head {
             got => return Err(BackupError::NewerFormat { got }),
         }
 
+        // The number of groups is 1 more than this, and must fit a `u32` too.
         let shards = u32_at(head, 32);
         if shards == 0 || shards == u32::MAX {
             return Err(damaged(HEAD_BYTES as u64, "it names no shards"));
@@ -358,16 +366,17 @@ impl Parser {
         each: &mut dyn FnMut(Part<'_>),
     ) -> Result<(), BackupError> {
         while !bytes.is_empty() {
+            // A snapshot's bytes are passed on as they arrive.
             if let Next::Bytes { left } = self.next {
                 let count = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
-                let (now, later) = bytes.split_at(count);
-                bytes = later;
+                let (chunk, rest) = bytes.split_at(count);
+                bytes = rest;
 
-                self.at += now.len() as u64;
-                self.sum = crate::crc::append(self.sum, now);
-                self.section = crate::crc::append(self.section, now);
-                each(Part::Bytes(now));
-                self.next = Parser::bytes_left(left - now.len() as u64);
+                self.at += chunk.len() as u64;
+                self.sum = crate::crc::append(self.sum, chunk);
+                self.section = crate::crc::append(self.section, chunk);
+                each(Part::Bytes(chunk));
+                self.next = Parser::bytes_left(left - chunk.len() as u64);
                 continue;
             }
 
@@ -383,10 +392,10 @@ impl Parser {
                 }
             };
             let count = (size - self.kept_bytes).min(bytes.len());
-            let (now, later) = bytes.split_at(count);
-            bytes = later;
+            let (chunk, rest) = bytes.split_at(count);
+            bytes = rest;
 
-            self.kept[self.kept_bytes..self.kept_bytes + count].copy_from_slice(now);
+            self.kept[self.kept_bytes..self.kept_bytes + count].copy_from_slice(chunk);
             self.kept_bytes += count;
             self.at += count as u64;
 
@@ -417,13 +426,14 @@ impl Parser {
 
     /// Parses a completed header, checksum or trailer.
     fn take(&mut self, whole: &[u8], each: &mut dyn FnMut(Part<'_>)) -> Result<(), BackupError> {
-        let before = self.sum;
+        // The file's checksum covers everything but itself, which is the end of the trailer.
         let covered = if self.next == Next::End { END_BYTES - SUM_BYTES } else { whole.len() };
-        self.sum = crate::crc::append(before, &whole[..covered]);
+        self.sum = crate::crc::append(self.sum, &whole[..covered]);
 
         match self.next {
             Next::Head => {
                 let head = Head::decode(whole)?;
+                // The meta shard has a group too.
                 self.groups = head.shards + 1;
                 self.next = Next::Section;
                 each(Part::Head(head));

@@ -200,15 +200,17 @@ impl<'a> Detail<'a> {
                 while !from.is_empty() {
                     let owner = from.u64()?;
                     let transaction = from.u64()?;
-                    let bytes = from.u16()?;
-                    let lock = Cow::Borrowed(from.take(bytes.into())?);
+                    let name_length = from.u16()?;
+                    let lock = Cow::Borrowed(from.take(name_length.into())?);
                     members.push(Member { owner, transaction, lock });
                 }
                 Detail::Circle { length, members }
             }
             PERMITS => Detail::Permits { taken: from.u32()?, permits: from.u32()? },
-            REASON => return Ok(Some(Detail::Reason(Cow::Borrowed(from.rest())))),
             IN_BATCH => Detail::InBatch { place: from.u16()?, version: from.u64()? },
+
+            // These take all remaining bytes. An unknown tag comes from a later release.
+            REASON => return Ok(Some(Detail::Reason(Cow::Borrowed(from.rest())))),
             SUBSCRIPTION => return Ok(Some(Detail::Subscription(Cow::Borrowed(from.rest())))),
             tag => {
                 let bytes = Cow::Borrowed(from.rest());

@@ -12,6 +12,8 @@ impl Machine {
     pub fn holdings_of(&self, session: SessionId, most: usize) -> Vec<Holding<'_>> {
         let Some(slot) = self.registry.find_session(session) else { return Vec::new() };
 
+        // Ordinary waiting calls are in the session's window. Other waits are among the things that
+        // it owns, like its grants.
         let mut locks = Vec::new();
         let mut waiters = self.registry.waits_of(slot);
         waiters.truncate(most);
@@ -23,6 +25,7 @@ impl Machine {
             }
         }
 
+        // A wait for a lock is no holding.
         let awaited =
             waiters.into_iter().filter_map(|waiter| match self.registry.waiter(waiter).resource {
                 Resource::Queue(queue) => Some(self.queues.name_of(queue)),
@@ -35,6 +38,8 @@ impl Machine {
         let mut all: Vec<_> =
             locks.into_iter().map(|name| Holding { is_lock: true, name }).collect();
         all.extend(queues.map(|name| Holding { is_lock: false, name }));
+
+        // Omit the names that a split has moved to another shard, and list each other name once.
         all.retain(|it| !self.registry.is_foreign_row(it.name));
         all.sort_unstable_by_key(|it| (it.is_lock, it.name));
         all.dedup();

@@ -200,6 +200,8 @@ impl Meta {
     /// Applies the next entry of the meta shard's log. A client's request always gets an outcome.
     pub fn apply(&mut self, kind: Kind, payload: &[u8]) -> Option<Outcome> {
         let changed = match kind {
+            // The leader's own entries. One that is malformed or does not apply returns `None`
+            // here.
             kind::META_BOOTSTRAP => {
                 self.bootstrap(payload)?;
                 Ok(MetaChange::Made)
@@ -218,6 +220,8 @@ impl Meta {
             kind::META_SPLIT => Ok(self.record_split(payload)?),
             kind::META_REDIRECT => Ok(self.record_redirect(payload)?),
             kind::META_REBALANCE => Ok(self.record_rebalance(payload)?),
+
+            // Clients' requests.
             ClusterConfigure::KIND => match ClusterConfigure::view(payload) {
                 Ok(configure) => self.configure(configure.changes),
                 Err(_) => Err(Code::BadMessage),
@@ -242,6 +246,7 @@ impl Meta {
                 Ok(forget) => self.forget(NodeId(forget.node)),
                 Err(_) => Err(Code::BadMessage),
             },
+            // This request's result is the policy's version, and it raises the epoch by itself.
             AuthWrite::KIND if self.level.rules().principals => {
                 let done = self.replace_policy(payload).map(|token| Outcome::Done { token });
                 return Some(done.unwrap_or_else(Outcome::refused));
@@ -279,16 +284,22 @@ impl Meta {
         Ok(current + 1)
     }
 
+    /// Applies a [`NodeAdd`]: adds a node, or updates or replaces the node with the same id.
     fn add(&mut self, add: &NodeAdd<'_>) -> Result<MetaChange, Code> {
         let node = NodeId(add.node);
         let address = core::str::from_utf8(add.address).map_err(|_| Code::BadMessage)?;
-        let has_engines = match self.level.rules().scaling {
-            true => (1..=ENGINES_MAX).contains(&add.engines),
-            false => self.nodes().all(|known| known.engines == add.engines),
+
+        // Before scaling, all nodes must have the same number of engines.
+        let are_engines_valid = if self.level.rules().scaling {
+            (1..=ENGINES_MAX).contains(&add.engines)
+        } else {
+            self.nodes().all(|known| known.engines == add.engines)
         };
-        let is_named = node.0 > 0 && !address.is_empty() && address.len() <= ADDRESS_BYTES_MAX;
-        let is_valid = is_named && has_engines && add.replaces <= 1;
-        if !is_valid || self.cluster == ClusterId::NONE {
+        let is_address_valid = !address.is_empty() && address.len() <= ADDRESS_BYTES_MAX;
+        let is_flag_valid = add.replaces <= 1;
+        let is_valid = node.0 > 0 && is_address_valid && are_engines_valid && is_flag_valid;
+        let is_bootstrapped = self.cluster != ClusterId::NONE;
+        if !is_valid || !is_bootstrapped {
             return Err(Code::BadMessage);
         }
 
@@ -298,6 +309,7 @@ impl Meta {
             Node { node, incarnation, engines, standing: Standing::In, address: address.into() };
         match self.nodes.get(&node) {
             Some(known) if *known == new => return Ok(MetaChange::None),
+            // Another data directory may take over a known id only if the request says so.
             Some(known) if known.incarnation != incarnation && add.replaces == 0 => {
                 return Err(Code::NodeKnown);
             }
@@ -306,6 +318,8 @@ impl Meta {
             _ => {}
         }
 
+        // A drained node can take replicas again at once. A new one must first announce its
+        // profile.
         let before = self.nodes.insert(node, new);
         if before.is_some_and(|known| known.standing == Standing::Drained) {
             self.rebalance_unless_splitting();
@@ -322,12 +336,19 @@ impl Meta {
         self.level.rules().node_ids && self.nodes.keys().any(|it| ids_collide(it.0, node.0))
     }
 
+    /// Applies a [`NodeDrain`]: marks a node as drained, and moves its replicas in the placement.
     fn drain(&mut self, node: NodeId) -> Result<MetaChange, Code> {
-        // Only a voting node can take over from a voting node.
-        let votes = |node: &NodeId| self.profile(*node).is_none_or(|profile| profile.is_voting);
-        let others = || self.members().filter(|it| *it != node && (votes(it) || !votes(&node)));
-        let is_last = others().next().is_none();
-        let has_successor = !self.has_settings() || others().any(|it| self.profile(it).is_some());
+        // Only a voting node can take over from a voting node. A node without a profile counts as
+        // voting.
+        let is_voting = |id: NodeId| self.profile(id).is_none_or(|profile| profile.is_voting);
+        let can_take_over =
+            |other: &NodeId| *other != node && (is_voting(*other) || !is_voting(node));
+        let successors = || self.members().filter(can_take_over);
+        let is_last = successors().next().is_none();
+
+        // No node has a profile until the settings are recorded.
+        let has_ready_successor =
+            !self.has_settings() || successors().any(|it| self.profile(it).is_some());
 
         let known = self.nodes.get_mut(&node).ok_or(Code::NodeUnknown)?;
         match known.standing {
@@ -335,7 +356,7 @@ impl Meta {
             Standing::In if is_last => Err(Code::LastNode),
             // Every node that could take over this node's replicas was only just added, and cannot
             // be given replicas until it has announced its `Profile`. Ask the caller to retry.
-            Standing::In if !has_successor => Err(Code::Busy),
+            Standing::In if !has_ready_successor => Err(Code::Busy),
             Standing::In => {
                 known.standing = Standing::Drained;
                 self.rebalance();
@@ -462,8 +483,9 @@ impl Meta {
         if from.is_empty() { Ok(meta) } else { Err(Corrupt::Malformed) }
     }
 
+    /// Reads the fields of a snapshot that follow its format version.
     fn read(version: u32, from: &mut Reader<'_>) -> Result<Meta, Corrupt> {
-        let has_level = version > VERSION_OLDEST;
+        let has_level = version >= VERSION_LEVELS;
         let level = if has_level { Level(from.u32()?) } else { Level::OLDEST };
         let epoch = from.u64()?;
         let cluster = ClusterId(from.array()?);

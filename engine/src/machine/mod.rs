@@ -380,6 +380,7 @@ impl Machine {
             Read::Entries(it) => cache.read_together(registry, it, at),
             Read::Fetch(it) => match (cache::Fetch::of(it), self.range()) {
                 (Some(fetch), Some(range)) => cache.read_with_ttls(registry, range, fetch, at),
+                // The keys cannot be checked until the shard has learned its range.
                 (_, None) => View::Refused(Code::Busy),
                 (None, _) => View::Refused(Code::BadMessage),
             },
@@ -553,6 +554,7 @@ impl Machine {
     pub fn status(&self) -> MachineStatus {
         let [lock_holds, lock_waits] = self.registry.lock_durations();
         let (cache_hits, cache_misses) = self.cache.reads();
+        let nothing_added = [0; 3];
         MachineStatus {
             sessions: self.registry.live_count() as u64,
             lock_waiters: self.registry.lock_waiters(),
@@ -560,7 +562,7 @@ impl Machine {
             lock_waits,
             cache_entries: self.cache.len() as u64,
             cache_bytes: self.cache.bytes(),
-            limits: self.demands([0; 3]).map(|it| it.limit),
+            limits: self.demands(nothing_added).map(|it| it.limit),
             evictions: self.cache.evictions(),
             cache_hits,
             cache_misses,

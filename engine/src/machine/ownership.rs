@@ -33,18 +33,23 @@ impl Machine {
     /// learning that it holds the lock.
     pub fn adds_nothing(&self, command: &Command<'_>) -> bool {
         let Some(call) = command.call else { return false };
+
+        // A call that its session has seen before does not run again.
         let caller = self.registry.find_session(SessionId(call.session));
-        let is_new = |slot| matches!(self.registry.recall(slot, call.sequence), CallStatus::New);
-        if caller.is_some_and(|slot| !is_new(slot)) {
+        let is_repeated =
+            |slot| !matches!(self.registry.recall(slot, call.sequence), CallStatus::New);
+        if caller.is_some_and(is_repeated) {
             return true;
         }
 
+        // A gateway's poll takes over the wait with the same idempotency key.
         let Op::Lock(op) = &command.op else { return false };
         let holder = command.owner().map_or(call.session, |owner| owner.id);
         if command.key().is_some_and(|key| self.awaits(holder, key)) {
             return true;
         }
 
+        // An owner has at most one grant of a lock.
         let name = command.name.expect("a lock has a name");
         match *op {
             LockOp::Acquire(it) => self.holds(holder, it.transaction, it.begun_ms, name),

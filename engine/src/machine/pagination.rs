@@ -38,22 +38,23 @@ impl ListPage {
     ) -> ListPage {
         assert!(limits.rows > 0, "the request was validated");
 
-        let begins = slot_of(cursor, tenure);
-        let mut slot = begins.unwrap_or(0);
-        let restarted = u8::from(begins.is_none());
+        let start = slot_of(cursor, tenure);
+        let restarted = u8::from(start.is_none());
+        let mut slot = start.unwrap_or(0);
         let end = slots.min(slot.saturating_add(limits.slots));
 
         let mut rows = Vec::new();
-        let mut left = limits.rows;
-        while slot < end && left > 0 && rows.len() < limits.bytes {
-            let before = rows.len();
+        let mut rows_left = limits.rows;
+        while slot < end && rows_left > 0 && rows.len() < limits.bytes {
+            let length_before = rows.len();
             write(slot, &mut rows);
-            if rows.len() > before {
-                left -= 1;
+            if rows.len() > length_before {
+                rows_left -= 1;
             }
             slot += 1;
         }
 
+        // A cursor has the tenure in its high half, and the next slot in its low half.
         assert!(slot > 0 || slots == 0, "a page makes progress");
         let cursor = if slot < slots { (tenure << 32) | u64::from(slot) } else { 0 };
         ListPage { cursor, restarted, rows }

@@ -240,14 +240,16 @@ impl Policy {
         credential: &Credential,
         unix_ms: u64,
     ) -> Result<(PrincipalId, u64), Code> {
+        const NEVER: u64 = u64::MAX;
+
         let found = match credential {
-            Credential::Anonymous => Some((PrincipalId::ANONYMOUS, u64::MAX)),
-            Credential::Initial(hash) => {
-                (!self.revoked_initial.contains(hash)).then_some((PrincipalId::ADMIN, u64::MAX))
-            }
+            Credential::Anonymous => Some((PrincipalId::ANONYMOUS, NEVER)),
+            Credential::Initial(hash) if self.revoked_initial.contains(hash) => None,
+            Credential::Initial(_) => Some((PrincipalId::ADMIN, NEVER)),
             Credential::Token(hash) => self.principals.iter().find_map(|principal| {
+                // A token that does not expire is stored with a time of 0.
                 let expires = principal.tokens.iter().find(|it| it.hash == *hash)?.expires_unix_ms;
-                Some((principal.id, if expires == 0 { u64::MAX } else { expires }))
+                Some((principal.id, if expires == 0 { NEVER } else { expires }))
             }),
             Credential::Named { name, expires_unix_ms } => {
                 self.named(name).map(|it| (it.id, *expires_unix_ms))
@@ -256,7 +258,7 @@ impl Policy {
             // caller, a gateway must connect without a credential, so that a node with
             // `--security required` can refuse the connection.
             Credential::Delegated(PrincipalId::ANONYMOUS) => None,
-            Credential::Delegated(id) => self.name_of(*id).map(|_| (*id, u64::MAX)),
+            Credential::Delegated(id) => self.name_of(*id).map(|_| (*id, NEVER)),
         };
 
         match found {
@@ -328,6 +330,7 @@ impl Policy {
             }
         }
 
+        // The names and numbers of the built-in principals are taken.
         let mut names = BTreeSet::from([ADMIN, ANONYMOUS]);
         let mut ids = BTreeSet::from([PrincipalId::ADMIN, PrincipalId::ANONYMOUS]);
         let mut tokens = BTreeSet::new();
@@ -353,7 +356,8 @@ impl Policy {
                 }
             }
 
-            if self.grants(principal).nth(PERMISSIONS_MAX).is_some() {
+            let has_too_many = self.grants(principal).nth(PERMISSIONS_MAX).is_some();
+            if has_too_many {
                 return wrong(&format!("has more than {PERMISSIONS_MAX} permissions"));
             }
         }

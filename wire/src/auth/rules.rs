@@ -192,14 +192,17 @@ impl Checker<'_> {
             | Q::Receive(QueueReceive { name, .. })
             | Q::Settle(QueueSettle { name, .. })
             | Q::Mark(QueueMark { name, .. }) => self.need(QUEUE_POP, Name(name)),
+            // Opening only applies the namespace's policy, so any user of the queue may do it.
             Q::Configure(QueueConfigure { name, how: PolicyAction::Open, .. }) => {
                 self.need(QUEUE_USED, Name(name))
             }
+            // An empty `when` removes a schedule, which needs no permission to push.
             Q::Configure(QueueConfigure { name, .. })
             | Q::Change(QueueChange { name, .. })
             | Q::Schedule(QueueSchedule { name, when: [], .. }) => {
                 self.need(QUEUE_MANAGE, Name(name))
             }
+            // A schedule pushes messages.
             Q::Schedule(QueueSchedule { name, .. }) => {
                 self.need(QUEUE_MANAGE, Name(name))?;
                 self.need(QUEUE_PUSH, Name(name))
@@ -277,6 +280,7 @@ impl Checker<'_> {
             Read::Keys(CacheList { prefix, .. }) | Read::Changes(CacheWatch { prefix, .. }) => {
                 self.need(CACHE_READ, Listing(prefix))
             }
+            // `databases` is a bit set.
             Read::Usage { databases } => (0..cache::redis::DATABASES)
                 .filter(|it| databases >> it & 1 == 1)
                 .try_for_each(|it| self.need(CACHE_VISIBLE, Listing(cache::redis::prefix(it)))),
@@ -331,6 +335,7 @@ impl Checker<'_> {
         })
     }
 
+    /// Checks a request about the cluster. An anonymous caller may never read or write the policy.
     fn admin<'a>(self, request: &AdminRequest<'a>) -> Checked<'a> {
         use AdminRequest as A;
         let verbs: &[Verb] = match request {

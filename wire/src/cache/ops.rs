@@ -27,6 +27,21 @@ pub const NO_EXPIRY: u64 = u64::MAX;
 /// The encoded size of an operation without its key and value, in bytes.
 pub const OP_BYTES: usize = 16;
 
+/// The values of an encoded operation's `kind`, without the [`JOINS`] bit.
+mod kind {
+    pub const CHECK: u8 = 1;
+    pub const PUT: u8 = 2;
+    pub const DELETE: u8 = 3;
+    pub const ADD: u8 = 4;
+    pub const APPEND: u8 = 5;
+    pub const EXPIRE: u8 = 6;
+    pub const PERSIST: u8 = 7;
+    pub const TTL: u8 = 8;
+    pub const LENGTH: u8 = 9;
+    pub const ABSENT_SINCE: u8 = 10;
+}
+
+/// The bit of `kind` that puts an operation into the atomic group of the previous one.
 const JOINS: u8 = 0x80;
 /// The wire encoding of `Ttl::Keep`.
 const KEEP: u64 = u64::MAX - 1;
@@ -202,18 +217,18 @@ impl<'a> Keyed<'a> {
     #[inline]
     pub fn write(&self, out: &mut Vec<u8>) {
         let (kind, condition, number) = match self.op {
-            Op::Check(version) => (1, 0, version),
-            Op::Put(_, Ttl::None, when) => (2, when as u8, NO_EXPIRY),
-            Op::Put(_, Ttl::Keep, when) => (2, when as u8, KEEP),
-            Op::Put(_, Ttl::Ms(ttl_ms), when) => (2, when as u8, ttl_ms),
-            Op::Delete => (3, 0, 0),
-            Op::Add(by) => (4, 0, by.cast_unsigned()),
-            Op::Append(_) => (5, 0, 0),
-            Op::Expire(ttl_ms, when) => (6, when.0, ttl_ms),
-            Op::Persist => (7, 0, 0),
-            Op::Ttl => (8, 0, 0),
-            Op::Length => (9, 0, 0),
-            Op::AbsentSince(mark) => (10, 0, mark),
+            Op::Check(version) => (kind::CHECK, 0, version),
+            Op::Put(_, Ttl::None, when) => (kind::PUT, when as u8, NO_EXPIRY),
+            Op::Put(_, Ttl::Keep, when) => (kind::PUT, when as u8, KEEP),
+            Op::Put(_, Ttl::Ms(ttl_ms), when) => (kind::PUT, when as u8, ttl_ms),
+            Op::Delete => (kind::DELETE, 0, 0),
+            Op::Add(by) => (kind::ADD, 0, by.cast_unsigned()),
+            Op::Append(_) => (kind::APPEND, 0, 0),
+            Op::Expire(ttl_ms, when) => (kind::EXPIRE, when.0, ttl_ms),
+            Op::Persist => (kind::PERSIST, 0, 0),
+            Op::Ttl => (kind::TTL, 0, 0),
+            Op::Length => (kind::LENGTH, 0, 0),
+            Op::AbsentSince(mark) => (kind::ABSENT_SINCE, 0, mark),
         };
 
         out.put(&[if self.joins { kind | JOINS } else { kind }, condition]);
@@ -241,6 +256,7 @@ impl<'a> Keyed<'a> {
         })
     }
 
+    /// Decodes and validates one operation.
     #[inline]
     fn read(from: &mut Reader<'a>) -> Result<Keyed<'a>, WireError> {
         let kind = from.u8()?;
@@ -251,29 +267,32 @@ impl<'a> Keyed<'a> {
         let value_bytes = from.u32()?;
         let value = from.take(value_bytes as usize)?;
 
+        // An unused condition or number must be 0, which as a condition is `When::Always`. Only an
+        // `Expire` has a condition of another type.
         let when = [When::Always, When::Absent, When::Present].get(usize::from(condition));
         let op = match (kind & !JOINS, when, number) {
-            (1, Some(When::Always), _) => Op::Check(number),
-            (2, Some(when), NO_EXPIRY) => Op::Put(value, Ttl::None, *when),
-            (2, Some(when), KEEP) => Op::Put(value, Ttl::Keep, *when),
-            (2, Some(when), 0..=APPLY_TTL_MS_MAX) => Op::Put(value, Ttl::Ms(number), *when),
-            (3, Some(When::Always), 0) => Op::Delete,
-            (4, Some(When::Always), _) => Op::Add(number.cast_signed()),
-            (5, Some(When::Always), 0) => Op::Append(value),
-            (6, _, 0..=APPLY_TTL_MS_MAX) if condition <= TtlWhen::ALWAYS.0 => {
+            (kind::CHECK, Some(When::Always), _) => Op::Check(number),
+            (kind::PUT, Some(when), NO_EXPIRY) => Op::Put(value, Ttl::None, *when),
+            (kind::PUT, Some(when), KEEP) => Op::Put(value, Ttl::Keep, *when),
+            (kind::PUT, Some(when), 0..=APPLY_TTL_MS_MAX) => Op::Put(value, Ttl::Ms(number), *when),
+            (kind::DELETE, Some(When::Always), 0) => Op::Delete,
+            (kind::ADD, Some(When::Always), _) => Op::Add(number.cast_signed()),
+            (kind::APPEND, Some(When::Always), 0) => Op::Append(value),
+            (kind::EXPIRE, _, 0..=APPLY_TTL_MS_MAX) if condition <= TtlWhen::ALWAYS.0 => {
                 Op::Expire(number, TtlWhen(condition))
             }
-            (7, Some(When::Always), 0) => Op::Persist,
-            (8, Some(When::Always), 0) => Op::Ttl,
-            (9, Some(When::Always), 0) => Op::Length,
-            (10, Some(When::Always), _) => Op::AbsentSince(number),
+            (kind::PERSIST, Some(When::Always), 0) => Op::Persist,
+            (kind::TTL, Some(When::Always), 0) => Op::Ttl,
+            (kind::LENGTH, Some(When::Always), 0) => Op::Length,
+            (kind::ABSENT_SINCE, Some(When::Always), _) => Op::AbsentSince(number),
             _ => return Err(WireError::Malformed),
         };
 
-        let is_valid = name::is_valid(key)
-            && value.len() <= VALUE_BYTES_MAX
-            && op.value().len() == value.len();
-        is_valid.then_some(Keyed { joins: kind & JOINS != 0, key, op }).ok_or(WireError::Malformed)
+        let has_stray_value = op.value().len() != value.len();
+        if !name::is_valid(key) || value.len() > VALUE_BYTES_MAX || has_stray_value {
+            return Err(WireError::Malformed);
+        }
+        Ok(Keyed { joins: kind & JOINS != 0, key, op })
     }
 }
 
@@ -382,6 +401,8 @@ impl<'a> Entry<'a> {
             Op::Check(_) | Op::AbsentSince(_) => return Ok(0),
             Op::Ttl => return Ok(self.left_ms),
             Op::Length => return Ok(self.value_bytes() as u64),
+
+            // A write whose condition is not met changes nothing, and its result is 0.
             Op::Put(_, _, When::Absent) if self.exists() => {
                 return Ok(0);
             }
@@ -392,6 +413,8 @@ impl<'a> Entry<'a> {
             }
             Op::Expire(ttl_ms, when) if !when.holds(ttl_ms, self.left_ms) => return Ok(0),
             Op::Persist if self.left_ms == NO_EXPIRY => return Ok(0),
+
+            // The other writes take effect. A remaining time of 0 removes the entry.
             Op::Put(value, ttl, _) => {
                 self.kept = 0;
                 self.tail = Cow::Borrowed(value);

@@ -68,6 +68,8 @@ impl<'a> Enclosed<'a> {
             Ok(request) => request,
             Err(code) => return Enclosed::invalid(kind, body, Some(code)),
         };
+
+        // Replace the ignored fields with valid values, so that they cannot fail the validation.
         request.set_call(ANY_CALL);
         request.set_wait_ms(0);
         let flaw = request.validate().err();

@@ -85,6 +85,7 @@ pub struct Row {
 impl Message {
     /// Returns the layout of the message's fixed part.
     pub fn rows(&self) -> Vec<Row> {
+        // List the rows, still without offsets and sizes. A call identity has several rows.
         let mut rows = Vec::new();
         for field in self.fields {
             if field.word == "call" {
@@ -98,6 +99,7 @@ impl Message {
                 "u8" | "u16" | "u32" | "u64" => field.word,
                 "id" | "session" => "id",
                 "name" | "value" | "bytes" => "bytes",
+                // Any other word names an enumeration.
                 _ => "u8",
             };
             let name = field.name;
@@ -106,6 +108,7 @@ impl Message {
             rows.push(Row { at: 0, size: 0, name, ty, doc, must });
         }
 
+        // The rows follow each other without padding.
         let mut at = 0;
         for row in &mut rows {
             let size = match row.ty {
@@ -113,6 +116,7 @@ impl Message {
                 "u16" => 2,
                 "u32" => 4,
                 "u64" | "bytes" => 8,
+                // An id.
                 _ => 16,
             };
             row.at = at;
@@ -133,6 +137,7 @@ impl Message {
 impl FieldRow {
     /// Describes the field's constraint for the protocol reference.
     fn must(&self) -> String {
+        // `range` is the source text of the field's constraint, such as `(1..=MAX)` or `(A | B)`.
         let range = self.range.trim_start_matches('(').trim_end_matches(')');
         match self.word {
             "session" => "not all zero".into(),
@@ -142,15 +147,17 @@ impl FieldRow {
                 Some((_, max)) => alloc::format!("at most {} bytes", number(max)),
                 None => String::new(),
             },
+            // An enumeration lists the numbers of its allowed variants. Without a range, all are.
             _ if !self.choices.is_empty() => {
                 let is_allowed = |name: &str| {
-                    range.is_empty() || range.split('|').any(|one| one.trim().ends_with(name))
+                    range.is_empty() || range.split('|').any(|path| path.trim().ends_with(name))
                 };
-                let rows = self.choices.iter().filter(|(_, name)| is_allowed(name));
-                let rows: Vec<String> =
-                    rows.map(|(number, _)| alloc::format!("{number}")).collect();
-                rows.join(", ")
+                let allowed = self.choices.iter().filter(|(_, name)| is_allowed(name));
+                let numbers: Vec<String> =
+                    allowed.map(|(number, _)| alloc::format!("{number}")).collect();
+                numbers.join(", ")
             }
+            // Any other field is an integer.
             _ => match range.split_once("..=") {
                 Some((min, max)) if min.trim() == max.trim() => number(min),
                 Some((min, max)) => alloc::format!("{} to {}", number(min), number(max)),

@@ -37,6 +37,7 @@ impl<'a> Address<'a> {
             return Err(wrong("it is a list. Write one HOST:PORT"));
         }
 
+        // The last colon separates the port, unless it is needed as a part of an IPv6 address.
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) if is_ipv6(host) || !is_ipv6(text) => (host, Some(port)),
             _ => (text, None),

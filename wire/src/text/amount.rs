@@ -32,13 +32,15 @@ pub fn duration_in(text: &str, bare_unit: Duration) -> Result<Duration, String> 
     let wrong = |why: &str| format!("{text:?} is not a duration: {why}");
     let malformed = || wrong("write a number and a unit, such as 250ms, 1.5s, 5m, 1h30m or 7d");
 
+    // Sum the terms. Only a number that stands alone may omit its unit.
     let mut rest = text.trim_matches(SPACES);
-    let mut total = None::<u128>;
+    let mut total_nanos: u128 = 0;
+    let mut is_first = true;
     loop {
         let (number, unit, after) = term(rest).ok_or_else(malformed)?;
-        let nanos = match unit {
+        let unit_nanos = match unit {
             "" if !after.is_empty() => return Err(malformed()),
-            "" if total.is_some() => return Err(wrong("its last number has no unit")),
+            "" if !is_first => return Err(wrong("its last number has no unit")),
             "" => bare_unit.as_nanos(),
             "ns" => 1,
             "us" | "µs" => 1_000,
@@ -50,16 +52,18 @@ pub fn duration_in(text: &str, bare_unit: Duration) -> Result<Duration, String> 
             _ => return Err(wrong("the units are ns, us, ms, s, m, h and d, in lower case")),
         };
 
-        let sum = total.unwrap_or(0).saturating_add(number.times(nanos));
-        if after.is_empty() {
-            let seconds = u64::try_from(sum / NANOS_PER_SECOND);
-            let seconds = seconds.map_err(|_| wrong("it is too long"))?;
-            return Ok(Duration::new(seconds, (sum % NANOS_PER_SECOND) as u32));
-        }
+        total_nanos = total_nanos.saturating_add(number.times(unit_nanos));
 
-        total = Some(sum);
+        if after.is_empty() {
+            break;
+        }
         rest = after;
+        is_first = false;
     }
+
+    let seconds =
+        u64::try_from(total_nanos / NANOS_PER_SECOND).map_err(|_| wrong("it is too long"))?;
+    Ok(Duration::new(seconds, (total_nanos % NANOS_PER_SECOND) as u32))
 }
 
 /// Parses a size in bytes: `4096`, `512Mi`, `1.5GiB`, `1GB`. Case does not matter.
@@ -72,17 +76,24 @@ pub fn size(text: &str) -> Result<u64, String> {
     let wrong = |why: &str| format!("{text:?} is not a size: {why}");
     let malformed = || wrong("write a number and a unit, such as 4096, 64MiB, 1.5GiB or 1GB");
 
+    // A size is one term with an optional plus sign, and nothing after it.
     let trimmed = text.trim();
     let Some((number, unit, "")) = term(trimmed.strip_prefix('+').unwrap_or(trimmed)) else {
         return Err(malformed());
     };
 
     let unit = unit.to_ascii_lowercase();
-    let bytes = match unit.as_bytes() {
+    let unit_bytes = match unit.as_bytes() {
+        // A number of bytes must be whole.
         b"" | b"b" | b"byte" | b"bytes" if number.fraction.is_empty() => 1,
         [prefix, suffix @ ..] => {
-            let found = (1..).zip(b"kmgt").find(|(_, letter)| *letter == prefix);
-            let (power, _) = found.ok_or_else(malformed)?;
+            let power = match prefix {
+                b'k' => 1,
+                b'm' => 2,
+                b'g' => 3,
+                b't' => 4,
+                _ => return Err(malformed()),
+            };
             match suffix {
                 b"" | b"i" | b"ib" => 1024u128.pow(power),
                 b"b" => 1000u128.pow(power),
@@ -92,7 +103,7 @@ pub fn size(text: &str) -> Result<u64, String> {
         [] => return Err(malformed()),
     };
 
-    u64::try_from(number.times(bytes)).map_err(|_| wrong("it is too large"))
+    u64::try_from(number.times(unit_bytes)).map_err(|_| wrong("it is too large"))
 }
 
 /// The digits before and after a decimal point.

@@ -133,13 +133,16 @@ impl Machine {
         self.cache.validate_write(&mut self.registry, write, &mut earlier.growth)
     }
 
+    /// Checks that a queue write would succeed after the batch's `earlier` writes, and adds its
+    /// effects to `earlier`.
     fn validate_queue_write<'a>(
         &mut self,
-        by: u32,
+        session: u32,
         write: &QueueOp<'a>,
         earlier: &mut Earlier<'a>,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
+        // A message may be acked or nacked only once in a batch.
         if let Some((id, _)) = write.footprint().delivery {
             if earlier.messages.contains(&id) {
                 return Err(Code::BadMessage);
@@ -147,14 +150,19 @@ impl Machine {
             earlier.messages.push(id);
         }
 
+        // Pushes are totalled by queue. Before topics, all queues share the total under `None`.
         let queue = match write {
-            QueueOp::Push(QueuePush { name, .. }) | QueueOp::Send(QueueSend { name, .. }, _) => {
-                (self.registry.rules().topics).then_some(*name)
+            QueueOp::Push(QueuePush { name, .. }) | QueueOp::Send(QueueSend { name, .. }, _)
+                if self.registry.rules().topics =>
+            {
+                Some(*name)
             }
             _ => None,
         };
         let pushed = earlier.pushed.entry(queue).or_default();
-        self.queues.validate(&mut self.registry, by, write, pushed, context)?;
+        self.queues.validate(&mut self.registry, session, write, pushed, context)?;
+
+        // The limits of one send apply to the batch as a whole.
 
         if earlier.pushed.values().map(|it| it.copies).sum::<usize>() > FAN_OUT_MAX {
             return Err(Code::SendTooWide);

@@ -38,16 +38,21 @@ impl Machine {
         context: &mut ApplyContext<'_>,
     ) {
         let mut from = Reader::new(payload);
-        let Ok(group) = from.u32().map(GroupId) else { return };
-        let Ok(first) = from.u64() else { return };
+        let Ok(sender) = from.u32().map(GroupId) else { return };
+        let Ok(first_number) = from.u64() else { return };
 
         for nth in 0..OUTBOX_BATCH_MAX as u64 {
             let Ok(length) = from.u32() else { return };
             let Ok(bytes) = from.take(length as usize) else { return };
-            let Some(number) = first.checked_add(nth) else { return };
+            let Some(number) = first_number.checked_add(nth) else { return };
 
-            let message =
-                Control::decode(bytes).filter(|_| self.registry.rules().topic_incarnations);
+            // A message that is not a control message at this feature level is accepted like any
+            // other, but has no effect.
+            let has_controls = self.registry.rules().topic_incarnations;
+            let message = if has_controls { Control::decode(bytes) } else { None };
+
+            // Check for room to forward the message before accepting it, because an accepted
+            // message is not sent again.
             let child =
                 message.and_then(|it| self.child_owning(&it.receiver())).map(GroupId::of_shard);
             if child.is_some_and(|child| !self.outbox.can_forward(child)) {
@@ -55,14 +60,14 @@ impl Machine {
             }
 
             #[cfg(any(test, feature = "simulator"))]
-            let before = self.outbox.accepted(group);
-            let is_accepted = self.outbox.accept(group, number);
+            let before = self.outbox.accepted(sender);
+            let is_accepted = self.outbox.accept(sender, number);
             if !is_accepted {
                 continue;
             }
             #[cfg(any(test, feature = "simulator"))]
             self.record_accepted(AcceptedMessage {
-                from: group,
+                from: sender,
                 number,
                 before,
                 bytes: bytes.into(),
@@ -70,21 +75,34 @@ impl Machine {
 
             if let Some(child) = child {
                 self.outbox.forward(child, bytes);
-                continue;
-            }
-
-            let Some(message) = message else { continue };
-            let buffer = &mut Vec::new();
-            let reply = self.queues.on_control(&mut self.registry, message, buffer, context);
-            if let Some(reply) = reply {
-                let to =
-                    self.bootstrap_shards().map_or(group, |it| GroupId::of_shard(reply.shard(it)));
-                // If the outbox is full, the reply is lost. That is safe, because the requester
-                // asks again: a topic change times out and is retried, and a partition repeats its
-                // periodic inquiry about its topic.
-                self.outbox.write(to, &reply.encode()).ok();
+            } else if let Some(message) = message {
+                self.answer_control(sender, message, context);
             }
         }
+    }
+
+    /// Applies a control message that concerns this shard, and puts any reply into the outbox.
+    fn answer_control(
+        &mut self,
+        sender: GroupId,
+        message: Control<'_>,
+        context: &mut ApplyContext<'_>,
+    ) {
+        let buffer = &mut Vec::new();
+        let reply = self.queues.on_control(&mut self.registry, message, buffer, context);
+        let Some(reply) = reply else { return };
+
+        // `sender` may be a shard that merely forwarded the message. So address the reply by its
+        // receiver's name, if the number of shards at bootstrap is known.
+        let to = match self.bootstrap_shards() {
+            Some(shards) => GroupId::of_shard(reply.shard(shards)),
+            None => sender,
+        };
+
+        // If the outbox is full, the reply is lost. That is safe, because the requester asks again:
+        // a topic change times out and is retried, and a partition repeats its periodic inquiry
+        // about its topic.
+        self.outbox.write(to, &reply.encode()).ok();
     }
 
     /// Sends the control messages that are due between the partitions of topics, as long as at
@@ -95,8 +113,10 @@ impl Machine {
         payload: &[u8],
         context: &mut ApplyContext<'_>,
     ) {
-        let Ok(shards @ 1..) = Reader::new(payload).u32() else { return };
-        let shards = self.bootstrap_shards().unwrap_or(shards);
+        // Messages are addressed by the number of shards at bootstrap. The entry's number serves
+        // until this shard has learned that.
+        let Ok(shards_in_entry @ 1..) = Reader::new(payload).u32() else { return };
+        let shards = self.bootstrap_shards().unwrap_or(shards_in_entry);
         let range = self.registry.range();
 
         for _ in 0..TOPICS_PER_ENTRY_MAX {
@@ -105,6 +125,7 @@ impl Machine {
             }
 
             let send = &mut |message: Control<'_>| {
+                // Send nothing for a partition that a split has moved to another shard.
                 if range.is_some_and(|range| !range.contains(&message.sender())) {
                     return;
                 }

@@ -70,10 +70,10 @@ impl Machine {
     }
 
     fn fire_due(&mut self, context: &mut ApplyContext<'_>) {
-        let mut fires = true;
-        while context.steps > 0 && fires {
+        let mut may_be_due = true;
+        while context.steps > 0 && may_be_due {
             self.with_step_limit(STEPS_PER_TIMER_MAX, context, |machine, context| {
-                fires = machine.fire_next(context)
+                may_be_due = machine.fire_next(context)
             });
         }
     }

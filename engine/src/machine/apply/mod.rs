@@ -31,6 +31,10 @@ use wire::Kind;
 use wire::bytes::Reader;
 use wire::command::Command;
 
+/// The size of the leader's applied index, with which `EVICT` and `ADOPT` entries begin. The state
+/// machine does not use it.
+const APPLIED_INDEX_BYTES: usize = 8;
+
 impl Machine {
     /// Applies the next entry of the shard's log. Each waiting call that the entry completes is
     /// appended to `wakes`, in an order that is the same on every replica.
@@ -128,6 +132,7 @@ impl Machine {
         applied
     }
 
+    /// Applies an entry's own command, according to the entry's kind.
     fn apply_in(&mut self, kind: Kind, payload: &[u8], context: &mut ApplyContext<'_>) -> Applied {
         match kind {
             kind::NOOP | kind::MEMBERS => Applied::Nothing,
@@ -138,6 +143,8 @@ impl Machine {
             kind::LEVEL => {
                 let before = self.registry.level();
                 self.registry.raise_level(Level::decode(payload).unwrap_or_default());
+
+                // The cache's change log begins at the level that introduces watches.
                 if !before.rules().cache_watches && self.registry.rules().cache_watches {
                     self.cache.begin_changes(&self.registry);
                 }
@@ -149,6 +156,8 @@ impl Machine {
                 }
                 Applied::Nothing
             }
+            // Any other entry is a client's request or, failing that, an internal entry. If it is
+            // neither, it is refused with the reason why it is no valid request.
             _ => match &Command::view(kind, payload) {
                 Ok(command) => self.request(command, None, context),
                 Err(code) => self
@@ -180,16 +189,19 @@ impl Machine {
                 }
             }
             kind::EVICT => {
-                if let Some((_, victims)) = payload.split_first_chunk::<8>() {
+                if let Some(victims) = payload.get(APPLIED_INDEX_BYTES..) {
                     self.cache.evict_chosen(&mut self.registry, victims);
                 }
             }
             kind::OUTAGE => self.count_outage(payload, context),
             kind::ADOPT => {
-                if let Some(adoption) = payload.get(8..).and_then(Adoption::decode) {
+                if let Some(adoption) =
+                    payload.get(APPLIED_INDEX_BYTES..).and_then(Adoption::decode)
+                {
                     self.cache.adopt(&adoption);
                 }
             }
+            // The replica runs a state check, and the two split steps affect only a paused shard.
             kind::STATE_CHECK | kind::SPLIT_TAKE | kind::SPLIT_RESUME => {}
             kind::SHARD_RANGE => self.learn_range(payload),
             kind::SHARD_SETTINGS => self.take_settings(payload),
@@ -199,8 +211,8 @@ impl Machine {
             kind::BUDGET => self.take_grant(payload),
             kind::SHORTAGE => self.set_shortage(Shortage(Reader::new(payload).u8().unwrap_or(0))),
             kind::SCHEDULE_FIRE => {
-                if let Some(strike) = ScheduleTick::decode(payload) {
-                    self.queues.fire_schedule(&mut self.registry, strike, context);
+                if let Some(tick) = ScheduleTick::decode(payload) {
+                    self.queues.fire_schedule(&mut self.registry, tick, context);
                 }
             }
             kind::PAGE_LOST => self.queues.lose(&mut self.registry, payload, context),

@@ -61,25 +61,28 @@ impl Machine {
             return Err(code);
         }
 
+        // An envelope without an owner encloses a write with an idempotency key.
         let key = envelope.key.unwrap_or(NO_KEY);
-        let Some(owner) = &envelope.owner else {
+        let Some(named) = &envelope.owner else {
             return self.write_once(call, key, command, context);
         };
+
         match &command.op {
             Op::Session(SessionOp::RenewOwner) => {
-                let owner = self.renew_owner(call, owner, context)?;
-                let token = self.registry.session_ttl(owner).as_millis() as u64;
-                Ok(Verdict::Now(Outcome::Done { token }))
+                let owner = self.renew_owner(call, named, context)?;
+                let ttl_ms = self.registry.session_ttl(owner).as_millis() as u64;
+                Ok(Verdict::Now(Outcome::Done { token: ttl_ms }))
             }
-            Op::Lock(LockOp::Acquire(it)) => self.acquire_as(call, owner, key, it, context),
-            Op::Lock(LockOp::Convert(it)) => self.convert_as(call, owner, key, it, context),
-            Op::Lock(LockOp::Release(it)) => self.release_as(call, owner, it, context),
+            Op::Lock(LockOp::Acquire(it)) => self.acquire_as(call, named, key, it, context),
+            Op::Lock(LockOp::Convert(it)) => self.convert_as(call, named, key, it, context),
+            Op::Lock(LockOp::Release(it)) => self.release_as(call, named, it, context),
             Op::Lock(LockOp::CancelAcquire { name, transaction }) => {
-                self.cancel_as(call, owner, key, (name, *transaction), context)
+                self.cancel_as(call, named, key, (name, *transaction), context)
             }
+            // Any other operation runs as if the owner had made the call.
             op => {
                 assert!(op.footprint().wait_ms == 0, "only lock requests wait for an owner");
-                let session = self.renew_owner(call, owner, context)?;
+                let session = self.renew_owner(call, named, context)?;
                 Ok(self.serve(SessionCall { session, ..call }, op, context))
             }
         }
@@ -111,6 +114,8 @@ impl Machine {
         Ok(slot)
     }
 
+    /// Acquires a lock for the `named` owner. The call may be a retry or a further poll of an
+    /// earlier acquire with the same idempotency key.
     fn acquire_as(
         &mut self,
         call: SessionCall,
@@ -121,14 +126,19 @@ impl Machine {
     ) -> Result<Verdict, Code> {
         let owner = self.renew_owner(call, named, context)?;
 
-        // Decide whether to store an idempotency record. A single-lock acquire usually needs none,
-        // because a retry finds its grant by the transaction's number. But if the caller chose the
-        // key, a duplicate may arrive after the release, and must not take the lock again. For a
-        // session (`lease_ms` is 0), only a record prevents that.
+        // Only a transaction that may take several locks has a start time. A caller that chose the
+        // key itself may send a duplicate that arrives after the release.
         let has_key = key != NO_KEY;
-        let is_single = acquire.begun_ms == 0;
+        let is_single_lock = acquire.begun_ms == 0;
         let may_come_late = named.has_callers_key && self.registry.rules().provisional_grants;
-        let is_recorded = has_key && (!is_single || (may_come_late && named.lease_ms == 0));
+
+        // A single-lock acquire usually needs no idempotency record, because a retry finds its
+        // grant by the transaction's number. But if the owner is a session, only a record keeps a
+        // late duplicate from taking the lock again.
+        let is_session = named.lease_ms == 0;
+        let is_recorded = has_key && (!is_single_lock || (may_come_late && is_session));
+
+        // An acquire that stores no record may still have been cancelled, which does store one.
         if may_come_late && !is_recorded {
             let recorded = self.registry.recorded(self.registry.principal(owner), key);
             if recorded == Some(Outcome::refused(CANCELLED)) {
@@ -137,24 +147,26 @@ impl Machine {
         }
 
         // With `keep_ms`, the caller wants to keep a place in the lock's wait queue between polls.
-        // Raise a `wait_ms` of 0 to 1 in that case, so that the acquire joins the queue.
-        let wait_ms = acquire.wait_ms.max(u32::from(named.keep_ms > 0));
+        // An acquire joins the queue only if it waits for at least 1 ms.
+        let wait_ms = if named.keep_ms > 0 { acquire.wait_ms.max(1) } else { acquire.wait_ms };
         let acquire = LockAcquireFor { wait_ms, ..*acquire };
 
         let name = acquire.name;
         let proxy = Proxy::new(key, is_recorded, named.keep_ms);
         let holder = holder_of(owner, acquire.transaction);
         let has_grant = is_recorded
-            && is_single
+            && is_single_lock
             && self.locks.live_grant(&self.registry, name, holder).is_some();
         let attempt = Attempt { call, owner, name, wait_ms, proxy, has_grant };
 
         let caller = SessionCall { session: owner, ..call };
         self.attempt(attempt, context, |machine, context| {
             let Machine { locks, registry, .. } = machine;
-            match has_key && is_single {
-                true => locks.acquire_once(registry, caller, &acquire, context),
-                false => locks.request(registry, caller, &LockOp::Acquire(acquire), context),
+            if has_key && is_single_lock {
+                // If the transaction holds the lock already, this is a retry and not a re-entry.
+                locks.acquire_once(registry, caller, &acquire, context)
+            } else {
+                locks.request(registry, caller, &LockOp::Acquire(acquire), context)
             }
         })
     }
@@ -197,6 +209,9 @@ impl Machine {
 
         let Attempt { call, owner, name, wait_ms, proxy, has_grant } = attempt;
         let principal = self.registry.principal(owner);
+
+        // If an earlier attempt left a record, repeat its result as long as that grant is held.
+        // Otherwise the key is used up. A first attempt needs room for its record.
         if proxy.is_recorded && !has_grant {
             match self.registry.recorded(principal, proxy.key) {
                 Some(Outcome::Done { token })
@@ -210,6 +225,7 @@ impl Machine {
             }
         }
 
+        // A wait needs a key, by which a retry finds it.
         if wait_ms > 0 && proxy.key == NO_KEY {
             return Err(Code::BadMessage);
         }
@@ -217,6 +233,7 @@ impl Machine {
             return Err(Code::WaitersFull);
         }
 
+        // Leave the grant or the wait where a retry can find it.
         let verdict = request(self, context);
         match &verdict {
             Verdict::Now(granted @ Outcome::Done { .. }) if proxy.is_recorded => {
@@ -276,6 +293,7 @@ impl Machine {
         }
         let owner = self.renew_owner(call, named, context)?;
 
+        // The acquire may still be waiting.
         if let Some(waiter) = self.registry.proxied_wait(owner, key) {
             if *self.registry.waiter(waiter).wait.name != *name {
                 return Err(Code::BadMessage);
@@ -284,8 +302,9 @@ impl Machine {
             self.advance(&[left], context);
         }
 
-        let held = match self.locks.live_grant(&self.registry, name, holder_of(owner, transaction))
-        {
+        // It may also have been granted. `held` is the fence of its grant, if that is kept.
+        let holder = holder_of(owner, transaction);
+        let held = match self.locks.live_grant(&self.registry, name, holder) {
             Some(grant) => self.locks.cancel_grant(&mut self.registry, grant, key, context),
             None => None,
         };
@@ -326,13 +345,19 @@ impl Machine {
         if let Some(outcome) = self.registry.recorded(principal, key) {
             return Ok(Verdict::Now(outcome));
         }
+
+        // An earlier attempt may have used the legacy form, in which the key is a session's id.
         let session = SessionId(key);
         if self.registry.remembers(session) && !self.registry.is_foreign(session, principal) {
             return self.write_in_key_session(key, write, context);
         }
 
-        let deletes = write.guard().is_none() && matches!(write.op, Op::Cache(CacheOp::Delete(_)));
-        if self.registry.are_records_full() || (self.registry.are_records_short() && !deletes) {
+        // The outcome needs room for its record. A shortage does not stop a plain delete.
+        let is_plain_delete =
+            write.guard().is_none() && matches!(write.op, Op::Cache(CacheOp::Delete(_)));
+        if self.registry.are_records_full()
+            || (self.registry.are_records_short() && !is_plain_delete)
+        {
             return Err(Code::StateFull);
         }
 
@@ -357,6 +382,7 @@ impl Machine {
         write: &Command<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
+        // The key must not name the gateway's own session, in which this call is running.
         if write.call.is_some_and(|call| call.session == key) {
             return Err(Code::BadMessage);
         }
@@ -368,6 +394,7 @@ impl Machine {
 
         match applied {
             Applied::Done(Outcome::Refused { code: Code::Busy, .. }) => Ok(Verdict::NotYet),
+            // The session has ended or has forgotten its first call, so the outcome is unknown.
             Applied::Done(Outcome::Refused {
                 code: Code::SessionUnknown | Code::SequenceStale,
                 ..
@@ -375,6 +402,7 @@ impl Machine {
             Applied::Done(outcome @ (Outcome::Done { .. } | Outcome::Refused { .. })) => {
                 Ok(Verdict::Now(outcome))
             }
+            // The session's first call was some other request.
             _ => Err(Code::KeyUsed),
         }
     }

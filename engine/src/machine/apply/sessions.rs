@@ -107,6 +107,7 @@ impl Machine {
             return Applied::Done(Outcome::refused(Code::SessionUnknown));
         };
 
+        // Forget the calls whose replies the client has, in the series that this call belongs to.
         self.registry.save_session(slot);
         if Call::is_in_wait_window(call.sequence) {
             self.forget_answered_separate(slot, call.answered_below, context);
@@ -117,6 +118,7 @@ impl Machine {
             }
         }
 
+        // Answer a repeated call from the session's record.
         match self.registry.recall(slot, call.sequence) {
             CallStatus::New
                 if Call::is_in_wait_window(call.sequence)
@@ -130,17 +132,18 @@ impl Machine {
             CallStatus::Waits => return Applied::Waiting,
         }
 
-        let what = match op(self, slot, context) {
+        // Run the call, and remember its result. If it did nothing, a retry must run it again.
+        let state = match op(self, slot, context) {
             Verdict::Now(outcome) => CallState::Outcome(outcome),
             Verdict::Later(waiter) => CallState::Waiting(waiter),
             Verdict::NotYet => return Applied::Done(Outcome::refused(Code::Busy)),
         };
 
-        let applied = match &what {
+        let applied = match &state {
             CallState::Outcome(outcome) => Applied::Done(outcome.clone()),
             CallState::Waiting(_) => Applied::Waiting,
         };
-        self.registry.remember(slot, call.sequence, what);
+        self.registry.remember(slot, call.sequence, state);
         applied
     }
 
@@ -231,34 +234,37 @@ impl Machine {
     /// so that messages that are requeued together are redelivered in priority order.
     pub(in crate::machine) fn release_owned(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         let steps_for_waiters = context.steps / 2;
-        let mut left = Vec::new();
+        let mut affected = Vec::new();
         while context.steps > steps_for_waiters {
             let Some((number, thing)) = self.registry.first_owned(slot) else { break };
             context.step();
 
             match thing {
+                // The ended session is a gateway that made this call for another owner. The call
+                // ends, but that owner's wait may keep its place.
                 Owned::Waiter(waiter) if self.registry.waiter(waiter).wait.session != slot => {
                     let outcome = Outcome::refused(Code::SessionUnknown);
-                    left.push(self.end_call(waiter, outcome, context));
+                    affected.push(self.end_call(waiter, outcome, context));
                 }
                 Owned::Waiter(waiter) => {
                     let outcome = Outcome::refused(Code::SessionUnknown);
-                    left.push(self.end_wait(waiter, outcome, context));
+                    affected.push(self.end_wait(waiter, outcome, context));
                 }
                 Owned::Grant(grant) => {
                     let lock =
                         self.locks.drop_grant(&mut self.registry, grant, EndReason::Orphaned);
-                    left.push(Resource::Lock(lock));
+                    affected.push(Resource::Lock(lock));
                 }
                 Owned::Message => {
                     let queue = self.queues.orphan(&mut self.registry, number);
-                    left.push(Resource::Queue(queue));
+                    affected.push(Resource::Queue(queue));
                 }
             }
         }
 
+        // Whatever the session still owns is left to a deferred job.
         self.registry.note_ended(slot);
-        self.advance(&left, context);
+        self.advance(&affected, context);
     }
 
     /// Ends every session, oldest first. All waits end before anything is released, so that no

@@ -19,14 +19,18 @@
 //! If a namespace forbids eviction, its entries are protected from eviction at once, even while
 //! they are still in the common pool.
 
+use super::namespaces::Namespace;
 use super::replacement::{put_victim, read_victims};
-use super::{COMMON, Cache};
+use super::{COMMON, Cache, CacheEntry};
 use crate::limits::{CACHE_SCANNED_MAX, EVICTED_KEYS_BYTES_MAX};
 use crate::machine::collections::table::Row as _;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
 use wire::cache::put_key;
 use wire::name;
+
+/// The maximum number of entries that one step of the leader's scan inspects.
+const SCANNED_MAX: usize = 4 * CACHE_SCANNED_MAX;
 
 /// The payload of an `ADOPT` log entry, without the leader's applied index that precedes it.
 pub struct Adoption<'a> {
@@ -82,38 +86,49 @@ impl Cache {
         assert!(pool != COMMON, "only a namespace with a budget adopts");
 
         // Continue at the cursor if it is still valid, and otherwise start at the newest entry.
-        let cursor = self.adoption.filter(|cursor| {
-            let entry = self.entries.get(cursor.slot);
-            let entry = entry.filter(|entry| usize::from(entry.pool) == COMMON);
-            let is_same_scan = cursor.pool == pool && cursor.above == namespace.pooled_above;
-            is_same_scan && entry.is_some_and(|entry| entry.version == cursor.version)
-        });
-        let mut next = cursor.map_or(order.last(), |it| Some(it.slot));
+        let mut next = match self.adoption {
+            Some(cursor) if self.is_cursor_valid(cursor, namespace) => Some(cursor.slot),
+            _ => order.last(),
+        };
 
-        let mut named = Vec::new();
-        for _ in 0..4 * CACHE_SCANNED_MAX {
-            let Some(slot) = next.filter(|_| named.len() < EVICTED_KEYS_BYTES_MAX) else { break };
+        // Scan towards the oldest entry, and list those of the namespace.
+        let mut listed = Vec::new();
+        for _ in 0..SCANNED_MAX {
+            let Some(slot) = next else { break };
+            if listed.len() >= EVICTED_KEYS_BYTES_MAX {
+                break;
+            }
+
             let entry = &self.entries[slot];
             if *name::namespace(entry.key()) == *namespace.name {
                 assert!(entry.version <= namespace.pooled_above, "a newer one is in its pool");
-                put_victim(&mut named, entry);
+                put_victim(&mut listed, entry);
             }
             next = order.before(entry.rank);
         }
 
-        // Without a result nothing is proposed, so the cursor expects the threshold to stay as it
-        // is.
+        // The new threshold is the version of the next entry to scan. At the end of the pool it is
+        // 0, which completes the adoption.
         let version = next.map_or(0, |slot| self.entries[slot].version);
-        let has_result = !named.is_empty() || next.is_none();
-        let above = if has_result { version } else { namespace.pooled_above };
+        let has_result = !listed.is_empty() || next.is_none();
         if has_result {
-            payload.put_u64(above);
+            payload.put_u64(version);
             put_key(payload, &namespace.name);
-            payload.put(&named);
+            payload.put(&listed);
         }
 
+        // Without a result nothing is proposed, so the cursor expects the threshold to stay as it
+        // is.
+        let above = if has_result { version } else { namespace.pooled_above };
         self.adoption = next.map(|slot| AdoptionCursor { pool, above, slot, version });
         true
+    }
+
+    /// True if `cursor` belongs to the present scan for `namespace`, and its entry is unchanged.
+    fn is_cursor_valid(&self, cursor: AdoptionCursor, namespace: &Namespace) -> bool {
+        let is_same_scan = cursor.pool == namespace.pool && cursor.above == namespace.pooled_above;
+        is_same_scan
+            && self.entries.get(cursor.slot).is_some_and(|it| is_unmoved(it, cursor.version))
     }
 
     /// Moves the entries that the leader named into their namespace's pool, unless they were
@@ -123,16 +138,16 @@ impl Cache {
         let Some(namespace) = found.filter(|slot| self.namespaces[*slot].adopts) else { return };
         let pool = self.namespaces[namespace].pool;
 
+        // The list has the newest entry first, so the pool stays in version order.
         for (version, key) in read_victims(adoption.entries) {
-            let found = self.entries.find(key).filter(|slot| {
-                let entry = &self.entries[*slot];
-                entry.version == version && usize::from(entry.pool) == COMMON
-            });
-            if let Some(slot) = found {
+            if let Some(slot) = self.entries.find(key)
+                && is_unmoved(&self.entries[slot], version)
+            {
                 self.move_to_front(slot, pool);
             }
         }
 
+        // Lower the threshold. At 0, the adoption is complete.
         self.save_namespace(namespace);
         let namespace = self.namespaces.row_mut(namespace);
         namespace.pooled_above = namespace.pooled_above.min(adoption.above);
@@ -153,4 +168,9 @@ impl Cache {
         entry.pool = u8::try_from(pool).expect("namespaces are few");
         entry.rank = to.by_version.push_first(slot);
     }
+}
+
+/// True if an entry is still in the common pool, and still has this version.
+fn is_unmoved(entry: &CacheEntry, version: u64) -> bool {
+    entry.version == version && usize::from(entry.pool) == COMMON
 }

@@ -133,6 +133,7 @@ impl Cache {
         }
     }
 
+    /// Reads a namespace's row, and adds the namespace.
     pub(in crate::machine) fn read_namespace(
         &mut self,
         from: &mut RowReader<'_>,
@@ -168,6 +169,7 @@ impl Cache {
     }
 }
 
+/// Writes a namespace's row, without the trailing fields that have their defaults.
 pub(super) fn put_namespace(out: &mut Vec<u8>, namespace: &Namespace) {
     namespace.policy.write(out);
     out.put_u64(namespace.since.0);
@@ -177,15 +179,18 @@ pub(super) fn put_namespace(out: &mut Vec<u8>, namespace: &Namespace) {
 
     // An optional field is also written if a later one is, because a reader finds each field by its
     // position.
-    let has_setter = namespace.setter != Setter::OTHERS || namespace.divisor > 1;
-    if namespace.on_full != OnFull::Evict || namespace.adopts || has_setter {
+    let writes_divisor = namespace.divisor > 1;
+    let writes_setter = namespace.setter != Setter::OTHERS || writes_divisor;
+    let writes_on_full = namespace.on_full != OnFull::Evict || namespace.adopts || writes_setter;
+
+    if writes_on_full {
         out.put(&[namespace.on_full.number(), namespace.adopts.into()]);
     }
-    if has_setter {
+    if writes_setter {
         let Setter(principal) = namespace.setter;
         out.put_u32(principal.0);
     }
-    if namespace.divisor > 1 {
+    if writes_divisor {
         out.put_u32(namespace.divisor);
     }
 }

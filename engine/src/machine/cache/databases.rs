@@ -52,12 +52,14 @@ impl Cache {
         epoch: Option<Epoch>,
         mut keys: impl Iterator<Item = &'k [u8]>,
     ) -> Result<(), Code> {
+        // A request of the present epoch may run during a conversion, so only a hold stops it.
         if let Some(epoch) = epoch {
             self.check_epoch(epoch)?;
             let is_held = !self.holds.is_empty() && keys.any(|key| self.holds.cover(key));
             return if is_held { Err(Code::Busy) } else { Ok(()) };
         }
 
+        // Fast path: no conversion has ever begun, and no key is held.
         if self.epoch == Epoch::FIRST && self.holds.is_empty() {
             return Ok(());
         }
@@ -101,15 +103,17 @@ impl Cache {
         View::Answer { kind: Value::KIND, body }
     }
 
-    fn usage(&self, namespace: &[u8], now: Elapsed) -> Usage {
+    /// The usage of the Redis database whose namespace is `name`. `now` is on the expiry clock.
+    fn usage(&self, name: &[u8], now: Elapsed) -> Usage {
         let mut usage = Usage::default();
-        let found = self.namespaces.find(namespace).map(|slot| &self.namespaces[slot]);
+        let found = self.namespaces.find(name).map(|slot| &self.namespaces[slot]);
         usage.used = found.is_some().into();
 
         // A database without a pool reports the capacity of the pool that its first write would
         // create.
         let Some(namespace) = found.filter(|it| it.pool != COMMON) else {
-            usage.capacity = self.pinned_capacity(&Pool { evicts: false, ..Pool::new(0) }, 0);
+            let future_pool = Pool { evicts: false, ..Pool::new(0) };
+            usage.capacity = self.pinned_capacity(&future_pool, 0);
             return usage;
         };
 

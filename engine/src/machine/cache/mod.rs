@@ -364,6 +364,7 @@ impl Cache {
 
         let Some(slot) = self.entries.find_at(&probe, key) else {
             self.count_read(key, |reads| &reads.misses);
+            // The miss counts for the pool that a new version of the key would go to.
             let pool = &self.pools[self.pool_of(key, u64::MAX)];
             pool.replacement.update_shadow(|shadow| shadow.on_read(&probe, None));
             return View::Refused(Code::KeyUnknown);
@@ -504,10 +505,10 @@ impl Cache {
         let version = registry.issue();
         let pool = self.pool_of(key, version);
 
+        // Before eviction control, a write does not change how an entry is charged.
         let length = key.len() + kept + value.len();
-        let charged = |before: Charge| match registry.rules().eviction_control {
-            true => before.after_write(length),
-            false => before,
+        let next_charge = |before: Charge| {
+            if registry.rules().eviction_control { before.after_write(length) } else { before }
         };
 
         // An overwritten entry is unlinked first, so that linking puts it last in the eviction
@@ -516,18 +517,19 @@ impl Cache {
             Some(slot) => {
                 self.save_entry(slot);
                 let entry = self.entries.row_mut(slot);
-                let charge = charged(entry.charge);
+                let charge = next_charge(entry.charge);
                 self.pools[usize::from(entry.pool)].unlink(registry, slot, entry);
 
                 entry.version = version;
                 entry.charge = charge;
                 entry.deadline = deadline;
                 let resized = entry.set_value(kept, value);
+                // For the eviction policy, an overwrite counts as a read.
                 self.pools[pool].note_read(entry);
                 (slot, entry, resized)
             }
             None => {
-                let charge = charged(Charge::FLAT);
+                let charge = next_charge(Charge::FLAT);
                 let insert =
                     |blocks: &mut Blocks| blocks.insert(key, value, version, deadline, charge);
                 let slot = self.entries.insert_by(probe, insert);
@@ -538,10 +540,14 @@ impl Cache {
         };
 
         let cost = self.pools[pool].link(pool, registry, slot, entry);
+
+        // A reallocation is reported only now, because the compaction that it may cause can move
+        // the entry.
         if let Some(resized) = resized {
             self.entries.rows_mut().on_resized(slot, resized);
         }
 
+        // Overwrites leave gaps in the eviction order. If there are many, close some.
         let Pool { by_version, bytes_max, .. } = &mut self.pools[pool];
         if by_version.is_sparse(*bytes_max) {
             // Merging changes only the entries' `rank`, which snapshots do not store, so
@@ -555,6 +561,7 @@ impl Cache {
             self.changes.note(version, ChangeKind::Written, key);
         }
 
+        // At older feature levels the write evicts by itself. At newer ones the leader does.
         if writes_evict(registry) {
             self.make_room(registry, pool, cost);
         }
@@ -741,6 +748,7 @@ impl Cache {
         }
     }
 
+    /// Removes an entry, and returns its version. `became` is the reason, as watchers see it.
     fn remove_entry(
         &mut self,
         registry: &mut SessionRegistry,
@@ -765,6 +773,7 @@ impl Cache {
             pool.replacement.update_shadow(|shadow| shadow.on_ended(&probe));
         }
 
+        // Record the removal for watchers, and for later `AbsentSince` checks.
         if registry.rules().cache_watches {
             let number = registry.issue();
             self.changes.note(number, became, entry.key());

@@ -152,12 +152,14 @@ impl Cache {
         // Redis database.
         let is_unbudgeted = registry.rules().lending
             && on_full.is_some_and(|it| !evicts(it) || redis::is_database(name));
-        let on_full = on_full.or(found.map(|slot| self.namespaces[slot].on_full));
-        let on_full = on_full.unwrap_or(OnFull::Evict);
+
+        let present_on_full = found.map_or(OnFull::Evict, |slot| self.namespaces[slot].on_full);
+        let on_full = on_full.unwrap_or(present_on_full);
         if let Err(code) = self.validate_policy(name, policy, on_full, found, is_unbudgeted) {
             return Outcome::refused(code);
         }
 
+        // The namespace's row is replaced as a whole.
         let mut before = None;
         if let Some(slot) = found {
             self.save_namespace(slot);
@@ -174,12 +176,20 @@ impl Cache {
 
         // A namespace with the default policy and no pool needs no row.
         if policy != Policy::DEFAULT || pool != COMMON {
-            let unchanged = before.as_ref().filter(|it| it.policy.bytes_max == policy.bytes_max);
-            let divisor = unchanged.map_or(1, |it| it.divisor);
-            let pooled = before.as_ref().filter(|it| it.pool != COMMON);
-            let earlier = pooled.map_or(Setter::NOBODY, |it| it.setter);
-            let setter = earlier.followed_by(setter, registry.level());
+            // A new budget has not been divided by any split.
+            let divisor = match &before {
+                Some(before) if before.policy.bytes_max == policy.bytes_max => before.divisor,
+                _ => 1,
+            };
+            // Only a namespace with a pool has a limit that somebody may have set.
+            let previous_setter = match &before {
+                Some(before) if before.pool != COMMON => before.setter,
+                _ => Setter::NOBODY,
+            };
+            let setter = previous_setter.followed_by(setter, registry.level());
             let reads = before.map(|before| before.reads).unwrap_or_default();
+
+            // Entries with versions up to `pooled_above` may still be in the common pool.
             let adopts = registry.rules().eviction_control && pooled_above > 0;
 
             self.add_namespace(Namespace {
@@ -196,6 +206,7 @@ impl Cache {
             });
         }
 
+        // A namespace's budget is taken from the common pool, so both budgets may have changed.
         self.on_budget_changed(registry, COMMON);
         self.on_budget_changed(registry, pool);
         assert!(self.namespaces.len() <= NAMESPACES_MAX, "namespaces are bounded");
@@ -347,8 +358,11 @@ impl Cache {
     fn size_pools(&mut self) {
         let assignable = self.assignable();
         let assigned = self.assigned();
+
+        // Budgets are doubled while the pools contain entries that a split has moved away.
         let factor: u64 = if self.is_doubled { 2 } else { 1 };
 
+        // The common pool gets what the namespaces' shares leave.
         let mut common = self.bytes_max;
         for (_, namespace) in self.namespaces.iter().filter(|(_, it)| it.pool != COMMON) {
             let share = scale(namespace.policy.bytes_max, assignable.min(assigned), assigned);
@@ -358,6 +372,7 @@ impl Cache {
             let growth_factor = factor.max(namespace.divisor.into());
             let pool = &mut self.pools[namespace.pool];
             if namespace.policy.bytes_max == 0 {
+                // A pool without a budget reserves nothing, and may use all that is assignable.
                 pool.reserved = None;
                 pool.bytes_max = assignable.saturating_mul(growth_factor);
             } else {

@@ -70,14 +70,17 @@ impl Cache {
         range: Range,
         list: List<'_>,
     ) -> Verdict {
-        let fits = list.ops.len() + list.conditions.len() <= APPLY_BYTES_MAX;
-        let Some(ops) = decode_list(list.ops).filter(|_| fits) else {
+        if list.ops.len() + list.conditions.len() > APPLY_BYTES_MAX {
+            return Verdict::Now(Outcome::refused(Code::BadMessage));
+        }
+        let Some(ops) = decode_list(list.ops) else {
             return Verdict::Now(Outcome::refused(Code::BadMessage));
         };
         let Some(conditions) = IfValue::read_all(list.conditions, ops.len()) else {
             return Verdict::Now(Outcome::refused(Code::BadMessage));
         };
 
+        // Every key must be usable now, belong to this shard, and not be owned by a near cache.
         if let Err(code) = self.admit_keys(list.epoch, ops.iter().map(|it| it.key)) {
             return Verdict::refused(code);
         }
@@ -89,6 +92,7 @@ impl Cache {
         }
         assert!(registry.range().is_none_or(|it| it == range), "the registry has the same range");
 
+        // Removals are recorded only from the shard's first `AbsentSince` check on.
         if ops.iter().any(|it| matches!(it.op, Op::AbsentSince(_))) {
             self.removals.start(registry);
         }
@@ -113,13 +117,15 @@ impl Cache {
             // Skip the probes and conditions of the earlier groups.
             let start = results.len();
             let probed = group.iter().zip(&probes[start..]);
-            let passed = conditions.iter().take_while(|it| usize::from(it.index) < start).count();
-            conditions = &conditions[passed..];
+            let skipped = conditions.iter().take_while(|it| usize::from(it.index) < start).count();
+            conditions = &conditions[skipped..];
 
+            // Evaluate the group on drafts, and check that the cache has room for them.
             let mut checked =
                 self.evaluate(registry, probed, conditions, &mut drafts, &mut results);
             if checked.is_ok() {
-                let mut growth = (drafts.len() > 1).then(Growth::default);
+                // A single write needs no running total of the group's growth.
+                let mut growth = if drafts.len() > 1 { Some(Growth::default()) } else { None };
                 checked = self.find_room(registry, &drafts, growth.as_mut());
             }
 
@@ -140,6 +146,8 @@ impl Cache {
         results
     }
 
+    /// Runs an atomic group without storing its writes. Adds a draft for each key to `drafts`, and
+    /// the result of each operation to `results`. Fails with `Conflict` if a check does not hold.
     fn evaluate<'a>(
         &mut self,
         registry: &mut SessionRegistry,
@@ -150,7 +158,8 @@ impl Cache {
     ) -> Result<(), Failure> {
         assert!(drafts.is_empty(), "a group starts from the stored entries");
 
-        let mut outcome = Ok(0);
+        // A conditional operation runs only if the previous one has not failed.
+        let mut previous = Ok(0);
         for (&Keyed { key, op, .. }, &probe) in group {
             // Operations on one key share a draft, so that each sees the effects of the earlier
             // ones.
@@ -162,8 +171,9 @@ impl Cache {
                 }
             };
 
+            // A check refers to the stored entry, not to the draft.
             let cached = drafts[at].found.map(|slot| &self.entries[slot]);
-            let holds = match op {
+            let passes_check = match op {
                 // An absent key has version 0.
                 Op::Check(expected) => expected == cached.map_or(0, |cached| cached.version),
                 Op::AbsentSince(mark) => {
@@ -171,20 +181,22 @@ impl Cache {
                 }
                 _ => true,
             };
-            if !holds {
+            if !passes_check {
                 return Err(Failure::Conflict);
             }
 
-            // A condition names its operation by the index in the whole list.
+            // A condition names its operation by the index in the whole list, which is the number
+            // of results so far.
             let stored = cached.map_or(&[][..], |cached| cached.value());
-            outcome = match conditions {
-                [first, rest @ ..] if usize::from(first.index) == results.len() => {
+            let outcome = match conditions {
+                [condition, rest @ ..] if usize::from(condition.index) == results.len() => {
                     conditions = rest;
-                    drafts[at].entry.apply_if(stored, op, *first, outcome)
+                    drafts[at].entry.apply_if(stored, op, *condition, previous)
                 }
                 _ => drafts[at].apply(stored, op),
             };
             results.push(ops::to_receipt(outcome));
+            previous = outcome;
         }
         Ok(())
     }
@@ -217,8 +229,9 @@ impl Cache {
         draft
     }
 
-    /// Checks that the cache budgets have room for all writes of one atomic group. `earlier` is
-    /// needed for several writes.
+    /// Checks that the cache budgets have room for all writes of one atomic group. `earlier` sums
+    /// their growth, and may be `None` for a single write. A Redis database that has no pool yet is
+    /// given one.
     pub(super) fn find_room(
         &mut self,
         registry: &mut SessionRegistry,
@@ -252,6 +265,7 @@ impl Cache {
         Ok(())
     }
 
+    /// Stores a draft: writes or removes its entry, unless no operation has changed it.
     pub(super) fn store(&mut self, registry: &mut SessionRegistry, draft: &Draft<'_>) {
         let &Draft { key, probe, found, ref entry, is_deleted } = draft;
         assert!(entry.kept == 0 || found.is_some(), "only a stored value can be kept");
@@ -288,10 +302,13 @@ impl Cache {
         Fetch { keys, epoch, hold }: Fetch<'_>,
         at: ReadAt,
     ) -> View<'_> {
-        let admitted = match hold {
-            0 => self.admit_keys(epoch, keys.iter().copied()),
-            _ if self.holds.admit(hold, &keys) => Ok(()),
-            _ => Err(Code::HoldEnded),
+        // A read names either no hold (0), or the caller's hold, which must cover every key.
+        let admitted = if hold == 0 {
+            self.admit_keys(epoch, keys.iter().copied())
+        } else if self.holds.admit(hold, &keys) {
+            Ok(())
+        } else {
+            Err(Code::HoldEnded)
         };
         if let Err(code) = admitted {
             return View::Refused(code);
@@ -301,7 +318,7 @@ impl Cache {
         }
 
         let mut entries = Vec::with_capacity(keys.len());
-        let mut bytes = 0;
+        let mut reply_bytes = 0;
         let probes = self.prefetch_all(keys.iter().copied());
         for (probe, key) in probes.into_iter().zip(keys) {
             let fetched = match self.view_admitted(registry, probe, key, at.clock) {
@@ -312,11 +329,12 @@ impl Cache {
                     Fetched { version, left_ms, value }
                 }
                 View::Refused(Code::KeyUnknown) => Fetched { version: 0, left_ms: 0, value: &[] },
+                // If one key is refused or has to wait, so does the whole read.
                 other => return other,
             };
 
-            bytes += fetched.encoded_bytes();
-            if !entries.is_empty() && bytes > VALUE_BYTES_MAX {
+            reply_bytes += fetched.encoded_bytes();
+            if !entries.is_empty() && reply_bytes > VALUE_BYTES_MAX {
                 break;
             }
             entries.push(fetched);

@@ -176,16 +176,21 @@ impl EntryOrder {
     #[cold]
     pub(super) fn merge_next(&mut self, mut moved: impl FnMut(u32, Rank)) {
         let Some(first) = self.list.first() else { return };
-        let run = if self.live[self.merged as usize] == 0 { first } else { self.merged };
+        let is_cursor_freed = self.live[self.merged as usize] == 0;
+        let run = if is_cursor_freed { first } else { self.merged };
 
-        let next = self.runs[run].links.next();
-        let count = |run: u32| self.live[run as usize].count_ones();
-        let Some(next) = next.filter(|next| count(run) + count(*next) <= RUN) else {
-            self.merged = next.unwrap_or(first);
+        // If there is nothing to merge, only advance the cursor. It wraps around at the last run.
+        let Some(next) = self.runs[run].links.next() else {
+            self.merged = first;
             return;
         };
+        let entries = self.live[run as usize].count_ones() + self.live[next as usize].count_ones();
+        if entries > RUN {
+            self.merged = next;
+            return;
+        }
 
-        // Pack the entries of both runs into the front of the first.
+        // Pack the entries of both runs into the front of `run`.
         let mut place = 0;
         for from in [run, next] {
             let live = self.live[from as usize];
@@ -198,6 +203,8 @@ impl EntryOrder {
         }
         assert!((2..=RUN).contains(&place), "neither run was empty, and both fit in one");
 
+        // Mark the first `place` places as occupied, and free the other run. The cursor stays,
+        // because the following run may fit too.
         self.live[run as usize] = u16::MAX >> (RUN - place);
         self.live[next as usize] = 0;
         self.list.unlink(&mut self.runs, next);

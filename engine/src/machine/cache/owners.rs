@@ -196,7 +196,9 @@ impl Cache {
         registry: &mut SessionRegistry,
         request: &CacheWriteBack<'_>,
     ) -> Outcome {
-        let &CacheWriteBack { mut version, back, key, value, .. } = request;
+        let &CacheWriteBack { version, back: action, key, value, .. } = request;
+
+        // The owner identifies itself by the version of its previous write.
         let found = self.owners.find(key).filter(|slot| self.owners[*slot].version == version);
         let Some(slot) = found else { return Outcome::refused(Code::NotOwner) };
         let ends = self.owners[slot].ends;
@@ -205,22 +207,25 @@ impl Cache {
         // already asked the owner to give the entry up, one period earlier. Leave the current lease
         // in place, because ending it would let other clients use the entry while the owner still
         // does.
-        if back == WriteBackAction::Kept && ends.is_some_and(|ends| !outlasts(registry, ends, 1)) {
+        let keeps_ownership = action == WriteBackAction::Kept;
+        if keeps_ownership && ends.is_some_and(|ends| !outlasts(registry, ends, 1)) {
             return Outcome::refused(Code::NotOwner);
         }
 
-        if back != WriteBackAction::Unchanged {
-            version = match self.put_until(registry, key, value, ends, Precondition::Any) {
+        let mut latest_version = version;
+        if action != WriteBackAction::Unchanged {
+            latest_version = match self.put_until(registry, key, value, ends, Precondition::Any) {
                 Outcome::Done { token } => token,
                 refused => return refused,
             };
-            assert!(version > self.owners[slot].version, "a write-back raises the version");
+            assert!(latest_version > self.owners[slot].version, "a write-back raises the version");
             self.write_backs += 1;
         }
 
+        // The lease ends in any case. An owner that keeps the entry gets a new one.
         let EntryOwner { near_cache, .. } = self.remove_owner(registry, slot);
-        if back == WriteBackAction::Kept {
-            self.lease(registry, key, near_cache, version, ends)
+        if keeps_ownership {
+            self.lease(registry, key, near_cache, latest_version, ends)
         } else {
             UNOWNED
         }

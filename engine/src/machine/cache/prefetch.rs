@@ -60,7 +60,8 @@ impl Cache {
 
     /// Warms the CPU cache for the lookups in `probes`, running each lookup step for all of them
     /// before the next step. The memory loads of one step are independent, so the CPU overlaps
-    /// them.
+    /// them. Each step combines what it has loaded into a meaningless number for `black_box`, so
+    /// that the compiler keeps the loads.
     fn fetch(&self, probes: &[Probe]) {
         // Load the hash buckets.
         black_box(probes.iter().map(|probe| self.entries.touch_bucket(probe)).sum::<usize>());

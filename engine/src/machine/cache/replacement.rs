@@ -276,7 +276,8 @@ impl Pool {
     }
 
     /// Chooses entries to evict until their total cost reaches `wanted` bytes, or the round reaches
-    /// its limits.
+    /// its limits. `is_copied` is true for a key that a near cache has a copy of, and
+    /// `is_protected` for one that must not be evicted.
     fn choose(
         &mut self,
         entries: &EntryTable,
@@ -286,6 +287,7 @@ impl Pool {
         is_protected: impl Fn(&[u8]) -> bool,
         choice: &mut EvictionRound,
     ) {
+        // Tracking starts when the pool first runs out of room.
         if !self.replacement.is_on() {
             let newest = self.by_version.last().map_or(0, |slot| entries[slot].version);
             self.replacement.begin(self.by_version.len(), newest, self.limit);
@@ -303,36 +305,38 @@ impl Pool {
             }
             inspected += 1;
 
+            // The hand pauses after a probe, until near caches have fetched again what they use.
             let awaits_readers = choice.awaits_readers || !choice.probed.is_empty();
-            let rests = awaits_readers && self.replacement.rests(entries);
-            // `freed == 0` lets the scan wrap around only if this round has no victim yet. Victims
-            // stay in the pool until the `EVICT` entry is applied, so a second pass would choose
-            // them again.
-            let Some((slot, is_young)) = self.next_candidate(entries, rests, freed == 0) else {
-                return;
-            };
+            let is_hand_paused = awaits_readers && self.replacement.rests(entries);
+
+            // Victims stay in the pool until the `EVICT` entry is applied, so another lap in this
+            // round would choose them again.
+            let may_begin_lap = freed == 0;
+            let candidate = self.next_candidate(entries, is_hand_paused, may_begin_lap);
+            let Some((slot, is_young)) = candidate else { return };
 
             let entry = &entries[slot];
-            let stays = match is_young {
+            let is_spared = if !is_young {
+                self.hand_spares(entry, is_copied(entry.key()), choice)
+            } else if self.replacement.is_lru {
                 // Under LRU, only the hand evicts.
-                true if self.replacement.is_lru => true,
-                // Keep a recently written entry if it was read or is in a near cache. It joins the
-                // older entries, with its read count reset to 0.
-                true => {
-                    let (reads, _) = self.recency.pass(entry, READS_MAX);
-                    reads > 0 || is_copied(entry.key())
-                }
-                false => self.hand_spares(entry, is_copied(entry.key()), choice),
+                true
+            } else {
+                // Keep a young entry if it was read or is in a near cache. It joins the old
+                // entries, with its read count reset to 0.
+                let (reads, _) = self.recency.pass(entry, READS_MAX);
+                reads > 0 || is_copied(entry.key())
             };
-            if stays || is_protected(entry.key()) {
+            if is_spared || is_protected(entry.key()) {
                 continue;
             }
 
             freed += entry.cost();
             put_victim(&mut choice.victims, entry);
             if is_young {
-                let (place, part) = self.replacement.ghost(&entries.probe(entry.key()));
-                self.replacement.ghosts[place] = part;
+                // Remember the key as a ghost, so that writing it again counts as a read.
+                let (place, fingerprint) = self.replacement.ghost(&entries.probe(entry.key()));
+                self.replacement.ghosts[place] = fingerprint;
             } else {
                 self.replacement.lap.without_victim = 0;
             }
@@ -348,6 +352,9 @@ impl Pool {
         choice: &mut EvictionRound,
     ) -> bool {
         let Replacement { lap, census, .. } = &mut self.replacement;
+
+        // A probe invalidates the copy. The total of the copies decides whether the next lap is
+        // one.
         if is_copied {
             lap.copied_bytes += entry.cost();
             if lap.probes {
@@ -356,7 +363,7 @@ impl Pool {
         }
         let spares_copy = is_copied && lap.spares_copies;
 
-        // S3-FIFO has no census, and decides by the read count.
+        // S3-FIFO has no census, and decides by the read count, which each lap lowers by 1.
         let Some(census) = census else {
             let (reads, is_recent) = self.recency.pass(entry, 1);
             return reads > 0 || spares_copy || (is_recent && lap.spares_recent);
@@ -374,23 +381,29 @@ impl Pool {
     }
 
     /// Returns the slot of the next eviction candidate, and whether it comes from the young
-    /// (recently written) entries.
+    /// (recently written) entries. Advances the young cursor or the hand past the candidate.
     fn next_candidate(
         &mut self,
         entries: &EntryTable,
-        rests: bool,
+        is_hand_paused: bool,
         may_begin_lap: bool,
     ) -> Option<(u32, bool)> {
         let state = &mut self.replacement;
         let first_old =
             self.by_version.first().filter(|slot| entries[*slot].version <= state.last_old_version);
-        let young_bytes_max = match (rests, state.is_lru) {
-            (true, _) => self.limit / EVICT_START_DIVISOR,
-            (false, true) => 0,
-            (false, false) => self.limit / YOUNG,
+
+        // While the hand is paused, young entries must supply all victims, so fewer may stay young.
+        // LRU keeps no entry young.
+        let young_bytes_max = if is_hand_paused {
+            self.limit / EVICT_START_DIVISOR
+        } else if state.is_lru {
+            0
+        } else {
+            self.limit / YOUNG
         };
 
-        // Take the oldest young entry, which counts as old from now on.
+        // If young entries exceed their share, or no entry is old, take the oldest young entry. It
+        // counts as old from now on.
         if state.young_bytes > young_bytes_max || first_old.is_none() {
             let slot = state.young?;
             let entry = &entries[slot];
@@ -402,8 +415,9 @@ impl Pool {
             return Some((slot, true));
         }
 
+        // Otherwise take the entry at the hand. After a lap, it starts again at the oldest entry.
         if state.is_lap_over(entries) {
-            if rests || !may_begin_lap {
+            if is_hand_paused || !may_begin_lap {
                 return None;
             }
             state.hand = first_old;
@@ -463,12 +477,14 @@ impl Cache {
         is_copied: impl Fn(&[u8]) -> bool,
         choice: &mut EvictionRound,
     ) {
+        // Update each pool's limit, and the smallest size that it has had.
         let limits = Vec::from_iter(self.limits().map(|(_, limit)| limit));
         for (pool, limit) in self.pools.iter_mut().zip(limits) {
             pool.limit = limit;
             pool.tolerated = pool.tolerated.min(pool.bytes);
         }
 
+        // List the index of each pool that is nearly full, with the bytes to evict from it.
         let surpluses = self.pools.iter().map(|pool| pool.surplus(pool.limit));
         let surpluses = surpluses.enumerate().filter(|(_, wanted)| *wanted > 0);
         let surpluses: Vec<(usize, u64)> = surpluses.collect();

@@ -124,13 +124,16 @@ impl Shadow {
         (key.number() & (self.one_in - 1) == 0).then(|| key.number())
     }
 
+    /// Simulates a read or a write of a sampled key, and the evictions that it causes.
     fn access(&mut self, key: u64, cost: u64) {
         let before = self.take(key);
         match (self.policy, before) {
+            // LRU uses only the main queue, and puts the key last. So does S3-FIFO with a ghost.
             (Eviction::Lru, _) | (_, Some(ShadowEntry { queue: GHOST, .. })) => {
                 self.push(key, MAIN, cost, 0)
             }
             (_, None) => self.push(key, NEW, cost, 0),
+            // Under S3-FIFO, a cached key keeps its position, and only its read count rises.
             (_, Some(entry)) => {
                 let reads = READS_MAX.min(entry.reads + 1);
                 self.put(key, ShadowEntry { cost, reads, ..entry })

@@ -18,8 +18,6 @@ use wire::message::{CacheChanges, CacheList, CacheRead, CacheRows, CacheState, C
 use wire::{Code, name};
 
 impl Cache {
-    /// Serves a read that covers many entries.
-    // Not inlined, to keep the caller's path for single-key reads fast.
     /// The sequence number of the last change to any cache entry, or 0 if no change is known.
     pub(in crate::machine) fn last_change(&self) -> u64 {
         self.changes.last()
@@ -68,6 +66,7 @@ impl Cache {
         for key in keys {
             let entry = match self.view(registry, self.probe(key), key, at.clock) {
                 View::Entry { version, value } => (version, value),
+                // An absent key has version 0.
                 View::Refused(Code::KeyUnknown) => (0, &[][..]),
                 other => return other,
             };
@@ -88,6 +87,7 @@ impl Cache {
         list: &CacheList<'_>,
         at: ReadAt,
     ) -> View<'static> {
+        // While a committed hold is being applied, the list would miss acknowledged keys.
         if self.holds.is_applying() {
             return View::Refused(Code::Busy);
         }
@@ -129,13 +129,18 @@ impl Cache {
 
         // A watch without a cursor gets no changes, only the cursor from which to continue.
         if watch.cursor > 0 {
-            // Refuse a cursor beyond `end`. This shard never issued it; it may come from another
-            // cluster.
-            let known =
-                self.changes.since(watch.cursor, watch.prefix).filter(|_| watch.cursor <= end);
-            let Some(changes) = known else { return View::Refused(Code::ChangesForgotten) };
+            if watch.cursor > end {
+                // This shard never issued the cursor; it may come from another cluster.
+                return View::Refused(Code::ChangesForgotten);
+            }
+            let Some(changes) = self.changes.since(watch.cursor, watch.prefix) else {
+                return View::Refused(Code::ChangesForgotten);
+            };
 
-            cursor = self.append_watched(registry, changes, watch.prefix, &mut rows).unwrap_or(end);
+            let stopped_at = self.append_watched(registry, changes, watch.prefix, &mut rows);
+            cursor = stopped_at.unwrap_or(end);
+
+            // A watch that may wait is not answered while there is nothing to report.
             if rows.is_empty() && cursor == end && watch.wait_ms > 0 {
                 return View::Quiet;
             }

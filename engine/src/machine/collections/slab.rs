@@ -78,6 +78,7 @@ impl<T> Slab<T> {
                 }
             }
 
+            // Drop the row, and its chunk if this was the chunk's first slot.
             *cell = Cell::Free(NIL);
             self.slots = last;
             self.chunks.truncate(last.div_ceil(CHUNK_ROWS) as usize);

@@ -248,6 +248,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
             walk.exclude(entry.slot);
         }
 
+        // An empty bucket has given up its allocation, so reuse a spare one.
         let bucket = &mut self.buckets[probe.bucket()];
         if bucket.is_empty()
             && let Some(spare) = self.spare.pop()
@@ -388,6 +389,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
             return false;
         }
 
+        // Free the spare buckets and then the others, and keep the rest for the next call.
         let mut buckets = core::mem::take(&mut self.buckets).into_vec();
         while let Some(bucket) = self.spare.pop().or_else(|| buckets.pop()) {
             slice.spend_freed(bucket.allocation_size());

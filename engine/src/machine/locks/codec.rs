@@ -75,6 +75,7 @@ impl Locks {
         self.locks.begin_walk();
     }
 
+    /// Writes as many locks to the snapshot in progress as the work budget `slice` allows.
     pub(in crate::machine) fn walk(
         &mut self,
         registry: &SessionRegistry,
@@ -82,11 +83,13 @@ impl Locks {
         out: &mut Vec<u8>,
     ) -> SliceProgress {
         loop {
+            // Finish the lock that the previous iteration or call has begun.
             let progress = self.continue_lock(registry, slice, out);
             if progress == SliceProgress::More {
                 return SliceProgress::More;
             }
 
+            // Begin the next lock.
             let before = out.len();
             let rows = match self.locks.advance_walk() {
                 WalkStep::End => return SliceProgress::Done,
@@ -124,7 +127,8 @@ impl Locks {
         self.open = Some(PartialLock { lock, next, saved, at: 0 });
     }
 
-    /// Continues writing a partly written lock to the snapshot, if there is one.
+    /// Continues writing a partly written lock to the snapshot, if there is one. Returns `Done` if
+    /// the caller may begin the next lock, and `More` if the work budget is used up.
     fn continue_lock(
         &mut self,
         registry: &SessionRegistry,
@@ -147,18 +151,18 @@ impl Locks {
             }
         }
 
-        // If the lock has changed, the rest of its row was saved.
+        // If the lock has changed, the rest of its row was saved. Otherwise `rest` is empty.
         let rest = &open.saved[open.at..];
-        let bytes = rest.len().min(slice.bytes);
-        out.put(&rest[..bytes]);
-        open.at += bytes;
-        if bytes < rest.len() {
+        let length = rest.len().min(slice.bytes);
+        out.put(&rest[..length]);
+        open.at += length;
+        if length < rest.len() {
             return SliceProgress::More;
         }
 
         self.open = None;
         self.locks.set_open(None);
-        let has_budget = slice.spend(0, bytes);
+        let has_budget = slice.spend(0, length);
         if has_budget { SliceProgress::Done } else { SliceProgress::More }
     }
 
@@ -171,12 +175,15 @@ impl Locks {
         }
     }
 
+    /// Encodes and saves whatever the snapshot in progress has yet to write of a lock.
     #[cold]
     fn save_for_snapshot(&mut self, registry: &SessionRegistry, slot: u32) {
         let level = self.walk_level;
 
         // Of a partly written lock, only the grants that are not written yet are saved.
-        if let Some(open) = self.open.as_mut().filter(|open| open.lock == slot) {
+        if let Some(open) = &mut self.open
+            && open.lock == slot
+        {
             let mut rest = Vec::new();
             while let Some(grant) = open.next {
                 let grant = &self.grants[grant];
@@ -187,6 +194,8 @@ impl Locks {
             if !rest.is_empty() {
                 open.saved = rest.into_boxed_slice();
             }
+
+            // The snapshot no longer depends on the table's row.
             self.locks.set_open(None);
             return;
         }
@@ -243,17 +252,21 @@ impl Locks {
         from: &mut RowReader<'_>,
     ) -> Result<(), Corrupt> {
         let session = registry.read_owner(from.session()?)?;
-        let transaction = match from.version > VERSION_OUTBOX {
-            true => Transaction::read(from)?,
-            false => Transaction::NONE,
-        };
+
+        // Transactions are stored from the version after `VERSION_OUTBOX` on.
+        let has_transaction = from.version > VERSION_OUTBOX;
+        let transaction =
+            if has_transaction { Transaction::read(from)? } else { Transaction::NONE };
         let owner = Owner { session, transaction };
 
         let fence = from.u64()?;
         let count = from.u32()?;
         let deadline = from.time()?;
-        let lacks_count = count == 0 && from.version < VERSION_CLAIMS;
-        if fence == 0 || lacks_count || self.grant_of(lock, owner).is_some() {
+
+        // A count of 0 marks a provisional grant, which older versions do not have. An owner has at
+        // most one grant of a lock.
+        let is_count_invalid = count == 0 && from.version < VERSION_CLAIMS;
+        if fence == 0 || is_count_invalid || self.grant_of(lock, owner).is_some() {
             return Err(Corrupt::Malformed);
         }
 
@@ -271,6 +284,8 @@ impl Locks {
 
         let slot = self.grants.insert(grant);
         self.link_grant(registry, slot);
+
+        // If the session has ended, a deferred job must release the grant.
         registry.note_if_ended(session);
         Ok(())
     }
@@ -353,24 +368,25 @@ fn put_lock_header(out: &mut Vec<u8>, lock: &Lock, level: Level) {
     put_count(out, lock.grants.len());
 }
 
+/// Writes a lock's permits, value and minimum hold, after the flags that say which of them it has.
 fn put_extras(out: &mut Vec<u8>, lock: &Lock) {
     let extras = lock.extras.as_deref();
-    let written = extras.filter(|extras| !extras.value.is_empty());
+    let with_value = extras.filter(|extras| !extras.value.is_empty());
     let closed = extras.and_then(|extras| extras.closed);
     let permits = lock.permits().permits;
 
-    let flag = |is: bool, flag| if is { flag } else { 0 };
+    let flag_if = |is_set: bool, flag| if is_set { flag } else { 0 };
     out.put_u8(
-        flag(permits > 0, PERMITS)
-            | flag(written.is_some(), VALUE)
-            | flag(closed.is_some(), CLOSED),
+        flag_if(permits > 0, PERMITS)
+            | flag_if(with_value.is_some(), VALUE)
+            | flag_if(closed.is_some(), CLOSED),
     );
 
     if permits > 0 {
         out.put_u32(permits);
     }
-    if let Some(LockExtras { value, written, .. }) = written {
-        out.put_u64(*written);
+    if let Some(LockExtras { value, written: fence, .. }) = with_value {
+        out.put_u64(*fence);
         put_bytes(out, value);
     }
     if let Some(Closed { until, fence }) = closed {

@@ -22,6 +22,7 @@ use wire::message::{LockConvert, LockMode};
 use wire::{Code, Detail};
 
 impl Locks {
+    /// Converts the caller's grant to the requested mode. Only an upgrade may have to wait.
     pub(super) fn convert(
         &mut self,
         registry: &mut SessionRegistry,
@@ -54,6 +55,7 @@ impl Locks {
             return Verdict::Now(Outcome::Done { token: fence });
         }
 
+        // The request is an upgrade. The only holder gets it at once.
         if self.has_single_grant(lock) {
             let outcome = self.upgrade(registry, lock, owner);
             if registry.rules().lock_fixes {
@@ -64,10 +66,10 @@ impl Locks {
             return Verdict::Now(outcome);
         }
 
+        // Refuse if another holder is already waiting to upgrade, because each would wait for the
+        // other to release. Such a wait is first in the waitlist.
         let first = registry.first_in(&self.locks[lock].waitlist);
         let upgrader = first.filter(|first| matches!(first.wait.ask, WaitRequest::Upgrade { .. }));
-        // Refuse if another holder is already waiting to upgrade, because each would wait for the
-        // other to release.
         if let Some(other) = upgrader.map(owner_of) {
             let members = [owner, other].map(|it| member_of(registry, it, name));
             registry.note_deadlock(&Detail::cycle(members.into()));
@@ -78,6 +80,7 @@ impl Locks {
             return Verdict::Now(self.refusal(registry, lock, Code::LockHeld));
         }
 
+        // Wait for the other holders to release the lock.
         let ask = WaitRequest::Upgrade { transaction: owner.transaction };
         let note = self.grants[slot].note().to_vec();
         let deadline = context.now + millis(wait_ms);

@@ -95,7 +95,8 @@ impl Locks {
     }
 
     /// Finds the shortest deadlock cycle through a transaction. Each returned wait is blocked by
-    /// the owner of the next wait.
+    /// the owner of the next wait. Each holder that is visited takes 1 from `budget`, and the
+    /// search gives up with `None` when that runs out.
     fn find_cycle(
         &self,
         registry: &SessionRegistry,
@@ -230,24 +231,28 @@ impl Locks {
         }
 
         let lock = lock_of(registry, wait);
-        let own = owner_of(registry.waiter(wait));
+        let waiting_owner = owner_of(registry.waiter(wait));
         let grants = &self.locks[lock].grants;
+
+        // Paging needs the grant index, which omits a lock with at most `FEW_GRANTS` grants.
         let slots: Vec<u32> = if grants.len() <= most.max(FEW_GRANTS) {
             grants.iter(&self.grants).collect()
         } else {
             // Continue after the cursor, and wrap around to the lock's first owner.
             let first = (lock, (0, 0));
             let last = (lock, (u32::MAX, u64::MAX));
-            let behind = self.grant_index.range((Excluded((lock, *cursor)), Included(last)));
-            let before = self.grant_index.range(first..=(lock, *cursor));
-            let slots: Vec<u32> = behind.chain(before).map(|(_, slot)| *slot).take(most).collect();
+            let after_cursor = self.grant_index.range((Excluded((lock, *cursor)), Included(last)));
+            let up_to_cursor = self.grant_index.range(first..=(lock, *cursor));
+            let slots: Vec<u32> =
+                after_cursor.chain(up_to_cursor).map(|(_, slot)| *slot).take(most).collect();
             *cursor = slots.last().map_or(*cursor, |slot| self.grants[*slot].owner().key());
             slots
         };
 
+        // An owner that waits to upgrade is a holder too, but does not block itself.
         let holders =
             slots.iter().map(|slot| (self.grants[*slot].owner(), self.grants[*slot].fence()));
-        holders.filter(|(owner, _)| !owner.is(own)).collect()
+        holders.filter(|(holder, _)| !holder.is(waiting_owner)).collect()
     }
 }
 

@@ -43,12 +43,14 @@ impl Locks {
         context: &mut ApplyContext<'_>,
     ) -> LockLookup {
         loop {
+            // Four things may be due: the end of a grant, of the first wait or of a minimum hold
+            // time, and serving a waiter that an earlier entry has deferred.
             let row = &self.locks[lock];
             let expired = self.first_expired_grant(registry, lock);
             let is_wait_over = registry.first_is_over(&row.waitlist, context.now);
-            let opens = self.opens_at(lock).is_some_and(|until| until <= context.now);
+            let is_hold_over = self.opens_at(lock).is_some_and(|until| until <= context.now);
             let has_work =
-                expired.is_some() || is_wait_over || row.waitlist.unserved() != 0 || opens;
+                expired.is_some() || is_wait_over || is_hold_over || row.waitlist.unserved() != 0;
             if !has_work {
                 return LockLookup::Held(lock);
             }
@@ -56,18 +58,20 @@ impl Locks {
                 return LockLookup::Unfinished(lock);
             }
 
-            if opens {
+            if is_hold_over {
                 context.step();
                 self.open(registry, lock);
             }
             if let Some(grant) = expired {
                 context.step();
-                let lapses = self.grants[grant].deadline <= context.now;
-                let end = if lapses { EndReason::Lapsed } else { EndReason::Orphaned };
+                // A grant expires with its lease or with its session.
+                let is_lease_over = self.grants[grant].deadline <= context.now;
+                let end = if is_lease_over { EndReason::Lapsed } else { EndReason::Orphaned };
                 self.drop_grant(registry, grant, end);
             }
 
-            // `advance` removes the lock's row if it is no longer used.
+            // `advance` ends or serves the first waits, and removes the lock's row if it is no
+            // longer used.
             self.advance(registry, lock, context);
             if self.locks.find(name) != Some(lock) {
                 return LockLookup::Free;

@@ -24,6 +24,7 @@ struct Recipient {
 }
 
 impl Locks {
+    /// Ends the caller's exclusive grant, and grants the lock to the waiter that the caller names.
     pub(super) fn hand_over(
         &mut self,
         registry: &mut SessionRegistry,
@@ -37,6 +38,7 @@ impl Locks {
             Err(code) => return registry.refused_under(call.session, fence, code),
         };
 
+        // Make every check before the grant ends, so that a refused caller keeps the lock.
         let Grant { lock, count, .. } = self.grants[slot];
         if let Some(code) = refusal_unless_exclusive(self.locks[lock].mode) {
             return Outcome::refused(code);
@@ -49,10 +51,13 @@ impl Locks {
             return Outcome::refused(Code::NotWaiting);
         };
 
+        // Unlike `drop_grant`, `take_grant` does not close the lock for a minimum hold time.
         context.step();
         self.take_grant(registry, slot, EndReason::HandedOver);
         assert!(self.locks[lock].grants.is_empty(), "it was held by nobody else");
         self.serve(registry, lock, waiter, owner, claim, context);
+
+        // The other waiters may be able to share the lock with the recipient.
         self.advance(registry, lock, context);
         Outcome::Done { token: 0 }
     }

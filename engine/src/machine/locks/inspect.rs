@@ -19,20 +19,21 @@ impl Locks {
     pub(in crate::machine) fn verify(&self, registry: &SessionRegistry, census: &mut Census) {
         let mut grants = 0;
         for (slot, lock) in self.locks.iter() {
-            let next = self.admitted(registry, slot);
-            registry.verify_waitlist(&lock.waitlist, Resource::Lock(slot), next, census);
+            // The ticket of the first waiter if it can be served now, and otherwise 0.
+            let servable = self.admitted(registry, slot);
+            registry.verify_waitlist(&lock.waitlist, Resource::Lock(slot), servable, census);
 
-            let free = next == 0 && lock.grants.is_empty();
-            assert!(!free || lock.has_retained_state(), "a free lock has no record");
+            let is_free = servable == 0 && lock.grants.is_empty();
+            assert!(!is_free || lock.has_retained_state(), "a free lock has no record");
             let is_exclusive = lock.mode == LockMode::Exclusive;
             assert!(!is_exclusive || lock.grants.len() < 2, "an exclusive grant is the only grant");
 
             if let Some(extras) = &lock.extras {
-                let closed = extras.closed.is_some();
-                census.timers += usize::from(closed);
-                let permits = lock.permits() != Permits::default();
-                assert!(lock.has_retained_state() || permits, "empty extras are freed");
-                assert!(!closed || lock.grants.is_empty(), "a closed lock is not held");
+                let is_closed = extras.closed.is_some();
+                census.timers += usize::from(is_closed);
+                let has_permits = lock.permits() != Permits::default();
+                assert!(lock.has_retained_state() || has_permits, "empty extras are freed");
+                assert!(!is_closed || lock.grants.is_empty(), "a closed lock is not held");
             }
 
             grants += self.verify_grants(registry, slot, lock, census);
@@ -50,8 +51,8 @@ impl Locks {
         assert!(self.suspects.is_empty(), "an entry checks all its suspects");
 
         let grant_counts = self.locks.iter().map(|(_, lock)| lock.grants.len());
-        let grant_index: usize = grant_counts.filter(|grants| *grants > FEW_GRANTS).sum();
-        assert_eq!(self.grant_index.len(), grant_index, "only locks with many grants are indexed");
+        let indexed: usize = grant_counts.filter(|count| *count > FEW_GRANTS).sum();
+        assert_eq!(self.grant_index.len(), indexed, "only locks with many grants are indexed");
     }
 
     /// Checks the grants of the lock in `slot`, and returns their number.

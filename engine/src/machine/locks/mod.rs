@@ -247,6 +247,7 @@ impl Locks {
         }
     }
 
+    /// Grants a lock, adds the call to the lock's waitlist, or refuses the call.
     fn acquire(
         &mut self,
         registry: &mut SessionRegistry,
@@ -263,7 +264,8 @@ impl Locks {
         let transaction = Transaction { id: acquire.transaction, begun_ms: acquire.begun_ms };
         let owner = Owner { session: call.session, transaction };
 
-        // Bring the lock up to date first, because timers may be late.
+        // Bring the lock up to date first: timers may be late, and the latest acquire sets a
+        // semaphore's total number of permits.
         self.end_own_lease(registry, name, owner, context);
         if mode == LockMode::Counted {
             self.set_permits(registry, name, permits, context);
@@ -271,10 +273,12 @@ impl Locks {
         let probe = self.locks.probe(name);
         let lookup = self.find_and_expire(registry, &probe, name, context);
 
+        // Grants and waits share one limit.
         let claims = self.grants.len() + registry.lock_waiters() as usize;
-        let has_too_many = claims >= self.claims_max && registry.rules().bounded_work;
-        let is_state_full = has_too_many || registry.shortage.has(Shortage::LOCKS);
+        let is_at_limit = claims >= self.claims_max && registry.rules().bounded_work;
+        let is_state_full = is_at_limit || registry.shortage.has(Shortage::LOCKS);
 
+        // A lock without a row is free.
         let Some(lock) = lookup.lock() else {
             if self.locks.len() >= self.locks_max || is_state_full {
                 return Verdict::Now(Outcome::refused(Code::StateFull));
@@ -298,11 +302,14 @@ impl Locks {
 
         if wait_ms == 0 {
             return match lookup {
+                // The lock may turn out to be free once all its overdue grants and waits have
+                // ended.
                 LockLookup::Unfinished(_) => Verdict::NotYet,
                 _ => Verdict::Now(self.refusal(registry, lock, Code::LockHeld)),
             };
         }
 
+        // The caller accepts `ahead_max` waiters before it, so a list with one more is too long.
         let waiters_max = self.waiters_max.min((ahead_max as usize).saturating_add(1));
         if self.locks[lock].waitlist.len() >= waiters_max || registry.is_at_wait_limit(owner) {
             return Verdict::Now(Outcome::refused(Code::WaitersFull));
@@ -373,10 +380,10 @@ impl Locks {
         }
 
         assert!(count > 0, "a claimed grant counts at least one acquire");
-        let left = count - 1;
-        if left > 0 {
+        let acquires_left = count - 1;
+        if acquires_left > 0 {
             self.save_lock(registry, lock);
-            self.grants[slot].count = left;
+            self.grants[slot].count = acquires_left;
         } else {
             let lock = self.drop_grant(registry, slot, EndReason::Released);
             self.advance(registry, lock, context);
@@ -496,11 +503,17 @@ impl Locks {
         if let Some(code) = permits::reentry_refusal(held, weight, &claim) {
             return Outcome::refused(code);
         }
+
+        // Refuse a shared holder that asks for the exclusive mode, because it would wait for
+        // itself. An acquire that would overflow the count is refused in the same way.
         if !held.covers(claim.mode) || count == u32::MAX {
-            let converts = owner.transaction != Transaction::NONE;
-            let code = if converts { Code::HeldShared } else { Code::LockHeld };
+            let is_transaction = owner.transaction != Transaction::NONE;
+            let code = if is_transaction { Code::HeldShared } else { Code::LockHeld };
             return self.refusal(registry, lock, code);
         }
+
+        // The owner's waiting upgrade will change the mode and fence that this caller would rely
+        // on.
         if self.upgrades(registry, lock, owner) {
             return Outcome::refused(Code::HeldAgain);
         }
@@ -508,7 +521,7 @@ impl Locks {
         self.save_lock(registry, lock);
         let grant = &mut self.grants[slot];
         let now = registry.clock();
-        let is_claim = !grant.is_claimed();
+        let was_provisional = !grant.is_claimed();
         grant.count += 1;
         grant.hold_until(held_until(claim.hold_min_ms, now));
 
@@ -518,7 +531,7 @@ impl Locks {
         // If this acquire claims a provisional grant (one made between two polls), `before` was
         // only the time limit for claiming it, so the requested lease replaces it. For a re-entrant
         // acquire, the longer lease applies.
-        let deadline = if is_claim { requested } else { requested.max(before) };
+        let deadline = if was_provisional { requested } else { requested.max(before) };
         if deadline != before {
             grant.deadline = deadline;
             registry.disarm(before, fence);
@@ -633,6 +646,7 @@ impl Locks {
                 break;
             }
 
+            // A waiter that does not ask for a new grant is a holder that waits to upgrade.
             let owner = owner_of(row);
             let WaitRequest::Lock { claim, .. } = row.wait.ask else {
                 let outcome = self.upgrade(registry, lock, owner);
@@ -640,6 +654,7 @@ impl Locks {
                 continue;
             };
 
+            // Refuse a waiter that asks for more permits than the semaphore now has in total.
             if !self.locks[lock].has_enough(&claim) {
                 let outcome = Outcome::refused(Code::WeightTooLarge);
                 registry.end_wait(self.waitlist(lock), waiter, outcome, context);
@@ -648,6 +663,8 @@ impl Locks {
 
             self.serve(registry, lock, waiter, owner, claim, context);
         }
+
+        // If the step budget ran out, a deferred job serves the remaining waiters.
         self.update_unserved(registry, lock);
 
         let row = &self.locks[lock];
@@ -717,6 +734,8 @@ impl Locks {
                 Some(code) => Outcome::refused(code),
                 None => {
                     let grant = self.grant_of(lock, owner).expect("it was just granted");
+                    // A wait that is between two polls has no caller. Its next poll raises the
+                    // count.
                     match registry.provisional_until(waiter) {
                         Some(until) => self.await_claim(registry, grant, until),
                         None => self.grant_again(registry, grant, claim),

@@ -27,6 +27,7 @@ impl Locks {
             return View::Refused(Code::SessionUnknown);
         };
 
+        // If the watcher has lost the lock, refuse the read. A revoked grant adds the reason.
         let lock = self.locks.find(name);
         let held = self.numbered_grant(registry, name, session, fence);
         let Some((lock, grant)) = lock.zip(held) else {
@@ -40,13 +41,18 @@ impl Locks {
         // Do not count the holder's own pending upgrade as a waiter. If there is one, it is first
         // in the waitlist.
         let upgrades = self.upgrades(registry, lock, self.grants[grant].owner());
-        let own = usize::from(upgrades);
+        let own_waits = usize::from(upgrades);
         let waitlist = &self.locks[lock].waitlist;
-        assert!(waitlist.len() >= own, "the upgrade is in the waitlist");
-        let waiters = count(waitlist.len() - own);
+        assert!(waitlist.len() >= own_waits, "the upgrade is in the waitlist");
+        let waiters = count(waitlist.len() - own_waits);
+        if waiters < waiters_min {
+            return View::Quiet;
+        }
 
-        let next = registry.waitlist_slots(waitlist).nth(own);
-        let Some(next) = next.filter(|_| waiters >= waiters_min) else { return View::Quiet };
+        // The notice describes the first of the other waiters.
+        let Some(next) = registry.waitlist_slots(waitlist).nth(own_waits) else {
+            return View::Quiet;
+        };
         let next = registry.waiter(next);
 
         let since_ms = since_ms(next.wait.since, at.clock);

@@ -21,6 +21,7 @@ use wire::message::LockResume;
 const RESUMED: &[u8] = b"its owner resumed it under another fence";
 
 impl Locks {
+    /// Moves a grant from the client's previous session to the calling one, under a new fence.
     pub(super) fn resume(
         &mut self,
         registry: &mut SessionRegistry,
@@ -32,6 +33,7 @@ impl Locks {
         let transaction = Transaction { id: transaction, begun_ms };
         let owner = Owner { session: call.session, transaction };
 
+        // The previous session must still be live, and hold the grant.
         let from = registry.find_session(SessionId(resume.from));
         let Some(from) = from.filter(|from| !registry.is_session_over(*from, registry.clock()))
         else {
@@ -45,10 +47,13 @@ impl Locks {
         let Grant { lock, weight, .. } = self.grants[slot];
         let held_until = self.grants[slot].held_until();
         assert!(self.grants[slot].session() == from, "the named session holds the grant");
+
+        // An owner has at most one grant of a lock.
         if self.grant_of(lock, owner).is_some() {
             return Outcome::refused(Code::HeldAgain);
         }
 
+        // End the old grant without serving any waiter, so that nobody gets the lock in between.
         context.step();
         self.take_grant(registry, slot, EndReason::Resumed);
         registry.note_revoked(from, fence, RESUMED);
@@ -62,6 +67,8 @@ impl Locks {
         let slot = self.grants.insert(grant);
         self.link_grant(registry, slot);
 
+        // Answer the new owner's own waits for this lock. Those for other locks may now be in a
+        // deadlock cycle.
         if registry.session_waits(owner.session) {
             self.grant_other_waits(registry, lock, owner, context);
             self.suspect(registry, owner);

@@ -93,6 +93,8 @@ impl Locks {
         let now = registry.clock();
         let shortened = |until: Elapsed| until.saturating_sub(outage).max(now);
 
+        // Shorten the holds of the present grants. `hold_until` can only extend one, so it is
+        // reset.
         let held = self.grants.iter().filter(|(_, grant)| grant.held_until() > now);
         for slot in Vec::from_iter(held.map(|(slot, _)| slot)) {
             self.save_lock(registry, self.grants[slot].lock);
@@ -102,6 +104,7 @@ impl Locks {
             grant.hold_until(until);
         }
 
+        // Shorten the holds that ended grants have left. Reopening and closing moves the timer.
         let closed =
             self.locks.iter().filter_map(|(lock, row)| Some((lock, row.extras.as_ref()?.closed?)));
         let running = closed.filter(|(_, closed)| closed.until > now);

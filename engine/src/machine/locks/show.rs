@@ -55,6 +55,9 @@ impl Locks {
         let Some(lock_slot) = self.locks.find(name) else { return state_answer(&FREE) };
         let lock = &self.locks[lock_slot];
         let Lock { mode, grants, waitlist, extras, .. } = lock;
+
+        // Whenever a change is overdue, the read waits for the log entry that makes it. Here that
+        // is serving a waiter or reopening the lock, and below it is ending a grant or a wait.
         if waitlist.unserved() > 0 || self.opens_at(lock_slot).is_some_and(|opens| opens <= now) {
             return View::Due;
         }
@@ -158,15 +161,15 @@ impl Locks {
             Row { name: &lock.name, holders, waiters, party }.write(&mut rows);
         }
 
-        // Only a full page has a cursor.
+        // Only a full page has a cursor, which is the number of its last object.
         let cursor = owned.get(OWNED_ROWS_MAX - 1).map_or(0, |(number, _)| *number);
         let mut body = Vec::new();
         LockRows { cursor, anew: 0, rows: &rows }.encode(&mut body);
         View::Answer { kind: LockRows::KIND, body }
     }
 
-    /// Builds the listing row for the lock in `slot`, if the slot is in use and the lock matches
-    /// the request's filters.
+    /// Builds the listing row for `slot`, if the slot is in use and matches the request's filters.
+    /// The slot is a waiter's if waits are listed, and otherwise a lock's.
     fn row_at<'a>(
         &'a self,
         registry: &'a SessionRegistry,
@@ -196,6 +199,7 @@ impl Locks {
             }
         };
 
+        // An `owner` of 0 matches any owner.
         let is_wanted = lock.name.starts_with(list.prefix)
             && !registry.is_foreign_row(&lock.name)
             && (list.owner == 0 || list.owner == party.owner)

@@ -19,6 +19,7 @@ use wire::locks::history::EndReason;
 use wire::message::LockTake;
 
 impl Locks {
+    /// Revokes a grant, or reopens a closed lock. Returns the fence of the grant concerned.
     pub(super) fn take(
         &mut self,
         registry: &mut SessionRegistry,
@@ -34,6 +35,7 @@ impl Locks {
             LockLookup::Free => return Verdict::Now(Outcome::refused(Code::NotHolder)),
         };
 
+        // Without such a grant, the request may still reopen a closed lock.
         let Some(slot) = self.shown_grant(registry, lock, fence) else {
             return Verdict::Now(self.reopen(registry, lock, call.session, take, context));
         };
@@ -44,6 +46,7 @@ impl Locks {
         registry.note_revoked(session, fence, reason);
         registry.note_forced(name, fence, Some(session), call.session, reason);
 
+        // Forget the minimum hold time first, or dropping the grant would close the lock.
         context.step();
         if ends_minimum_hold(registry) {
             self.save_lock(registry, lock);

@@ -120,6 +120,8 @@ impl Meta {
             return Err(Refusal::new(Code::SettingInvalid, text));
         }
 
+        // Refuse a split that takes each shard's cache below the minimum, unless it is below
+        // already.
         let has_cache =
             |shards: u32| self.settings.cache_total_bytes / u64::from(shards) >= CACHE_BYTES_MIN;
         if has_cache(count) && !has_cache(shards) {
@@ -129,6 +131,7 @@ impl Meta {
             return Err(Refusal::new(Code::SettingInvalid, text));
         }
 
+        // A node without a profile cannot be given replicas yet.
         if let Some(node) = self.members().find(|node| self.profile(*node).is_none()) {
             let text = format!("node {node} is still being added. Start it, or remove it");
             return Err(Refusal::new(Code::ChangeInProgress, text));
@@ -142,33 +145,34 @@ impl Meta {
     /// # Errors
     /// The reason why one of the changes is refused. None of them is made then.
     pub fn check_configure(&self, changes: &[u8]) -> Result<Configured, Refusal> {
-        let before = self.placement_or_busy()?;
+        let old_placement = self.placement_or_busy()?;
         let changes = Change::decode_all(changes).map_err(|_| {
             Refusal::new(Code::BadMessage, "a setting is malformed, or unknown to this node".into())
         })?;
 
+        // Apply the changes to copies. Each concerns either the Redis layout or a setting.
         let old = &self.settings;
         let mut new = self.settings.clone();
         let mut resp_layout = self.resp_layout.clone();
         for change in &changes {
-            let is_handled = self.change_resp_layout(&mut resp_layout, change)?;
-            if is_handled {
-                continue;
+            let is_layout_change = self.change_resp_layout(&mut resp_layout, change)?;
+            if !is_layout_change {
+                set(&mut new, change, self.target_shards().into())
+                    .map_err(|text| Refusal::new(Code::SettingInvalid, text))?;
             }
-            let set = set(&mut new, change, self.target_shards().into());
-            set.map_err(|text| Refusal::new(Code::SettingInvalid, text))?;
         }
         assert_eq!(new.version, old.version, "only applying a change sets the version");
 
-        let mut placement = before.to_vec();
+        // Only two settings affect the placement.
+        let mut placement = old_placement.to_vec();
         if new.replicas != old.replicas || new.leader_zone != old.leader_zone {
             self.check_not_splitting("a change of replicas or leader-zone")?;
             self.check_zones(&new)?;
-            placement = placement::rebalance(before, &self.candidates(), &new);
+            placement = placement::rebalance(old_placement, &self.candidates(), &new);
         }
 
         let configured = Configured { settings: new, placement, resp_layout };
-        self.check_cache(before, &configured)?;
+        self.check_cache(old_placement, &configured)?;
         Ok(configured)
     }
 
@@ -218,15 +222,15 @@ impl Meta {
         let wanted = new.replicas as usize;
         let zone = &new.leader_zone;
         let voting = || nodes.iter().filter(|(_, profile)| profile.is_voting);
-        let count = voting().count();
+        let voters = voting().count();
         let zones = placement::zone_count(&nodes);
 
         let grows = new.replicas > self.settings.replicas;
         let is_new_zone = !zone.is_empty() && *zone != self.settings.leader_zone;
 
-        let text = if grows && count < wanted {
+        let text = if grows && voters < wanted {
             format!(
-                "{wanted} replicas need {wanted} voting nodes, and the cluster has {count}. Add nodes first"
+                "{wanted} replicas need {wanted} voting nodes, and the cluster has {voters}. Add nodes first"
             )
         } else if grows && !placement::survives_a_zone(&nodes, wanted) {
             format!(
@@ -285,11 +289,11 @@ pub fn sum_by_node(placement: &[Replicas], of_shard: impl Fn(u32) -> u64) -> BTr
 /// Changes one setting, if the new value is in range.
 fn set(settings: &mut Settings, change: &Change, shards: u64) -> Result<(), String> {
     let name = change.name();
-    let limit = |value: u64, most: usize| {
+    let checked_limit = |value: u64, most: usize| {
         let valid = u32::try_from(value).ok().filter(|it| (1..=most).contains(&(*it as usize)));
         valid.ok_or_else(|| format!("{name} must be from 1 to {most}; got {value}"))
     };
-    let cache = |total: u64| match total / shards {
+    let checked_cache_total = |total: u64| match total / shards {
         CACHE_BYTES_MIN..=CACHE_BYTES_MAX => Ok(total),
         bytes => Err(format!(
             "{name} must give each of the {shards} shards from 1MiB to 1TiB; it gives {bytes} bytes"
@@ -297,13 +301,18 @@ fn set(settings: &mut Settings, change: &Change, shards: u64) -> Result<(), Stri
     };
 
     match change {
-        Change::CacheTotal(bytes) => settings.cache_total_bytes = cache(*bytes)?,
+        Change::CacheTotal(bytes) => settings.cache_total_bytes = checked_cache_total(*bytes)?,
+        // This size is for each shard.
         Change::CacheSize(bytes) => {
-            settings.cache_total_bytes = cache(bytes.saturating_mul(shards))?;
+            settings.cache_total_bytes = checked_cache_total(bytes.saturating_mul(shards))?;
         }
-        Change::LocksMax(value) => settings.locks_max = limit(*value, LOCKS_SETTING_MAX)?,
-        Change::QueuesMax(value) => settings.queues_max = limit(*value, QUEUES_SETTING_MAX)?,
-        Change::WaitersMax(value) => settings.waiters_max = limit(*value, WAITERS_SETTING_MAX)?,
+        Change::LocksMax(value) => settings.locks_max = checked_limit(*value, LOCKS_SETTING_MAX)?,
+        Change::QueuesMax(value) => {
+            settings.queues_max = checked_limit(*value, QUEUES_SETTING_MAX)?
+        }
+        Change::WaitersMax(value) => {
+            settings.waiters_max = checked_limit(*value, WAITERS_SETTING_MAX)?
+        }
         Change::Replicas(value) => {
             let valid = REPLICAS.into_iter().find(|it| u64::from(*it) == *value);
             settings.replicas =

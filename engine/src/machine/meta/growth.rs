@@ -158,6 +158,8 @@ impl Meta {
             return None;
         }
 
+        // Start with the placement that lower levels compute, so that no replica moves. There is
+        // one group for each shard, and one for the meta shard.
         let layout = Layout::new(self.shards, 0)?;
         let placement =
             placement::place(self.groups(), &members, settings.replicas as usize, self.level);
@@ -225,6 +227,7 @@ impl Meta {
     pub(super) fn write_growth(&self, out: &mut Vec<u8>) {
         self.settings.encode(out);
         let Some(Growth { layout, target, pause_at, profiles, placement }) = &self.growth else {
+            // A layout base of 0 marks that nothing follows.
             out.put_u32(0);
             return;
         };
@@ -299,24 +302,33 @@ fn take_layout(from: &mut Reader<'_>) -> Option<Layout> {
     Layout::new(from.u32().ok()?, from.u32().ok()?)
 }
 
+/// Reads the layout, profiles and placement that follow the layout's `base` in a snapshot. The
+/// caller reads `pause_at`.
 fn take_growth(base: u32, from: &mut Reader<'_>) -> Option<Growth> {
     let layout = Layout::new(base, from.u32().ok()?)?;
     let target = from.u32().ok()?;
+    let profile_count = from.u32().ok()?;
     let profiles: BTreeMap<_, _> =
-        (0..from.u32().ok()?).map(|_| take_profile(from)).collect::<Option<_>>()?;
+        (0..profile_count).map(|_| take_profile(from)).collect::<Option<_>>()?;
 
-    // The placement refers to a node by its position among the profiles.
+    // There is one group for the meta shard, and one for each of the `target` data shards.
     let ids: Vec<_> = profiles.keys().copied().collect();
-    let node = |from: &mut Reader<'_>| ids.get(usize::from(from.u16().ok()?)).copied();
-    let group = |_| {
-        let preferred = node(from)?;
-        let mut list = || (0..from.u8().ok()?).map(|_| node(from)).collect::<Option<Vec<_>>>();
-        let nodes = list()?;
-        let observers = list()?;
-        nodes.contains(&preferred).then_some(Replicas { nodes, observers, preferred })
-    };
-    let placement = (0..=target).map(group).collect::<Option<_>>()?;
+    let placement = (0..=target).map(|_| take_replicas(&ids, from)).collect::<Option<_>>()?;
 
     let is_valid = layout.leads_to(Layout::new(target, 0)?);
     is_valid.then_some(Growth { layout, target, pause_at: 0, profiles, placement })
+}
+
+/// Reads one group's placement, which refers to each node by its position in `ids`.
+fn take_replicas(ids: &[NodeId], from: &mut Reader<'_>) -> Option<Replicas> {
+    let take_node = |from: &mut Reader<'_>| ids.get(usize::from(from.u16().ok()?)).copied();
+    let take_nodes = |from: &mut Reader<'_>| -> Option<Vec<NodeId>> {
+        let count = from.u8().ok()?;
+        (0..count).map(|_| take_node(from)).collect()
+    };
+
+    let preferred = take_node(from)?;
+    let nodes = take_nodes(from)?;
+    let observers = take_nodes(from)?;
+    nodes.contains(&preferred).then_some(Replicas { nodes, observers, preferred })
 }

@@ -76,9 +76,6 @@ impl Meta {
         state: &mut RespLayout,
         change: &Change,
     ) -> Result<bool, Refusal> {
-        let overtaken =
-            || Err(Refusal::new(Code::VersionMismatch, "the conversion is at another step".into()));
-
         match *change {
             Change::RespLayout(_) | Change::RespEpoch(_) | Change::RespRefusal(_)
                 if !self.level.rules().layouts =>
@@ -90,6 +87,7 @@ impl Meta {
                 );
                 return Err(Refusal::new(Code::SettingInvalid, text));
             }
+            // An operator asks for a layout.
             Change::RespLayout(wanted) => {
                 if wanted != state.wanted {
                     self.check_not_splitting("a change of resp-layout")?;
@@ -97,18 +95,25 @@ impl Meta {
                 state.wanted = wanted;
                 state.refusal = String::new();
             }
+            // A server repeats the step that is recorded already.
             Change::RespEpoch(epoch) if epoch == state.epoch => {}
-            // A server that has missed the withdrawal of a request must not begin the conversion.
+            // A server takes the next step. It must not begin a conversion that is no longer
+            // wanted.
             Change::RespEpoch(epoch) if state.epoch.leads_to(epoch) && !state.is_settled() => {
                 state.epoch = epoch
             }
+            // A server refuses a conversion while the databases are served, which withdraws the
+            // request.
             Change::RespRefusal(ref why) if state.epoch.is_serving() => {
                 if !state.is_settled() {
                     state.wanted = state.epoch.layout();
                     state.refusal = why.clone();
                 }
             }
-            Change::RespEpoch(_) | Change::RespRefusal(_) => return overtaken(),
+            Change::RespEpoch(_) | Change::RespRefusal(_) => {
+                let text = "the conversion is at another step";
+                return Err(Refusal::new(Code::VersionMismatch, text.into()));
+            }
             _ => return Ok(false),
         }
 

@@ -55,6 +55,7 @@ impl Archive {
     /// Adds an encoded change, which must be newer than all earlier ones.
     #[inline]
     pub(super) fn add(&mut self, key: &[u8], change: &[u8]) {
+        // Find the range that contains the key, or begin one.
         let key = sort_key(key, 0);
         let at = self.ranges.partition_point(|range| range.high < key);
         let Some(range) = self.ranges.get_mut(at).filter(|range| range.low <= key) else {
@@ -67,6 +68,7 @@ impl Archive {
             return;
         }
 
+        // The range is full, so it discards its older half.
         assert!(change.len() <= RANGE_BYTES_MAX / 2, "a key has its limit");
         range.forget_down_to(RANGE_BYTES_MAX / 2);
         range.changes.extend_from_slice(change);
@@ -119,26 +121,27 @@ impl Archive {
     /// prefix is at most one byte longer than the prefix that they share.
     #[cold]
     fn join_if_siblings(&mut self, at: usize) {
-        let Some([left, right]) = at.checked_sub(1).and_then(|first| self.ranges.get(first..=at))
-        else {
-            return;
-        };
+        let Some(previous) = at.checked_sub(1) else { return };
+        let Some([left, right]) = self.ranges.get(previous..=at) else { return };
 
-        let length = common(left.low, right.high);
-        let is_sibling =
-            |range: &KeyRange| range.forgotten > 0 && common(range.low, range.high) <= length + 1;
-        if !is_sibling(left) || !is_sibling(right) {
+        let shared_length = common(left.low, right.high);
+        let is_busy_sibling = |range: &KeyRange| {
+            range.forgotten > 0 && common(range.low, range.high) <= shared_length + 1
+        };
+        if !is_busy_sibling(left) || !is_busy_sibling(right) {
             return;
         }
 
-        let prefix = &bytes_of(left.low)[..length];
         // Choose how wide the merged range is. If the common prefix ends inside an identifier
         // (`log/17`, `log/18`), cover the whole prefix, because `log/19` is likely to follow. If it
         // ends at a separator (`log/1`, `log/2`), cover only the two ranges, to leave out unrelated
         // keys such as `log/level`.
-        match prefix.last().is_some_and(u8::is_ascii_alphanumeric) {
-            true => self.join_prefix(prefix),
-            false => self.join(left.low, right.high),
+        let prefix = &bytes_of(left.low)[..shared_length];
+        let ends_in_identifier = prefix.last().is_some_and(u8::is_ascii_alphanumeric);
+        if ends_in_identifier {
+            self.join_prefix(prefix);
+        } else {
+            self.join(left.low, right.high);
         }
     }
 

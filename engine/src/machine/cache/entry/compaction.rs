@@ -175,27 +175,34 @@ impl Blocks {
     /// the entry's `spilled` key and value. The other is the `EntryChunk` that contains the entry,
     /// which moves when the sweep reaches the chunk's first entry.
     fn sweep_step(&mut self, sweep: &mut Sweep) -> u64 {
+        // Find the chunk's next entry. If it has none, skip to the next chunk, for a nominal cost.
         let number = sweep.slot / CHUNK;
-        let from = sweep.slot % CHUNK;
-        let ahead = self.chunks[number].taken >> from;
-        if ahead == 0 {
+        let offset = sweep.slot % CHUNK;
+        let taken_ahead = self.chunks[number].taken >> offset;
+        if taken_ahead == 0 {
             sweep.slot = (number + 1) * CHUNK;
             return 1;
         }
 
-        let slot = sweep.slot + ahead.trailing_zeros() as usize;
+        let slot = sweep.slot + taken_ahead.trailing_zeros() as usize;
         sweep.slot = slot + 1;
         let slot = u32::try_from(slot).expect("slots have 32 bits");
 
+        // Inspecting an entry costs one CPU cache line.
         let size = self[slot].size();
         let mut work = BLOCK_ALIGN as u64;
-        if from == 0 && sweep.moves(Class::of_block(size)) {
+
+        let is_first_in_chunk = offset == 0;
+        if is_first_in_chunk && sweep.moves(Class::of_block(size)) {
+            // A chunk that is packed already may stay so, even if no further ones may be packed.
             let taken = self.chunks[number].taken;
             let may_pack = sweep.packs || self.packed[size].contains(&number);
-            self.move_chunk(number, size, may_pack && taken.count_zeros() >= PACKED_FROM);
+            let packs = may_pack && taken.count_zeros() >= PACKED_FROM;
+            self.move_chunk(number, size, packs);
             work += u64::from(taken.count_ones()) * (size * BLOCK_ALIGN) as u64;
         }
 
+        // Copy a separately allocated key and value to new memory, which frees the old.
         if let Some(spilled) = &mut self[slot].spilled
             && sweep.moves(Class::of_spilled(spilled.len()))
         {

@@ -338,6 +338,7 @@ impl Blocks {
         deadline: Elapsed,
         charge: Charge,
     ) -> u32 {
+        // The block has the size that the entry is charged for, or else the smallest that fits.
         let length = key.len() + value.len();
         let size = charge.size().unwrap_or_else(|| size_for(length));
         self.on_allocated(Class::of_block(size));
@@ -392,6 +393,8 @@ impl Blocks {
         }
     }
 
+    /// Provides a chunk with a free block of this size, and returns its index. It is called when no
+    /// such chunk is open.
     fn open_chunk(&mut self, size: usize) -> usize {
         // Prefer expanding a compacted chunk back to full size over adding a chunk, so that slot
         // numbers stay bounded.
@@ -409,17 +412,19 @@ impl Blocks {
         };
         assert!(self.chunks[number].blocks.is_none(), "an unused chunk has no blocks");
 
-        let sizes: [fn() -> _; INLINE_CAPACITIES.len()] = [
+        // Each block size is a type of its own, and so has its own allocating function.
+        let allocators: [fn() -> _; INLINE_CAPACITIES.len()] = [
             free_blocks::<{ INLINE_CAPACITIES[0] }>,
             free_blocks::<{ INLINE_CAPACITIES[1] }>,
             free_blocks::<{ INLINE_CAPACITIES[2] }>,
             free_blocks::<{ INLINE_CAPACITIES[3] }>,
         ];
-        self.chunks[number].blocks = Some(sizes[size]());
+        self.chunks[number].blocks = Some(allocators[size]());
         self.open[size].insert(number);
         number
     }
 
+    /// Frees an entry's block, and its chunk if that becomes empty.
     pub(super) fn remove(&mut self, slot: u32) {
         let entry = &mut self[slot];
         let size = entry.size();
@@ -428,6 +433,7 @@ impl Blocks {
         }
         self.idle.on_freed(Class::of_block(size));
 
+        // A chunk that was full is open again.
         let number = slot as usize / CHUNK;
         let chunk = &mut self.chunks[number];
         if chunk.taken == u64::MAX {

@@ -117,8 +117,9 @@ impl Cache {
         registry: &mut SessionRegistry,
         request: &CacheHold<'_>,
     ) -> Verdict {
-        let &CacheHold { call, epoch, hold, step, name, ops } = request;
-        if redis::database_of(name).is_none() || (step != HoldStep::Stage && !ops.is_empty()) {
+        let &CacheHold { call, epoch, hold: id, step, name, ops } = request;
+        let has_stray_ops = step != HoldStep::Stage && !ops.is_empty();
+        if redis::database_of(name).is_none() || has_stray_ops {
             return Verdict::Now(Outcome::refused(Code::BadMessage));
         }
         if let Err(code) = self.check_epoch(redis::Epoch(epoch)) {
@@ -130,8 +131,9 @@ impl Cache {
             return self.begin_hold(registry, session, name);
         }
 
+        // Any other step needs the caller's own hold, which must not be committed yet.
         let is_own = |Hold { head, .. }: &Hold| {
-            head.id == hold && head.session == session && head.covers(name) && !head.is_committed
+            head.id == id && head.session == session && head.covers(name) && !head.is_committed
         };
         let Some(at) = self.holds.all.iter().position(is_own) else {
             return Verdict::refused(Code::HoldEnded);
@@ -143,6 +145,7 @@ impl Cache {
 
         match step {
             HoldStep::Stage if !ops.is_empty() => return self.stage(registry, at, ops),
+            // Staging nothing only renews the hold. `Begin` was handled above.
             HoldStep::Begin | HoldStep::Stage => {}
             HoldStep::Commit => {
                 head.is_committed = true;
@@ -152,7 +155,7 @@ impl Cache {
                 self.holds.all.remove(at);
             }
         }
-        results([hold])
+        results([id])
     }
 
     fn begin_hold(
@@ -180,6 +183,8 @@ impl Cache {
         results([id])
     }
 
+    /// Adds a list of writes to the hold at index `at`. Each write's result is 1 if its key exists
+    /// now, and otherwise 0.
     fn stage(&mut self, registry: &mut SessionRegistry, at: usize, list: &[u8]) -> Verdict {
         // Only writes whose effect does not depend on the stored value can be staged.
         let may_stage = |keyed: &Keyed<'_>| {
@@ -193,6 +198,8 @@ impl Cache {
         if self.holds.bytes() + list.len() > STAGED_BYTES_MAX {
             return Verdict::refused(Code::TooLarge);
         }
+
+        // A near cache that owns one of the keys must give it up first.
         if ops.iter().any(|it| self.owner_of(it.key).is_some()) {
             return Verdict::NotYet;
         }
@@ -216,7 +223,8 @@ impl Cache {
     /// Ends the holds that have timed out, and applies the next writes of those that are committed.
     #[inline(never)]
     pub(in crate::machine) fn advance_holds(&mut self, registry: &mut SessionRegistry) {
-        let mut bytes = 0;
+        // Apply a bounded number of lists, oldest hold first. Later ticks apply the rest.
+        let mut applied_bytes = 0;
         for _ in 0..STAGED_LISTS_PER_ENTRY_MAX {
             let mut committed = self.holds.all.iter_mut().filter(|it| it.head.is_committed);
             let Some(hold) = committed.find(|it| !it.lists.is_empty()) else { break };
@@ -228,12 +236,13 @@ impl Cache {
                 self.store(registry, &draft);
             }
 
-            bytes += list.len();
-            if bytes >= STAGED_BYTES_PER_ENTRY_MAX {
+            applied_bytes += list.len();
+            if applied_bytes >= STAGED_BYTES_PER_ENTRY_MAX {
                 break;
             }
         }
 
+        // A committed hold lasts until its writes are applied, and any other until it times out.
         let now = registry.clock();
         self.holds.all.retain(|hold| {
             if hold.head.is_committed { !hold.lists.is_empty() } else { hold.head.until > now }
