@@ -36,19 +36,22 @@ pub(super) fn choose(
         let (_, profile) = nodes[*node];
         !home.is_empty() && profile.zone == home
     };
-    let eligible = |voters: &Vec<usize>| {
-        let has_home = voters.iter().any(is_home);
-        voters.iter().copied().filter(|node| !has_home || is_home(node)).collect::<Vec<_>>()
+    let eligible_among = |group_voters: &Vec<usize>| -> Vec<usize> {
+        let has_home = group_voters.iter().any(is_home);
+        group_voters.iter().copied().filter(|node| !has_home || is_home(node)).collect()
     };
-    let eligible: Vec<_> = voters.iter().map(eligible).collect();
+    let eligible: Vec<_> = voters.iter().map(eligible_among).collect();
 
-    let kept = |(eligible, before): (&Vec<usize>, &NodeId)| {
-        let was_leader = |node: &usize| id_of(&nodes[*node]) == *before;
-        eligible.iter().copied().find(was_leader).unwrap_or(eligible[0])
+    // Start with each group's previous leader, or with its first eligible voter if the previous
+    // leader is no longer eligible.
+    let initial_leader = |(choices, previous): (&Vec<usize>, &NodeId)| {
+        let was_leader = |node: &usize| id_of(&nodes[*node]) == *previous;
+        choices.iter().copied().find(was_leader).unwrap_or(choices[0])
     };
-    let mut leaders: Vec<_> = eligible.iter().zip(before).map(kept).collect();
+    let mut leaders: Vec<_> = eligible.iter().zip(before).map(initial_leader).collect();
 
-    // Balance only the data shards' leaders, because the meta group causes almost no load.
+    // Balance only the data shards' leaders, because the meta group causes almost no load. Shard
+    // `n` is group `n + 1`, and `led` lists the shards that each engine leads.
     let mut loads = Loads::new(nodes);
     let mut led = alloc::vec![BTreeSet::new(); loads.engines()];
     for (shard, leader) in leaders[1..].iter().enumerate() {
@@ -57,6 +60,7 @@ pub(super) fn choose(
         loads.add(engine);
     }
 
+    // The searches share `floors`, their record of the engines that are not worth a visit.
     let mut floors = alloc::vec![Cost::default(); loads.engines()];
     loads.balance(|loads, engine| relieve(engine, &eligible[1..], &mut led, &mut floors, loads));
 
@@ -104,7 +108,10 @@ fn search(
     floors: &mut [Cost],
     loads: &Loads,
 ) -> Option<Vec<Transfer>> {
+    // A chain improves the balance if its last engine gains less cost than `start` saves.
     let saved = loads.last_cost(start);
+
+    // Maps each visited engine to the transfer that reached it.
     let mut reached = BTreeMap::new();
     let mut queue = VecDeque::from([start]);
     while let Some(from) = queue.pop_front() {
@@ -116,6 +123,7 @@ fn search(
 
                 let last = Transfer { shard, from, to };
                 if loads.next_cost(to) < saved {
+                    // Follow the transfers back to `start`.
                     let previous = |transfer: &Transfer| reached.get(&transfer.from).copied();
                     return Some(core::iter::successors(Some(last), previous).collect());
                 }

@@ -92,9 +92,10 @@ impl Loads {
     /// `relieve` must move one shard off the given engine if that improves the balance, and return
     /// whether it did.
     pub fn balance(&mut self, mut relieve: impl FnMut(&mut Loads, usize) -> bool) {
-        let mut has_moved = true;
-        while has_moved {
-            has_moved = false;
+        // A move may make room for an engine that could not be relieved earlier in the same round.
+        // So repeat the rounds until one moves nothing.
+        loop {
+            let mut has_moved = false;
             let loaded = (0..self.engines()).filter(|engine| self.of_engine[*engine] > 0);
             let mut donors: alloc::collections::BinaryHeap<_> =
                 loaded.map(|engine| (self.last_cost(engine), engine)).collect();
@@ -113,6 +114,10 @@ impl Loads {
                     has_moved = true;
                     donors.push((self.last_cost(engine), engine));
                 }
+            }
+
+            if !has_moved {
+                return;
             }
         }
     }

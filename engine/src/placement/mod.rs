@@ -67,8 +67,8 @@ pub fn rebalance(
     let replicas = settings.replicas as usize;
     let home = settings.leader_zone.as_str();
 
-    // List each group's preferred leader first, because `spread` drops the first replica in a list
-    // last.
+    // List each group's preferred leader first, because `spread` prefers to keep the first replica
+    // of a list. From here on, a node is identified by its index in `voting`.
     let voters_of = |group: &Replicas| {
         let others = group.nodes.iter().filter(|id| **id != group.preferred);
         indexes(&voting, core::iter::once(&group.preferred).chain(others))
@@ -81,12 +81,14 @@ pub fn rebalance(
     let preferred: Vec<_> = before.iter().map(|group| group.preferred).collect();
     let leaders = leaders::choose(&voting, &voters, &preferred, home);
 
-    let replicas_of = |(voters, leader): (&Vec<usize>, usize)| {
-        let mut nodes: Vec<_> = voters.iter().map(|at| id_of(&voting[*at])).collect();
-        nodes.sort_unstable();
-        Replicas { nodes, observers: Vec::new(), preferred: id_of(&voting[leader]) }
+    let replicas_of = |(group_voters, leader): (&Vec<usize>, usize)| {
+        let mut ids: Vec<_> = group_voters.iter().map(|at| id_of(&voting[*at])).collect();
+        ids.sort_unstable();
+        Replicas { nodes: ids, observers: Vec::new(), preferred: id_of(&voting[leader]) }
     };
     let mut after: Vec<_> = voters.iter().zip(leaders).map(replicas_of).collect();
+
+    // Group 0, the meta group, has no observers.
     place_observers(&before[1..], &observing, &mut after[1..]);
     after
 }

@@ -36,19 +36,21 @@ pub fn redirect(
     let is_up = |node: &NodeId| !blocked.down.contains(node);
 
     // A down node that has no voting replica yet is a target to replace.
-    let (mut chosen, targets): (Vec<NodeId>, Vec<NodeId>) =
+    let (mut chosen, down_targets): (Vec<NodeId>, Vec<NodeId>) =
         before.nodes.iter().copied().partition(|it| is_up(it) || blocked.voters.contains(it));
-    for target in targets {
-        let voters_min = META_VOTERS_MIN.max(settings.replicas as usize);
-        let has_enough = blocked.group == GroupId::META
+    let voters_min = META_VOTERS_MIN.max(settings.replicas as usize);
+    for target in down_targets {
+        let may_drop_target = blocked.group == GroupId::META
             && chosen.iter().copied().filter(is_up).count() >= voters_min;
         match substitute(placement, nodes, &chosen, blocked) {
             Some(node) => chosen.push(node),
-            None if has_enough => {}
+            None if may_drop_target => {}
             None => chosen.push(target),
         }
     }
-    if before.nodes.iter().all(|node| chosen.contains(node)) {
+
+    let is_unchanged = before.nodes.iter().all(|node| chosen.contains(node));
+    if is_unchanged {
         return None;
     }
 
@@ -72,6 +74,7 @@ fn substitute(
     chosen: &[NodeId],
     blocked: &Blocked,
 ) -> Option<NodeId> {
+    // A node's load is its number of voters in data shards. Group 0 is the meta group.
     let mut loads = BTreeMap::<NodeId, u32>::new();
     for node in placement.iter().skip(1).flat_map(|group| &group.nodes) {
         *loads.entry(*node).or_default() += 1;
@@ -89,9 +92,10 @@ fn substitute(
 
     let zones: Vec<&str> = chosen.iter().filter_map(|node| zone_of(nodes, *node)).collect();
     let best = free.min_by_key(|(id, profile)| {
-        let in_zone = zones.iter().filter(|zone| **zone == profile.zone.as_str()).count();
-        let load = loads.get(id).copied().unwrap_or(0) / profile.engines.max(1);
-        (in_zone, !blocked.voters.contains(id), load)
+        let replicas_in_zone = zones.iter().filter(|zone| **zone == profile.zone.as_str()).count();
+        let load_per_engine = loads.get(id).copied().unwrap_or(0) / profile.engines.max(1);
+        let lacks_data = !blocked.voters.contains(id);
+        (replicas_in_zone, lacks_data, load_per_engine)
     });
     best.map(|(id, _)| *id)
 }

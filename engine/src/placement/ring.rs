@@ -59,6 +59,7 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
     let replication = replication.min(nodes.len());
     let load_max = bound(groups as usize * replication, nodes.len());
 
+    // The numbers of replicas and of leaderships of each node, by its position in `nodes`.
     let mut load = alloc::vec![0usize; nodes.len()];
     let mut leads = alloc::vec![0usize; nodes.len()];
     let mut placed = Vec::with_capacity(groups as usize);
@@ -71,6 +72,7 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
         let preferred = chosen.iter().copied().min_by_key(|node| leads[*node]);
         let preferred = preferred.expect("a group has at least one replica");
         assert!(chosen.contains(&preferred), "the preferred leader has a replica");
+
         // The meta group has almost no load, so it does not count when leaders are balanced across
         // nodes.
         if group != GroupId::META.0 {
@@ -85,6 +87,7 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
         });
     }
 
+    // The meta group's additional voters come last, so that they affect no shard's placement.
     let voters = meta_voters(level, nodes.len(), replication).min(nodes.len());
     widen(&mut placed[GroupId::META.0 as usize], voters, &ring, &nodes);
     assert_eq!(placed[GroupId::META.0 as usize].nodes.len(), voters, "the ring has all nodes");

@@ -146,21 +146,25 @@ impl<'a> Rules<'a> {
         let saved = loads.last_cost(engine);
 
         for _ in 0..hosted[engine].len() {
-            // A shard that cannot move goes to the back of the queue, so that the next call tries
-            // the untried shards first.
             let Some(shard) = hosted[engine].pop_front() else { break };
+
+            // Take the replica off its node, and look for an engine on which it costs less.
             shards[shard].retain(|node| *node != from);
-            let to = self.cheapest(shard, &shards[shard], loads, |it| loads.next_cost(it) < saved);
+            let is_cheaper = |other_engine| loads.next_cost(other_engine) < saved;
+            let Some(to) = self.cheapest(shard, &shards[shard], loads, is_cheaper) else {
+                // The replica stays. Its shard goes to the back of the queue, so that the next call
+                // tries the untried shards first.
+                shards[shard].push(from);
+                hosted[loads.engine(from, shard)].push_back(shard);
+                continue;
+            };
 
-            let node = to.unwrap_or(from);
-            shards[shard].push(node);
-            hosted[loads.engine(node, shard)].push_back(shard);
-
-            if to.is_some() {
-                loads.remove(engine);
-                loads.add(loads.engine(node, shard));
-                return true;
-            }
+            let to_engine = loads.engine(to, shard);
+            shards[shard].push(to);
+            hosted[to_engine].push_back(shard);
+            loads.remove(engine);
+            loads.add(to_engine);
+            return true;
         }
         false
     }

@@ -97,6 +97,8 @@ pub fn merge(
     each: &mut dyn FnMut(&[u8]),
 ) -> Result<Merged, Corrupt> {
     let newest = newest_of(group, config, survivors)?;
+
+    // The meta group has no message bodies, so there is nothing to merge.
     if group == GroupId::META {
         let level = Meta::restore(state_of(&survivors[newest])?)?.level();
         return Ok(Merged { newest, level, ..Merged::default() });
@@ -105,13 +107,18 @@ pub fn merge(
     let machine = Machine::of_survivor(config, state_of(&survivors[newest])?)?;
     let mut merged = Merged { newest, level: machine.level(), ..Merged::default() };
     let mut donors = None;
+
+    // For each page, the slots whose bodies no survivor has, in ascending order.
     let mut missing = BTreeMap::<u64, Vec<usize>>::new();
     for page in machine.pages() {
         let usage = machine.bodies().usage(page).expect("it is in use");
-        let mut read = |from: usize| {
-            BodyPage::from_file_of((survivors[from].group, page), &load(from, page)?).ok()
+        let mut read_copy = |survivor: usize| {
+            let file = load(survivor, page)?;
+            BodyPage::from_file_of((survivors[survivor].group, page), &file).ok()
         };
-        let own = read(newest).unwrap_or_default();
+
+        // An unreadable file counts as a page without bodies.
+        let own = read_copy(newest).unwrap_or_default();
 
         // The donors are opened, and their copies read, only for a page that lacks a body.
         let mut copies = Vec::new();
@@ -120,7 +127,7 @@ pub fn merge(
                 donors = Some(open_donors(config, survivors, newest, &machine)?);
             }
             for donor in donors.iter().flatten() {
-                copies.push((donor, read(donor.position)));
+                copies.push((donor, read_copy(donor.position)));
             }
         }
 
@@ -143,9 +150,10 @@ pub fn merge(
         }
     }
 
-    merged.lost = machine.bodiless(|at| {
+    let has_body = |at: BodyAt| {
         missing.get(&at.page()).is_none_or(|places| places.binary_search(&at.place()).is_err())
-    });
+    };
+    merged.lost = machine.bodiless(has_body);
     merged.incomplete = missing.into_keys().collect();
     Ok(merged)
 }

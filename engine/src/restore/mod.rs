@@ -11,7 +11,7 @@ use crate::engine::machine_config;
 use crate::ids::{ClusterId, GroupId};
 use crate::level::Level;
 use crate::machine::meta::{Meta, Node};
-use crate::machine::{self, BodyPage, Corrupt, LostMessages, Machine, PageUse, Times};
+use crate::machine::{self, BodyAt, BodyPage, Corrupt, LostMessages, Machine, PageUse, Times};
 use crate::raft::Configuration;
 use crate::secret::Secret;
 use alloc::collections::BTreeMap;
@@ -62,8 +62,10 @@ impl Source {
     /// [`Corrupt`], which says what is wrong with the bytes.
     pub fn of(head: &Head, meta: &[u8]) -> Result<Source, Corrupt> {
         let meta = Meta::restore(Restoration::state(meta).ok_or(Corrupt::NoSnapshot)?)?;
-        known(meta.level())?;
+        check_level(meta.level())?;
 
+        // If the meta state names no cluster yet, only the header has the number of shards.
+        // Otherwise both must be of the same cluster.
         let bootstrap_shards = match meta.cluster() {
             ClusterId::NONE => head.shards,
             cluster if cluster.0 == head.cluster => meta.bootstrap_shards(),
@@ -71,6 +73,7 @@ impl Source {
         };
         let layout = Layout::with_count(bootstrap_shards, head.shards).ok_or(Corrupt::Malformed)?;
 
+        // If the settings have no total, each shard still has its budget from the bootstrap.
         let cache_total_bytes = match meta.settings().cache_total_bytes {
             0 => head.cache_bytes_max.saturating_mul(bootstrap_shards.into()),
             total => total,
@@ -162,6 +165,7 @@ impl Restoration {
             return Err(Corrupt::Malformed);
         }
 
+        // The new snapshot begins with a Raft configuration whose only voter is the new node.
         let mut snapshot = Vec::new();
         let voter = (self.node.node, self.node.incarnation);
         Configuration::of_voters([voter].into_iter()).encode(&mut snapshot);
@@ -174,20 +178,22 @@ impl Restoration {
         };
 
         let Source { bootstrap_shards, bootstrap_cache_bytes, .. } = self.source;
-        let origin = machine_config(self.from, bootstrap_cache_bytes, self.secret);
-        let mut machine = Machine::from_backup(origin, self.machine(), self.times, state)?;
-        known(machine.level())?;
+        let old_config = machine_config(self.from, bootstrap_cache_bytes, self.secret);
+        let mut machine = Machine::from_backup(old_config, self.machine(), self.times, state)?;
+        check_level(machine.level())?;
 
+        // Narrow the old shard's state to the names of the new shard.
         let initial_range = Range { shard: shard % bootstrap_shards, modulus: bootstrap_shards };
         machine.become_shard(initial_range, Range { shard, modulus: self.shards })?;
 
         // A message whose body is not in the backup is removed, and reported as lost.
-        let lost = machine
-            .remove_bodiless(|at| carried.0.get(&at.page()).is_some_and(|it| it.has(at.place())));
+        let is_in_backup =
+            |at: BodyAt| carried.0.get(&at.page()).is_some_and(|usage| usage.has(at.place()));
+        let lost = machine.remove_bodiless(is_in_backup);
         machine.snapshot_whole(&mut snapshot);
 
-        let used = |page| Some((page, machine.bodies().usage(page)?.clone()));
-        let pages = machine.pages().filter_map(used).collect();
+        let with_usage = |page| Some((page, machine.bodies().usage(page)?.clone()));
+        let pages = machine.pages().filter_map(with_usage).collect();
         Ok(RestoredGroup { snapshot, level: machine.level(), pages, lost })
     }
 
@@ -204,6 +210,7 @@ impl Restoration {
     }
 }
 
-fn known(level: Level) -> Result<(), Corrupt> {
+/// Rejects a state whose feature level is newer than this build supports.
+fn check_level(level: Level) -> Result<(), Corrupt> {
     if level > Level::NEWEST { Err(Corrupt::Version { got: level.0 }) } else { Ok(()) }
 }

@@ -501,12 +501,17 @@ impl Shard {
         }
 
         replica.advance_backup(step);
-        match &mut self.leader {
-            _ if !replica.pages.is_used => {}
-            Some(leader) => leader.services.maintain_pages(&mut leader.base.with(replica), step),
-            None => replica.maintain_pages(step, &[]),
+        if replica.pages.is_used {
+            match &mut self.leader {
+                Some(leader) => {
+                    leader.services.maintain_pages(&mut leader.base.with(replica), step)
+                }
+                None => replica.maintain_pages(step, &[]),
+            }
         }
 
+        // Finish a snapshot whose WAL record is synced, and free those that Raft no longer sends or
+        // receives.
         replica.on_recorded(step, step.shared.wal.synced());
         if replica.snapshots.is_in_transit() {
             replica.snapshots.retain_only(replica.raft.offered(), replica.raft.receiving());
@@ -519,17 +524,20 @@ impl Shard {
         }
     }
 
+    /// Applies the entries up to `commit`, and reports the deadlocks and session expiries that they
+    /// caused. A leader also answers their callers.
     fn apply_to(&mut self, step: &mut Step<'_>, commit: Index) {
         assert!(step.shared.wakes.is_empty(), "the callers that an entry woke were answered");
         let replica = &mut self.replica;
         let mut leader = self.leader.as_deref_mut();
-        let (expired, deadlocks) = replica.state.event_counts();
+        let (expired_before, deadlocks_before) = replica.state.event_counts();
 
         while replica.applied < commit {
             match &mut leader {
                 Some(leader) => leader.apply_next(replica, step, commit),
                 None => replica.apply_next(step, commit, |_, _| {}),
             }
+            // A leader has answered the woken calls, and no caller waits on a follower.
             step.shared.wakes.clear();
         }
         assert_eq!(replica.applied, commit, "all of it is applied");
@@ -537,15 +545,15 @@ impl Shard {
         replica.take_page_updates();
         replica.due = replica.state.next_deadline();
 
-        let (expired_now, deadlocks_now) = replica.state.event_counts();
+        let (expired_after, deadlocks_after) = replica.state.event_counts();
         if let Some(leader) = leader {
             leader.on_batch_applied(replica, step);
-            if deadlocks_now > deadlocks {
+            if deadlocks_after > deadlocks_before {
                 step.effects.notes.push(Note::Deadlocks { group: replica.group });
             }
         }
 
-        let sessions = expired_now - expired;
+        let sessions = expired_after - expired_before;
         if sessions > 0 {
             step.effects.notes.push(Note::SessionsExpired { group: replica.group, sessions });
         }

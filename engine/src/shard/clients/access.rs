@@ -299,7 +299,7 @@ impl Access {
         policy: &Policy,
         unix_ms: u64,
     ) -> Result<TenantId, Rejection> {
-        let Applicant { credential, session, session_owner } = applicant;
+        let Applicant { credential, session, .. } = applicant;
         if *credential == Credential::Anonymous {
             return Ok(TenantId::ANONYMOUS);
         }
@@ -310,32 +310,14 @@ impl Access {
         let (principal, expires_unix_ms) =
             policy.authenticate(credential, unix_ms).map_err(Rejection::Credential)?;
         let id = self.find_or_add(policy, principal);
-        let tenant = &mut self.tenants[id.0 as usize];
-        assert!(tenant.principal == principal, "a connection gets its own principal's rights");
+        assert!(
+            self.tenant(id).principal == principal,
+            "a connection gets its own principal's rights"
+        );
 
         if is_counted(credential) {
-            // Let an existing session have `SESSION_CONNECTIONS` connections even beyond the quota.
-            // A failover can move clients to an engine at which their quota is used up, and they
-            // must still renew their locks.
-            let of_session = || {
-                self.logins.values().filter(|login| login.tenant == id && login.session == session)
-            };
-            let renews =
-                || session_owner == Some(principal) && of_session().count() < SESSION_CONNECTIONS;
-
-            let quota = tenant.quota.connections;
-            let is_at_quota = quota != 0 && tenant.connections >= quota;
-            if is_at_quota && !renews() {
-                return Err(Rejection::Quota);
-            }
-
-            let own = tenant.connections.into();
-            let has_room = self.slots.room(own) > 0 || (self.slots.admits_renewal(own) && renews());
-            if tenant.standing() == Standing::Tenant && !has_room {
-                return Err(Rejection::Share);
-            }
-
-            tenant.connections += 1;
+            self.check_connection_limits(id, applicant)?;
+            self.tenants[id.0 as usize].connections += 1;
         }
 
         self.expiry_unix_ms = self.expiry_unix_ms.min(expires_unix_ms);
@@ -343,6 +325,41 @@ impl Access {
         let previous = self.logins.insert(conn, login);
         assert!(previous.is_none(), "a connection logs in once");
         Ok(id)
+    }
+
+    /// Checks one more connection against a tenant's connection quota, and against its share of the
+    /// connection slots.
+    fn check_connection_limits(
+        &self,
+        id: TenantId,
+        applicant: Applicant<'_>,
+    ) -> Result<(), Rejection> {
+        let Applicant { session, session_owner, .. } = applicant;
+        let tenant = self.tenant(id);
+
+        // Let an existing session have `SESSION_CONNECTIONS` connections even beyond the quota. A
+        // failover can move clients to an engine at which their quota is used up, and they must
+        // still renew their locks.
+        let is_of_session = |login: &&Login| login.tenant == id && login.session == session;
+        let renews_session = || {
+            session_owner == Some(tenant.principal)
+                && self.logins.values().filter(is_of_session).count() < SESSION_CONNECTIONS
+        };
+
+        // A quota of 0 means no limit.
+        let quota = tenant.quota.connections;
+        let is_at_quota = quota != 0 && tenant.connections >= quota;
+        if is_at_quota && !renews_session() {
+            return Err(Rejection::Quota);
+        }
+
+        let own_slots = tenant.connections.into();
+        let has_room = self.slots.room(own_slots) > 0
+            || (self.slots.admits_renewal(own_slots) && renews_session());
+        if tenant.standing() == Standing::Tenant && !has_room {
+            return Err(Rejection::Share);
+        }
+        Ok(())
     }
 
     fn find_or_add(&mut self, policy: &Policy, principal: PrincipalId) -> TenantId {
@@ -407,8 +424,8 @@ impl Access {
     /// them before it opens any new connection, because a removed principal's `TenantId` may be
     /// reused.
     pub fn on_policy(&mut self, policy: &Policy, unix_ms: u64) -> Vec<Lapsed> {
-        // Check each credential against only its own principal's part of the policy, because there
-        // may be thousands of credentials and principals.
+        // Update each tenant, and extract its principal's part of the policy. A credential is
+        // checked against only that part, because there may be thousands of both.
         let mut parts = BTreeMap::new();
         for (principal, id) in &self.by_principal {
             let part = part_of(policy, *principal);
@@ -416,6 +433,7 @@ impl Access {
             parts.insert(*id, (has_shrunk, part));
         }
 
+        // A connection lapses if its credential is no longer valid, or if it has lost a right.
         let mut lapsed = Vec::new();
         for (&conn, login) in &mut self.logins {
             let (has_shrunk, part) = &parts[&login.tenant];
@@ -427,6 +445,7 @@ impl Access {
             self.expiry_unix_ms = self.expiry_unix_ms.min(login.expires_unix_ms);
         }
 
+        // Vacate the tenants whose principals the policy no longer has.
         self.by_principal.retain(|principal, id| {
             let (_, part) = &parts[id];
             let stays = part.name_of(*principal).is_some();

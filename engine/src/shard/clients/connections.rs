@@ -163,6 +163,7 @@ impl Conns {
             client: None,
         };
 
+        // The table is indexed by the connection's id. Any gap is filled with closed connections.
         let at = id.index as usize;
         if at >= self.conns.len() {
             self.conns.resize(at + 1, closed.clone());
@@ -305,6 +306,7 @@ impl Conns {
         unanswered.bytes += u64::from(from.bytes);
 
         let (frames_max, bytes_max) = match facts {
+            // A near cache's lease renewals have extra credit, beyond that of other long waits.
             Some(facts)
                 if from.has(CallerFlags::LONG_WAIT)
                     && wire::message::renews_lease(facts.kind()) =>
@@ -312,12 +314,16 @@ impl Conns {
                 (WINDOW_WAITS_MAX as u32 + CREDIT_NEAR_FRAMES, CREDIT_BYTES + CREDIT_NEAR_BYTES)
             }
             _ if from.has(CallerFlags::LONG_WAIT) => (WINDOW_WAITS_MAX as u32, CREDIT_BYTES),
+            // A request that releases something may use the reserved credit.
             Some(facts) if facts.gives_back => {
                 (CREDIT_FRAMES + CREDIT_FRAMES_RESERVED, CREDIT_BYTES + CREDIT_BYTES_RESERVED)
             }
             _ => (CREDIT_FRAMES, CREDIT_BYTES),
         };
-        (unanswered.frames <= frames_max && unanswered.bytes <= u64::from(bytes_max), tenant)
+
+        let is_admitted =
+            unanswered.frames <= frames_max && unanswered.bytes <= u64::from(bytes_max);
+        (is_admitted, tenant)
     }
 
     /// Gives back the flow-control credit of a request that is being answered. Returns false if the

@@ -73,10 +73,10 @@ impl Filter<'_> {
         self.rights.meets(Need { verbs: self.verbs, scope: Scope::Listing(&[name, b"/"].concat()) })
     }
 
+    /// Decodes the reply to a listing, and encodes it again with only the visible rows.
     fn reply(&self, read: &Read<'_>, body: &[u8]) -> Result<Vec<u8>, WireError> {
         let mut out = Vec::new();
-        let mut kept = Vec::new();
-        let rows = &mut kept;
+        let rows = &mut Vec::new();
 
         match read {
             Read::Locks(_) | Read::OwnedLocks(_) => {
@@ -138,6 +138,7 @@ impl Filter<'_> {
         Ok(out)
     }
 
+    /// Appends the visible rows of a lock history to `rows`.
     fn history(&self, all: Rows<'_>, rows: &mut Vec<u8>) {
         match all {
             // No filtering is needed: the request named this lock, so the caller's rights to it
@@ -160,6 +161,7 @@ impl Filter<'_> {
                     row.write(rows);
                 }
             }
+            // A deadlock is shown with its hidden members blanked, unless all of them are hidden.
             Rows::Broken(all) => {
                 for Deadlock { ended_ms, circle: cycle } in all {
                     if let Some(cycle) = self.cycle(&cycle).filter(has_named_member) {

@@ -24,6 +24,12 @@ use wire::peer::BudgetReport;
 const CREDIT_BYTES_MAX: u64 = 64 << 10;
 /// The assumed growth of a shard's demand for each byte of a request.
 const GROWTH_PER_BYTE: u64 = 8;
+/// The assumed growth of the cache for each byte of a write that adds keys which cannot be evicted.
+const PINNED_PER_BYTE: u64 = 2;
+/// Incoming writes are assumed to add at most 1/`ROWS_PART` of the limit on the queues' rows.
+const ROWS_PART: u64 = 4;
+/// A demand is reported early once it exceeds the last early report by more than 1/`RISE_PART`.
+const RISE_PART: u64 = 8;
 /// The longest time for which writes wait for a loan.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// The interval at which the report is repeated while writes wait. It may have been lost, or
@@ -60,7 +66,13 @@ pub struct Borrowing {
 
 /// True if the data that cannot be evicted is so close to its limit that a write may be refused.
 fn is_tight(demand: &Demand) -> bool {
-    demand.floor.midpoint(demand.need) > demand.limit
+    limit_min(demand) > demand.limit
+}
+
+/// The lowest limit that is not [tight](is_tight). It covers the data that cannot be evicted, and
+/// half of the room that this data should have for growth.
+fn limit_min(demand: &Demand) -> u64 {
+    demand.floor.midpoint(demand.need)
 }
 
 impl Borrowing {
@@ -93,6 +105,8 @@ impl Borrowing {
         self.credit < 0 && self.inspect(cx, step, proposal, command)
     }
 
+    /// Decides on a write that has exhausted the credit, and renews the credit if later writes need
+    /// no inspection. Returns true if the write was refused or staged.
     #[cold]
     fn inspect(
         &mut self,
@@ -103,9 +117,12 @@ impl Borrowing {
     ) -> bool {
         self.credit = 0;
         let State::Data(machine) = &cx.replica.state else { return false };
+
+        // Refuse new data while a node that stores the shard is nearly out of memory.
         let critical = cx.replica.storing_nodes().find(|node| step.shared.rooms.is_critical(*node));
-        if let Some(node) =
-            critical.filter(|_| command.carries_data() && !machine.adds_nothing(command))
+        if let Some(node) = critical
+            && command.carries_data()
+            && !machine.adds_nothing(command)
         {
             let text = alloc::format!(
                 "node {node} is close to its memory budget, and nothing was done. Retry, lower the load, or raise --memory"
@@ -113,16 +130,18 @@ impl Borrowing {
             step.responder().busy(proposal.caller, &text);
             return true;
         }
+
         let is_slowed = step.shared.throttle.rate.is_some();
-        if is_slowed
+        let is_throttled = is_slowed
             && command.carries_data()
-            && !step.shared.throttle.admits(step.now, proposal.body.len())
-        {
+            && !step.shared.throttle.admits(step.now, proposal.body.len());
+        if is_throttled {
             let text =
                 "large writes are slowed while a replica catches up, and nothing was done. Retry";
             step.responder().busy(proposal.caller, text);
             return true;
         }
+
         let lacks_sessions = machine.shortage().has(Shortage::SESSIONS);
         if lacks_sessions && matches!(command.op, Op::Session(SessionOp::Open { .. })) {
             let is_refused = self.refuses_session(machine, step, proposal);
@@ -131,31 +150,55 @@ impl Borrowing {
             }
         }
 
-        let pushes = command.may_push();
-        let is_waiting = self.wake_at < Time::MAX;
-        let pins = command.keys_written().any(|key| machine.may_pin(key));
-        let unapplied =
-            if is_waiting { 0 } else { cx.replica.raft.log().bytes_after(cx.replica.applied) };
-        let bytes = unapplied + proposal.body.len() as u64;
-        let ([cache, rows, bodies], pushed) = (self.incoming, u64::from(pushes) * bytes);
-        // A row's size does not depend on the message's body, so many bytes need not mean many
-        // rows.
-        let rows = (rows + pushed).min(machine.queue_room().1.rows_bytes / 4);
-        self.incoming = [cache + u64::from(pins) * 2 * bytes, rows, bodies + pushed];
-        let credit = self.review(cx.replica, step).saturating_sub(bytes).min(CREDIT_BYTES_MAX);
-        if self.wake_at == Time::MAX {
+        // Estimate the demand once this write and the unapplied entries are applied. During a wait,
+        // `incoming` already includes those entries.
+        let unapplied_bytes = if self.is_waiting() {
+            0
+        } else {
+            cx.replica.raft.log().bytes_after(cx.replica.applied)
+        };
+        let incoming_bytes = unapplied_bytes + proposal.body.len() as u64;
+        self.add_incoming(machine, command, incoming_bytes);
+        let room_bytes = self.review(cx.replica, step);
+
+        // No loan is awaited, so the write goes ahead. The credit stays at zero while a refusal
+        // above may apply to the next write, or while a grant is about to change the limits.
+        if !self.is_waiting() {
             let inspects_all =
                 critical.is_some() || is_slowed || lacks_sessions || self.proposed != NONE;
+            let credit = room_bytes.saturating_sub(incoming_bytes).min(CREDIT_BYTES_MAX);
             self.credit = if inspects_all { 0 } else { credit as i64 };
             self.incoming = [0; 3];
             return false;
         }
-        // Later writes of keys and messages wait too, so that they keep their order.
-        let waits = pushes || command.keys_written().next().is_some();
+
+        // All writes of keys and messages wait for the loan, so that they keep their order.
+        let waits = command.may_push() || command.keys_written().next().is_some();
         if waits {
             cx.hold_back(step, Awaited::Loan, proposal);
         }
         waits
+    }
+
+    /// True while writes wait for a loan.
+    fn is_waiting(&self) -> bool {
+        self.wake_at < Time::MAX
+    }
+
+    /// Adds to `incoming` what `request_bytes` of writes like `command` may take of each resource.
+    fn add_incoming(&mut self, machine: &Machine, command: &Command<'_>, request_bytes: u64) {
+        let pins = command.keys_written().any(|key| machine.may_pin(key));
+        let pinned_bytes = if pins { PINNED_PER_BYTE * request_bytes } else { 0 };
+        let pushed_bytes = if command.may_push() { request_bytes } else { 0 };
+
+        // A row's size does not depend on the message's body, so many bytes need not mean many
+        // rows.
+        let (_, queue_limits) = machine.queue_room();
+        let rows_max = queue_limits.rows_bytes / ROWS_PART;
+
+        let [cache, rows, bodies] = self.incoming;
+        self.incoming =
+            [cache + pinned_bytes, (rows + pushed_bytes).min(rows_max), bodies + pushed_bytes];
     }
 
     /// Refuses a new session as `Busy`, unless [`OPEN_EVERY`] has passed since the last one.
@@ -180,36 +223,75 @@ impl Borrowing {
     /// bytes of requests that the limits have room for.
     fn review(&mut self, replica: &Replica, step: &mut Step<'_>) -> u64 {
         let machine = replica.state.machine();
-        let Some(report) = machine.budget_report(self.incoming).filter(|it| it.modulus > 1) else {
+        let Some(report) = machine.budget_report(self.incoming) else { return u64::MAX };
+
+        // A shard whose range covers all names has no other shard to borrow from.
+        let is_only_shard = report.modulus <= 1;
+        if is_only_shard {
             return u64::MAX;
-        };
-        let mut has_risen = false;
-        for it in RESOURCES {
-            let (demand, last) = (report.demands[it], &mut self.reported[it]);
-            self.denied[it].take_if(|limit| {
-                *limit != demand.limit || (self.incoming[it] > 0 && demand.need <= *limit)
-            });
-            (last.need, last.want) =
-                (last.need.min(2 * demand.need), last.want.min(2 * demand.want));
-            let exceeds = |now: u64, last: u64| now > demand.limit.max(last + last / 8);
-            has_risen |= exceeds(demand.need, last.need) || exceeds(demand.want, last.want);
         }
-        if self.wake_at == Time::MAX && self.awaits_loan(machine) {
+
+        self.forget_outdated_denials(&report.demands);
+        self.lower_reported(&report.demands);
+
+        let begins_wait = !self.is_waiting() && self.awaits_loan(machine);
+        if begins_wait {
             self.wake_at = step.now + REPEAT_EVERY;
             self.waits_until = step.now + WAIT_MAX;
-            has_risen = true;
         }
-        if has_risen {
+
+        if begins_wait || self.has_risen(&report.demands) {
             self.reported = report.demands;
             send(replica.group, &report, &mut step.shared.envelopes);
         }
-        let room = |it: usize| match (report.demands[it], self.denied[it]) {
-            (_, Some(_)) => u64::MAX,
-            (Demand { limit, floor, need, .. }, None) => limit.saturating_sub(floor.midpoint(need)),
-        };
-        RESOURCES.map(room).into_iter().fold(u64::MAX, u64::min) / GROWTH_PER_BYTE
+
+        self.room(&report.demands) / GROWTH_PER_BYTE
     }
 
+    /// Lets writes wait again for a resource whose limit has changed since a wait timed out, or
+    /// whose limit now covers the need, including that of incoming writes.
+    fn forget_outdated_denials(&mut self, demands: &PerResource<Demand>) {
+        for resource in RESOURCES {
+            let Some(denied_limit) = self.denied[resource] else { continue };
+            let Demand { limit, need, .. } = demands[resource];
+            let has_room = self.incoming[resource] > 0 && need <= limit;
+            if limit != denied_limit || has_room {
+                self.denied[resource] = None;
+            }
+        }
+    }
+
+    /// Keeps `reported` at no more than twice the current demand, so that an old peak cannot hide
+    /// the next rise.
+    fn lower_reported(&mut self, demands: &PerResource<Demand>) {
+        for (reported, demand) in self.reported.iter_mut().zip(demands) {
+            reported.need = reported.need.min(2 * demand.need);
+            reported.want = reported.want.min(2 * demand.want);
+        }
+    }
+
+    /// True if a demand is above its limit, and clearly above what was last reported.
+    fn has_risen(&self, demands: &PerResource<Demand>) -> bool {
+        demands.iter().zip(&self.reported).any(|(demand, reported)| {
+            let threshold = |last: u64| demand.limit.max(last + last / RISE_PART);
+            demand.need > threshold(reported.need) || demand.want > threshold(reported.want)
+        })
+    }
+
+    /// The bytes by which the demand may grow before the first limit is tight. A resource whose
+    /// loan was denied does not count, because no write waits for it.
+    fn room(&self, demands: &PerResource<Demand>) -> u64 {
+        let mut room = u64::MAX;
+        for (demand, denied) in demands.iter().zip(&self.denied) {
+            if denied.is_none() {
+                room = room.min(demand.limit.saturating_sub(limit_min(demand)));
+            }
+        }
+        room
+    }
+
+    /// True if incoming writes add to a resource whose limit is tight, and no loan of that resource
+    /// was denied.
     fn awaits_loan(&self, machine: &Machine) -> bool {
         let mut demands = machine.demands(self.incoming);
         for it in RESOURCES {
@@ -270,7 +352,7 @@ impl Borrowing {
         (self.proposed, self.credit) = (NONE, 0);
         self.proposed_limits = [u64::MAX; 3];
         self.report(replica, &mut step.shared.envelopes);
-        if self.wake_at < Time::MAX && !self.awaits_loan(replica.state.machine()) {
+        if self.is_waiting() && !self.awaits_loan(replica.state.machine()) {
             self.wake_at = step.now;
             self.waits_until = step.now;
         }

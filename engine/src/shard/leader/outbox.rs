@@ -147,6 +147,7 @@ impl Outbox {
 
     /// Acknowledges to each sending shard the highest message number that this shard has applied.
     fn acknowledge(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        // Acknowledge the shards that repeated a batch, and those whose batch has now been applied.
         let mut groups = core::mem::take(&mut self.to_acknowledge);
         let done = self.accepting.iter().filter(|(_, index)| **index <= cx.replica.applied);
         groups.extend(done.map(|(from, _)| *from));
@@ -202,29 +203,18 @@ impl Outbox {
     /// accepted now.
     pub fn on_outbox_batch(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
         let from = GroupId(mail.from);
-
-        // Ignore a batch with topic control messages in two cases. The sender will repeat it.
-        // - The feature level is too low for them.
-        // - A split created the sender, and this shard does not know its own hash range yet. It
-        //   needs the range to route its reply through the shard that owned the name at bootstrap.
-        //   Without the range, the reply would go straight to the sender, and could be reordered
-        //   with messages that take the normal route.
-        let lacks_range = || matches!(&cx.replica.state, State::Data(it) if it.range().is_none());
-        let level = <&[u8]>::each(mail.mails).flatten().filter_map(control_message_level).max();
-        let is_early = level.is_some_and(|level| {
-            !cx.replica.is_at(level) || (mail.from > step.shared.bootstrap_shards && lacks_range())
-        });
-        if !cx.allows_cross_shard() || is_early {
+        if !cx.allows_cross_shard() || has_early_control_message(cx, step, mail) {
             return;
         }
 
         // If the whole batch was accepted before, only acknowledge it again.
-        let Some((count, _)) = fitting_prefix(mail.mails, |_| true) else { return };
+        let Some((batch_count, _)) = fitting_prefix(mail.mails, |_| true) else { return };
         let taken = cx.replica.state.last_accepted_from(from);
-        if mail.first.saturating_add(count) <= taken.saturating_add(1) {
+        if mail.first.saturating_add(batch_count) <= taken.saturating_add(1) {
             return self.to_acknowledge.push(from);
         }
 
+        // Messages are accepted in order, and with one entry per sender in flight.
         let is_gap = mail.first > taken + 1;
         let accepting = self.accepting.get(&from);
         let under_way = accepting.is_some_and(|index| *index > cx.replica.applied);
@@ -267,6 +257,23 @@ impl Outbox {
             self.removing.insert(by, index);
         }
     }
+}
+
+/// True if a batch has a topic control message that this shard cannot accept yet, for one of two
+/// reasons:
+/// - The feature level is too low for the message.
+/// - A split created the sender, and this shard does not know its own hash range yet. It needs the
+///   range to route its reply through the shard that owned the name at bootstrap. Without the
+///   range, the reply would go straight to the sender, and could be reordered with messages that
+///   take the normal route.
+fn has_early_control_message(cx: &Context<'_>, step: &Step<'_>, mail: &Mail<'_>) -> bool {
+    let levels = <&[u8]>::each(mail.mails).flatten().filter_map(control_message_level);
+    let Some(level) = levels.max() else { return false };
+
+    // The shards of the bootstrap are the groups `1..=bootstrap_shards`.
+    let is_from_split = mail.from > step.shared.bootstrap_shards;
+    let lacks_range = matches!(&cx.replica.state, State::Data(it) if it.range().is_none());
+    !cx.replica.is_at(level) || (is_from_split && lacks_range)
 }
 
 /// The count and size in bytes of the longest prefix of `messages` whose size `fits` accepts.

@@ -114,11 +114,15 @@ impl Principals {
         let machine = replica.state.machine();
         let sender = &proposal.sender;
         let footprint = command.op.footprint();
+
+        // The call's own session must be the sender's, and so must any other session or lease that
+        // the command names.
         self.check_session(machine, proposal.call.session, sender.principal)?;
         if let Some(other) = command.owner().map(|owner| owner.id).or(footprint.session) {
             self.check_session(machine, SessionId(other), sender.principal)?;
         }
 
+        // Nor may the command settle a delivery, or raise a limit, of another principal.
         command.try_each_op(|op| match op.footprint().delivery {
             Some(delivery) => check_delivery(replica, delivery, sender.principal),
             None => Ok(()),
@@ -145,6 +149,8 @@ impl Principals {
         }
     }
 
+    /// Refuses a write that would add a lock or a waiter beyond the sender's quota. The usage
+    /// includes the sender's unapplied entries.
     #[inline(never)]
     fn check_quotas(
         &self,
@@ -174,6 +180,8 @@ impl Principals {
         } else {
             return Ok(());
         };
+
+        // `wanted` is only an upper bound, so ask the state machine before refusing.
         if machine.adds_nothing(command) { Ok(()) } else { Err(Refusal::Quota(limit)) }
     }
 

@@ -63,22 +63,27 @@ impl Leader {
 
         let mut warm = core::mem::take(&mut replica.warm);
         let passed = replica.passed();
-        let serves = !self.base.outage.is_pending();
-        let mut nth = PREFETCH_MAX;
+
+        // Until an outage is counted, the state may show keys that expired during it. So only reads
+        // that have timed out are answered meanwhile.
+        let is_outage_counted = !self.base.outage.is_pending();
+
+        // A read of an expired item joins the queue again, so visit only the reads that wait now.
         let mut scans = 0;
-        for _ in 0..self.base.reads.len() {
+        for position in 0..self.base.reads.len() {
             let Some((read, _)) = self.base.reads.first() else { break };
-            if !(serves && passed(read.until)) && step.now < read.deadline {
+            let is_ready = is_outage_counted && passed(read.until);
+            if !is_ready && step.now < read.deadline {
                 break;
             }
 
-            // Load the keys of the next few reads into the CPU cache together.
-            if nth == PREFETCH_MAX {
-                nth = 0;
+            // Load the keys of each batch of reads into the CPU cache together.
+            let position_in_batch = position % PREFETCH_MAX;
+            if position_in_batch == 0 {
                 replica.state.warm(self.base.reads.asks().map(|ask| ask.read().key()), &mut warm);
             }
-            nth += 1;
 
+            // Scans are expensive, so those beyond the limit of one loop iteration must retry.
             if read.scans {
                 scans += 1;
                 if scans > CACHE_SCANS_TURN_MAX {
@@ -88,7 +93,8 @@ impl Leader {
                 }
             }
 
-            self.serve_first(replica, step, warm.probe(nth - 1), read.caller, read.deadline);
+            let probe = warm.probe(position_in_batch);
+            self.serve_first(replica, step, probe, read.caller, read.deadline);
         }
         replica.warm = warm;
     }
@@ -184,6 +190,7 @@ impl Leader {
             }
         };
 
+        // A deferred read is evaluated again from the current state, so it is checked again too.
         let read = &ask.read();
         let is_refused = self.services.refuses_read(replica, step, caller, read);
         if is_refused {

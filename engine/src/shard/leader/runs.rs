@@ -39,15 +39,16 @@ impl Run {
         command: &Command<'_>,
     ) -> Option<Index> {
         let Proposal { kind, body, .. } = *proposal;
-        let joins =
+        let goes_in_run =
             body.len() <= RUN_BODY_BYTES_MAX && run::admits(command) && replica.rules().runs;
         let raft = &mut replica.raft;
         let packed_bytes_max = body.len() + PACKED_EXTRA_BYTES_MAX;
-        if !step.has_room(if joins { packed_bytes_max } else { body.len() }) {
+        if !step.has_room(if goes_in_run { packed_bytes_max } else { body.len() }) {
             return None;
         }
 
-        if !joins {
+        // A write that cannot go in a run gets an entry of its own.
+        if !goes_in_run {
             let index = raft.propose(kind, 0, raft.clock(step.now), body).ok()?;
             step.take_room(body.len());
             return Some(index);
@@ -61,6 +62,8 @@ impl Run {
             let time = raft.clock(step.now);
             let room = raft.propose_open(kind::RUN, time, packed_bytes_max, RUN_BYTES_MAX).ok()?;
             *self = Run { at: step.now, room, ..Run::NONE };
+
+            // Reserve WAL space for the entry's header. Each call adds its own bytes below.
             step.take_room(0);
         }
 

@@ -224,11 +224,14 @@ impl Services {
             Read::Directory(read) => {
                 self.near_caches.serve_by_directory(replica, step, caller, deadline, read);
             }
+            // A peek that has timed out falls through to `serve`, which sends the error.
             Read::Messages(_) if step.now < deadline => {
                 let wanted = Wanted::Peeked(ask.body.into());
                 self.answer_with(cx, step, caller, wanted);
             }
             Read::Fill { fill, keeps_absence } => {
+                // A lookup of a key that is being written may wait, so that its result can be
+                // cached.
                 let is_parked = keeps_absence
                     && self.near_caches.parks(replica, step.now, caller, deadline, &fill);
                 if !is_parked {
@@ -237,11 +240,7 @@ impl Services {
                         .serve_fill(replica, step, probe, read, caller, deadline);
                 }
             }
-            _ if read
-                .footprint()
-                .session
-                .is_some_and(|id| is_foreign(replica, step, caller, id)) =>
-            {
+            _ if names_foreign_session(replica, step, caller, read) => {
                 step.responder().deny_foreign(caller);
             }
             _ => {
@@ -294,6 +293,17 @@ impl Services {
         let at = self.deadlocks.wake_at().min(self.queues.wake_at());
         at.min(self.near_caches.wake_at()).min(self.evictions.wake_at(replica))
     }
+}
+
+/// True if a read names a session, and that session is another principal's.
+#[inline(always)]
+fn names_foreign_session(
+    replica: &Replica,
+    step: &Step<'_>,
+    caller: Caller,
+    read: &Read<'_>,
+) -> bool {
+    read.footprint().session.is_some_and(|id| is_foreign(replica, step, caller, id))
 }
 
 /// True if a session that a read names is another principal's. The check runs when the read is

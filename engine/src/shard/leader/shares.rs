@@ -92,7 +92,7 @@ impl Shares {
         }
 
         // Reserve space in each table that the write grows, up to the first that has no room.
-        let earlier = self.unapplied.len();
+        let earlier_reservations = self.unapplied.len();
         let mut result = Ok(());
         machine.growth(write.holder.principal, write.command, &mut |table, amount| {
             if amount == 0 || result.is_err() {
@@ -112,8 +112,9 @@ impl Shares {
             return result;
         }
 
-        // The write is refused or adds nothing, so it needs none of that space.
-        for (_, table, amount) in self.unapplied.drain(earlier..) {
+        // A table has no room. The write is refused unless it adds nothing after all, and in either
+        // case it needs none of the reserved space.
+        for (_, table, amount) in self.unapplied.drain(earlier_reservations..) {
             self.tables[table as usize].unapplied -= amount;
         }
         if machine.adds_nothing(write.command) { Ok(()) } else { result }
@@ -130,6 +131,8 @@ struct Demand {
 }
 
 impl Accounts {
+    /// True if a write stays within its tenant's share of this table. Advances the count of the
+    /// tenant's rows by one step if the decision needs a count.
     fn admits(&mut self, now: Time, machine: &Machine, write: &Write<'_>, demand: Demand) -> bool {
         let Demand { table, amount, fill: applied } = demand;
         let fill = Fill { used: applied.used + self.unapplied, ..applied };
@@ -144,27 +147,32 @@ impl Accounts {
             return false;
         }
 
+        // Estimate the tenant's rows as its count, plus what it has reserved since or all growth of
+        // the table since, whichever is more.
         let fits = |account: &Account| {
             let growth = applied.used.saturating_sub(account.used_before);
             amount <= fill.room(account.tally.own + account.added.max(growth))
         };
         let added = self.unapplied;
-        let begin = |refused_until| Account {
+        let new_count = |refused_until| Account {
             tally: Tally::default(),
             used_before: applied.used,
             added,
             refused_until,
         };
 
-        // Count again if the estimate from the last count would refuse the write.
-        let account = self.tenants.entry(write.holder.principal).or_insert_with(|| begin(None));
+        // Count again if the estimate from the last count would refuse the write, unless a recent
+        // count has already led to a refusal.
+        let account = self.tenants.entry(write.holder.principal).or_insert_with(|| new_count(None));
         if account.tally.is_complete && !fits(account) {
             if account.refused_until.is_some_and(|until| now < until) {
                 return false;
             }
-            *account = begin(account.refused_until);
+            *account = new_count(account.refused_until);
         }
 
+        // Take one step of the count. If the completed count leaves no room, refuse for a time that
+        // grows with the cost of the count.
         if !account.tally.is_complete {
             account.tally = machine.count(table, write.holder, account.tally);
             account.used_before = applied.used;

@@ -134,23 +134,24 @@ impl Watches {
 
     /// Turns a read that has no answer yet into a watch. The watch ends no later than `deadline`.
     pub fn begin(&mut self, step: &mut Step<'_>, caller: Caller, ask: Encoded<'_>, deadline: Time) {
-        let conn = (caller.conn.index, caller.conn.generation);
-        let of_client = self.conns.get(&conn).map_or(0, BTreeSet::len);
         let read = &ask.read();
         let (place, wait_ms) = self.place_and_wait(read);
         if wait_ms == 0 {
             return reply_empty(step, caller, read);
         }
 
-        if self.all.len() >= WATCHES_MAX || of_client >= WATCHES_CLIENT_MAX {
+        // Watches are limited per shard, per connection, and by each tenant's share.
+        let conn = (caller.conn.index, caller.conn.generation);
+        let conn_watches = self.conns.get(&conn).map_or(0, BTreeSet::len);
+        if self.all.len() >= WATCHES_MAX || conn_watches >= WATCHES_CLIENT_MAX {
             return step.responder().error(caller, Code::Busy, Hint::retry(1_000));
         }
-        let rows = self
+        let watches_per_conn = self
             .conns
             .iter()
             .map(|(&(index, generation), all)| (ConnId { index, generation }, all.len()));
         let fill = Fill::of(self.all.len(), WATCHES_MAX);
-        if !step.shared.conns.is_within_share(caller.conn, fill, rows) {
+        if !step.shared.conns.is_within_share(caller.conn, fill, watches_per_conn) {
             return step.responder().over_share(caller, "watches", 1_000);
         }
 
@@ -341,6 +342,8 @@ impl Watches {
         }
     }
 
+    /// Evaluates the marked watches, and then ends those that have timed out. Each of the two steps
+    /// handles at most `WATCHES_TURN_MAX` watches.
     #[cold]
     fn evaluate(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let at = cx.replica.read_at(step.now);
@@ -350,6 +353,8 @@ impl Watches {
             let Some(number) = self.next_marked() else { break };
             let watch = &self.all[&number];
             let caller = watch.caller;
+
+            // No deadline is passed, because the second loop handles timeouts.
             match serve(&cx.replica.state, at, step, caller, None, &watch.read(), Time::MAX) {
                 Served::Quiet => self.advance_cursor(number),
                 Served::Deferred => {

@@ -50,6 +50,7 @@ impl Leader {
             }
         }
 
+        // Some of a session's calls also count as its heartbeats.
         let session = proposal.call.session;
         let conn = proposal.caller.conn;
         let renews =
@@ -57,6 +58,8 @@ impl Leader {
         if renews {
             self.base.with(replica).touch(step.now, session);
         }
+
+        // A new leader proposes nothing until it has added any outage to the expiry clock.
         if self.base.outage.is_pending() {
             return step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
@@ -69,6 +72,8 @@ impl Leader {
             return;
         }
 
+        // The proposal was refused. A leadership transfer is worth waiting for. After any other
+        // cause, such as a full WAL, the client must retry.
         if replica.raft.is_transferring() {
             return self.base.with(replica).hold_back(step, Awaited::Transfer, proposal);
         }
@@ -127,6 +132,8 @@ impl Leader {
         self.check_shares(replica, step, proposal, command).map_err(Refusal::Share)
     }
 
+    /// Checks a tenant's write against its share of each table. The error is a table that has no
+    /// room for the write.
     fn check_shares(
         &mut self,
         replica: &Replica,
@@ -254,18 +261,21 @@ impl Leader {
     pub fn apply_next(&mut self, replica: &mut Replica, step: &mut Step<'_>, commit: Index) {
         let mut results = core::mem::take(&mut self.results);
         replica.apply_next(step, commit, |command, result| {
-            if let Some(command) = command.filter(|_| !self.watches.is_empty()) {
+            if let Some(command) = command
+                && !self.watches.is_empty()
+            {
                 self.watches.on_call(command, &result.applied);
             }
             results.push(result);
         });
 
-        // Each result is followed by the waiting calls that it has completed.
+        // `wakes` lists the waiting calls that the entries have completed, in order. Answer each
+        // result, and then the `woken_count` calls that belong to it.
         let mut wakes = core::mem::take(&mut step.shared.wakes);
         let mut woken = wakes.drain(..);
-        for Completion { index, applied, wakes } in results.drain(..) {
+        for Completion { index, applied, wakes: woken_count } in results.drain(..) {
             self.on_applied(replica, step, index, applied);
-            for Wake { session, sequence, outcome } in woken.by_ref().take(wakes) {
+            for Wake { session, sequence, outcome } in woken.by_ref().take(woken_count) {
                 if let Some(caller) = self.base.calls.wake(CallId { session, sequence }) {
                     self.answer(replica, step, caller, outcome);
                 }
@@ -305,6 +315,8 @@ impl Leader {
         }
     }
 
+    /// Replies with a call's outcome. Queue messages go through the services, because their bodies
+    /// may have to be loaded first.
     fn answer(
         &mut self,
         replica: &mut Replica,

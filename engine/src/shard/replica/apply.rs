@@ -44,6 +44,7 @@ impl Replica {
                     break;
                 }
 
+                // Collect the calls of a run, or a single call of a kind that a run could contain.
                 let mut add = |command| calls.push(LoggedCall { index, time, command });
                 if kind == kind::RUN {
                     run::commands(entry.payload).for_each(add);
@@ -57,7 +58,8 @@ impl Replica {
                 self.applied = index;
             }
 
-            if self.applied >= first {
+            let has_collected = self.applied >= first;
+            if has_collected {
                 return machine.apply_calls(&calls, &mut self.warm, wakes, |command, result| {
                     each(Some(command), result)
                 });
@@ -72,6 +74,7 @@ impl Replica {
         let applied = self.state.apply(index, time, kinds.read(kind), entry.payload, wakes);
         each(None, Completion { index, applied, wakes: wakes.len() });
 
+        // The child of a split takes no part in the checks that it copies from its parent's log.
         if kind == kind::STATE_CHECK && !self.is_forming() {
             self.begin_check(step);
         }

@@ -86,6 +86,24 @@ enum BackupState {
     Ready { snapshot: OutgoingSnapshot, touched: Time },
 }
 
+impl Backup {
+    /// Handles a repeated request to begin this backup.
+    fn resume(&mut self, step: &mut Step<'_>, caller: Caller, cache_bytes_max: u64) {
+        match &mut self.state {
+            BackupState::Asked { caller: waiting, .. }
+            | BackupState::Making { caller: waiting, .. }
+            | BackupState::AwaitingFiles { caller: waiting, .. } => {
+                // A retry replaces the earlier request, which gets no reply.
+                step.shared.conns.abandon(core::mem::replace(waiting, caller));
+            }
+            BackupState::Ready { snapshot, touched } => {
+                *touched = step.now;
+                ready(step, caller, snapshot, &self.files, cache_bytes_max);
+            }
+        }
+    }
+}
+
 impl Replica {
     /// True if a backup is in progress.
     pub fn has_backup(&self) -> bool {
@@ -112,34 +130,18 @@ impl Replica {
 
     /// Starts a backup, or resumes the one with this id.
     pub fn on_backup_begin(&mut self, step: &mut Step<'_>, caller: Caller, id: [u8; 16]) {
-        let budget = self.machine.cache_bytes_max;
-        match &mut self.backup {
-            Some(backup) if backup.id != id => {
-                let hint = Hint::retry(BUSY_RETRY_MS);
-                return step.responder().error(caller, Code::Busy, hint);
+        if let Some(backup) = &mut self.backup {
+            if backup.id != id {
+                return step.responder().error(caller, Code::Busy, Hint::retry(BUSY_RETRY_MS));
             }
-            Some(backup) => {
-                match &mut backup.state {
-                    BackupState::Asked { caller: waits, .. }
-                    | BackupState::Making { caller: waits, .. }
-                    | BackupState::AwaitingFiles { caller: waits, .. } => {
-                        // A retry replaces the earlier request, which gets no reply.
-                        step.shared.conns.abandon(core::mem::replace(waits, caller));
-                    }
-                    BackupState::Ready { snapshot, touched } => {
-                        *touched = step.now;
-                        ready(step, caller, snapshot, &backup.files, budget);
-                    }
-                }
-                return;
-            }
-            None => {}
+            return backup.resume(step, caller, self.machine.cache_bytes_max);
         }
 
-        let barrier = self.read_barrier(step);
-        let Some(until) = barrier.filter(|_| !self.state.is_paused()) else {
+        // Only a leader can start a backup, and not while a split pauses the shard.
+        let Some(until) = self.read_barrier(step) else { return self.refuse(step, caller) };
+        if self.state.is_paused() {
             return self.refuse(step, caller);
-        };
+        }
 
         // The whole snapshot will be in memory.
         let needed = self.footprint().state();
@@ -178,18 +180,20 @@ impl Replica {
         *touched = step.now;
 
         // An offset before the snapshot lies in a page file, which may have to be read from disk.
-        let Some(within) = offset.checked_sub(files.total()) else {
-            if let Some((before, _)) = files.asked.replace((caller, offset)) {
-                step.responder().error(before, Code::Busy, Hint::retry(5));
+        // Only one request waits for that, so an earlier one must retry.
+        let Some(snapshot_offset) = offset.checked_sub(files.total()) else {
+            if let Some((replaced, _)) = files.asked.replace((caller, offset)) {
+                step.responder().error(replaced, Code::Busy, Hint::retry(5));
             }
             return self.advance_backup_pages(step);
         };
 
-        let Some(bytes) = snapshot.piece_at(within) else {
+        let Some(bytes) = snapshot.piece_at(snapshot_offset) else {
             return step.responder().error(caller, Code::BadMessage, Hint::NONE);
         };
-        let is_last = within + bytes.len() as u64 == snapshot.total();
-        assert!(within + bytes.len() as u64 <= snapshot.total(), "a piece lies in its snapshot");
+        let piece_end = snapshot_offset + bytes.len() as u64;
+        assert!(piece_end <= snapshot.total(), "a piece lies in its snapshot");
+        let is_last = piece_end == snapshot.total();
 
         let piece = BackupPiece { offset, bytes };
         step.responder().reply(caller, BackupPiece::KIND, |b| piece.encode(b));
@@ -254,6 +258,8 @@ impl Replica {
         let Some(Backup { state, files, .. }) = &mut self.backup else { return };
 
         if let BackupState::AwaitingFiles { caller, pages, .. } = state {
+            // Lay out the remaining files in order. Wait for a page whose file is not ready, and
+            // abort if this replica does not have the page at all.
             for &page in &pages[files.ends.len()..] {
                 match self.pages.file_bytes(page) {
                     Some(bytes) => files.ends.push((page, files.total() + u64::from(bytes))),
@@ -272,16 +278,18 @@ impl Replica {
             }
         }
 
+        // Answer the pending request from the open file, or start reading the file that it needs.
         let Some((caller, offset)) = files.asked else { return };
-        let (page, left) = files.at(offset).expect("it lies before the snapshot");
+        let (page, bytes_left) = files.at(offset).expect("it lies before the snapshot");
         let Some((_, file)) = files.open.as_ref().filter(|(open, _)| *open == page) else {
             return self.pages.read(step, self.group, page, FileWork::Lend);
         };
 
-        let Some(from) = file.len().checked_sub(left) else { return self.end_backup(step) };
-        assert!(left > 0, "a backup goes on with each piece");
-        let piece =
-            BackupPiece { offset, bytes: &file[from..][..left.min(SNAPSHOT_PIECE_BYTES_MAX)] };
+        // A file that is too short no longer matches the layout of the backup.
+        let Some(from) = file.len().checked_sub(bytes_left) else { return self.end_backup(step) };
+        assert!(bytes_left > 0, "a backup goes on with each piece");
+        let length = bytes_left.min(SNAPSHOT_PIECE_BYTES_MAX);
+        let piece = BackupPiece { offset, bytes: &file[from..][..length] };
         step.responder().reply(caller, BackupPiece::KIND, |b| piece.encode(b));
         files.asked = None;
     }

@@ -214,9 +214,12 @@ impl Balance {
             return None;
         }
 
-        let able = |it: &&Progress| !suspected.contains(&it.node);
-        let has_room = |it: &&Progress| able(it) && peers.has_room(now, it.node);
-        let mut to = self.away_from_disk(now, raft, able, has_room);
+        let is_up = |it: &&Progress| !suspected.contains(&it.node);
+        let has_room = |it: &&Progress| is_up(it) && peers.has_room(now, it.node);
+
+        // The first reason that yields a target wins: this node's disk has stalled, this node has
+        // no free client connection, or the preferred leader has kept up for long enough.
+        let mut to = self.away_from_disk(now, raft, is_up, has_room);
         if peers.is_exhausted && to.is_none() {
             to = self.away_from_clients(now, raft, peers);
         }

@@ -104,31 +104,35 @@ impl Checks {
     /// If no hash has a majority of the voters, nothing is decided until all members have reported.
     /// All of them then count as differing.
     fn record(&mut self, members: &[Member], node: NodeId, index: Index, hash: u64) -> Vec<NodeId> {
+        // Forget the reports of replicas that have been removed or replaced.
         self.reports.retain(|node, report| {
             members.iter().any(|it| it.node == *node && it.incarnation == report.incarnation)
         });
 
         let Some(member) = members.iter().find(|it| it.node == node) else { return Vec::new() };
+
+        // The member keeps its last verdict until the new hash is compared.
         let differs = self.reports.get(&node).is_some_and(|it| it.differs);
         self.reports.insert(node, Report { incarnation: member.incarnation, index, hash, differs });
         assert!(self.reports.len() <= members.len(), "only the hashes of members are kept");
 
         let reported = self.reports.values().filter(|it| it.index == index).count();
         let majority = self.majority(members, index);
-        if reported < 2 || (majority.is_none() && reported < members.len()) {
+        let is_decided = majority.is_some() || reported >= members.len();
+        if reported < 2 || !is_decided {
             return Vec::new();
         }
 
         self.compared = self.compared.max(index);
-        let mut found = Vec::new();
+        let mut newly_differing = Vec::new();
         for (node, report) in self.reports.iter_mut().filter(|(_, it)| it.index == index) {
             let differs = Some(report.hash) != majority;
             if differs && !report.differs {
-                found.push(*node);
+                newly_differing.push(*node);
             }
             report.differs = differs;
         }
-        found
+        newly_differing
     }
 
     /// The hash that a majority of the voters has reported for a log index.

@@ -29,8 +29,8 @@ pub fn decode<'a>(header: &Header, body: &'a [u8]) -> Result<Option<Message<'a>>
 /// data from `piece`.
 pub fn encode(group: GroupId, body: &Body, log: &Log, piece: &[u8], out: &mut Vec<u8>) {
     let header = |kind| Header { shard: group.0, ..Header::new(kind, 0) };
-    let mut frame = |kind, body: &dyn Fn(&mut Vec<u8>)| {
-        wire::frame(out, &header(kind), body);
+    let mut frame = |kind, write_body: &dyn Fn(&mut Vec<u8>)| {
+        wire::frame(out, &header(kind), write_body);
     };
 
     match body {
@@ -40,8 +40,11 @@ pub fn encode(group: GroupId, body: &Body, log: &Log, piece: &[u8], out: &mut Ve
             let start = wire::begin(out, &header(Append::KIND));
             let append = range.message(log);
             append.encode(out);
-            wire::frames::finish_with(out, start, |sum, body| {
-                let (entries, fixed) = body.split_at(append.entries.len());
+
+            // The entries come first in the frame's body. Reuse their own checksums, so that their
+            // payloads are not read again.
+            wire::frames::finish_with(out, start, |sum, encoded| {
+                let (entries, fixed) = encoded.split_at(append.entries.len());
                 wire::crc::append(crate::entry::append_sum(sum, entries), fixed)
             });
         }

@@ -184,29 +184,33 @@ impl Replica {
     /// The replica's use of memory and disk space.
     pub fn footprint(&self) -> Footprint {
         let State::Data(machine) = &self.state else { return Footprint::default() };
-        let state = if self.is_unloaded { self.unloaded } else { machine.footprint() };
+
+        // The room of an unloaded state stays reserved for the state that replaces it.
+        let of_machine = if self.is_unloaded { self.unloaded } else { machine.footprint() };
         let (bodies, unsaved) = self.pages.memory();
         let rest = Footprint {
             bodies,
             logs: self.raft.log().bytes_after(Index::ZERO),
             snapshots: self.snapshots.kept_bytes(),
             // Entries that are not applied yet may all add to the state.
-            disk: state.state() + unsaved + self.raft.log().bytes_after(self.applied),
+            disk: of_machine.state() + unsaved + self.raft.log().bytes_after(self.applied),
             awaited: self.awaited_memory(),
             ..Footprint::default()
         };
 
         // Until its split has ended, the new shard is a copy of the old one, for which the split's
-        // check has found room.
-        let is_copy = machine.phase() != machine::Phase::Serving
+        // check has found room. So it counts as a snapshot, and not as state.
+        let is_in_split = machine.phase() != machine::Phase::Serving;
+        let is_child = is_in_split
             && machine.cut().is_some_and(|cut| Some(cut.range.shard) != self.group.shard());
-        if is_copy || self.is_forming() {
-            let copy = if self.is_unloaded { 0 } else { state.state() };
-            return Footprint { snapshots: rest.snapshots + copy, ..rest };
+        if is_child || self.is_forming() {
+            let copy_bytes = if self.is_unloaded { 0 } else { of_machine.state() };
+            return Footprint { snapshots: rest.snapshots + copy_bytes, ..rest };
         }
 
-        let compacts = machine.is_compacting() || machine.phase() != machine::Phase::Serving;
-        state + Footprint { compacting: if compacts { state.cache } else { 0 }, ..rest }
+        // A split ends with a compaction of the cache.
+        let compacts = machine.is_compacting() || is_in_split;
+        of_machine + Footprint { compacting: if compacts { of_machine.cache } else { 0 }, ..rest }
     }
 
     /// Sets the limits, in bytes, that the WAL's size imposes on one append and on the uncommitted
@@ -234,6 +238,7 @@ impl Replica {
     /// Passes a peer's message to Raft.
     #[inline]
     pub(super) fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message<'_>) {
+        // While the state is being unloaded or reloaded, some messages are treated as lost.
         let may_defer = self.is_unloaded || matches!(message, Message::Snapshot(_));
         let is_deferred = may_defer && self.defers(step, &message);
         if is_deferred {
@@ -255,6 +260,7 @@ impl Replica {
                 && self.raft.log().term_at(commit) == Some(self.raft.term());
         }
 
+        // Raft only accepts a piece of a snapshot. Its bytes are stored here.
         if let Some(install) = step.shared.out.install.take()
             && let Message::Snapshot(piece) = message
         {

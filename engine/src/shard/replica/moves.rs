@@ -105,6 +105,7 @@ impl Moves {
         }
         self.not_before = now + STEP_EVERY;
 
+        // A replica that is lost is removed first.
         let members = raft.configuration();
         if let Some(gone) = raft.progress().iter().find(|follower| follower.is_absent()) {
             return members.member(gone.node).map(remove);
@@ -117,26 +118,37 @@ impl Moves {
             return Some(remove(learner));
         }
 
-        // Remove unreachable nodes first, and the leader last.
-        let order = |it: &&Member| (raft.leader() == Some(it.node), linked.contains(&it.node));
-        let surplus = members.voters().filter(|voter| !self.wants(voter)).min_by_key(order);
+        // Choose the next voter to remove: unreachable nodes first, and the leader last.
+        let removal_order = |voter: &&Member| {
+            let is_leader = raft.leader() == Some(voter.node);
+            let is_reachable = linked.contains(&voter.node);
+            (is_leader, is_reachable)
+        };
+        let unwanted_voter =
+            members.voters().filter(|it| !self.wants(it)).min_by_key(removal_order);
 
         // A group with `VOTERS_MAX` voters has no room for a promotion until one is removed.
         if let Some(Member { node, incarnation, .. }) = learners.next().copied() {
-            let in_the_way = surplus.filter(|_| members.voters().count() >= VOTERS_MAX);
-            return Some(in_the_way.map_or(MemberChange::Promote { node, incarnation }, remove));
+            return Some(match unwanted_voter {
+                Some(voter) if members.voters().count() >= VOTERS_MAX => remove(voter),
+                _ => MemberChange::Promote { node, incarnation },
+            });
         }
 
         // Otherwise an unwanted voter stays until every wanted voter is a member.
         let is_missing = |node: &&NodeId| members.member(**node).is_none();
-        if let Some(voter) = surplus
+        if let Some(voter) = unwanted_voter
             && !self.wanted.iter().any(|node| is_missing(&node))
         {
             return Some(remove(voter));
         }
 
+        // Add the first missing node that is reachable, voters before observers.
+        if !may_add {
+            return None;
+        }
         let mut missing = self.wanted.iter().chain(&self.observers).filter(is_missing);
-        let node = *missing.find(|node| may_add && linked.contains(node))?;
+        let node = *missing.find(|node| linked.contains(node))?;
         Some(MemberChange::AddLearner { node, incarnation: incarnation(raft, node) })
     }
 

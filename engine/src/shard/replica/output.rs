@@ -54,9 +54,10 @@ impl Replica {
             }
         }
 
-        let wanted = out.snapshot_wanted.take();
+        // Put the emptied buffers back, so that they are reused.
+        let is_snapshot_wanted = out.snapshot_wanted.take().is_some();
         step.shared.out = out;
-        if wanted.is_some() {
+        if is_snapshot_wanted {
             self.offer_snapshot(step);
         }
     }
@@ -72,17 +73,19 @@ impl Replica {
         let mut previous: Option<(&Outgoing, usize)> = None;
         for message in messages {
             if message.hold == Hold::AfterSync && appended > synced {
+                // The message depends on records that are not synced yet.
                 let mut frame = Vec::new();
                 self.encode(&message.body, &mut frame);
                 step.shared.held.hold(appended, message.to, frame);
-            } else if let Some((sent, bytes)) = previous
+            } else if let Some((sent, frame_bytes)) = previous
                 && sent.to != message.to
                 && sent.body == message.body
             {
-                peers.repeat(sent.to.0, message.to.0, bytes);
+                peers.repeat(sent.to.0, message.to.0, frame_bytes);
             } else if let Body::Snapshot(piece) = message.body
                 && !self.snapshots.is_in_memory()
             {
+                // The piece is sent once it has been read from the snapshot's file.
                 let read = PieceRead { group: self.group, to: message.to, piece };
                 step.effects.reads.push(SnapshotRead::Piece(read));
             } else {

@@ -106,6 +106,7 @@ impl Replica {
             return None;
         }
 
+        // A state hash that is in progress would block the snapshot below.
         self.discard_check();
         let mut wakes = Vec::new();
         while self.applied < index {
@@ -124,12 +125,13 @@ impl Replica {
         let unknown = *known == Configuration::UNKNOWN;
         let members = if unknown { Configuration::of_voters(only_self) } else { known.clone() };
 
+        // Encode the pages that are in memory, including those that the entries have just sealed.
         self.take_page_updates();
         let level = self.state.level();
         let pages = self.state.bodies().into_iter().flat_map(|bodies| bodies.pages_from(0));
-        let file =
+        let with_file =
             |page| Some((page, self.pages.get(page)?.to_file((self.group, page), level, None)));
-        let sealed = pages.filter_map(file).collect();
+        let sealed = pages.filter_map(with_file).collect();
 
         let mut snapshot = Vec::new();
         members.encode(&mut snapshot);

@@ -91,7 +91,7 @@ struct Making {
     /// The piece that is being filled.
     piece: Vec<u8>,
     /// The total size of the snapshot pieces completed so far, in bytes.
-    before: u64,
+    cut_bytes: u64,
     /// For a backup: the pages that the snapshot refers to.
     pages: Vec<u64>,
 }
@@ -133,7 +133,7 @@ struct Installing {
     unread: VecDeque<Vec<u8>>,
     /// The piece that was fed last. It is held back, so that the file is completed only if the
     /// state is usable.
-    read: Vec<u8>,
+    last_fed: Vec<u8>,
     /// The size of the earlier pieces, which have been passed to the disk, in bytes.
     saved: u64,
 }
@@ -243,7 +243,7 @@ impl Snapshots {
             point: None,
             pieces: Vec::new(),
             piece: Vec::new(),
-            before: 0,
+            cut_bytes: 0,
             pages: Vec::new(),
         });
     }
@@ -277,8 +277,8 @@ impl Making {
         }
 
         for (offset, piece) in &mut cut {
-            *offset = self.before;
-            self.before += piece.len() as u64;
+            *offset = self.cut_bytes;
+            self.cut_bytes += piece.len() as u64;
         }
         cut
     }
@@ -359,6 +359,8 @@ impl Replica {
     /// Does a bounded amount of the replica's background work: checking the state's hash, or
     /// making, installing or freeing a snapshot.
     pub fn work(&mut self, step: &mut Step<'_>, slice: Slice) {
+        // The branches are in order of priority. A hash or a snapshot that is in progress comes
+        // first, because no other snapshot can begin before it ends.
         if self.checks.is_running() {
             self.continue_check(step, slice);
         } else if self.snapshots.making.is_some() {
@@ -386,12 +388,15 @@ impl Replica {
         }
     }
 
+    /// Makes the next slice of the snapshot in progress. Complete pieces go to the disk or stay in
+    /// memory, depending on the snapshot's goal.
     fn continue_making(&mut self, step: &mut Step<'_>, slice: Slice) {
         let Some(mut making) = self.snapshots.making.take() else { return };
         let (point, progress) = match making.point {
             Some(point) => (point, self.state.snapshot_slice(slice, &mut making.piece)),
             None => match self.begin_making(&mut making) {
                 Some(begun) => begun,
+                // The snapshot cannot begin, and is dropped.
                 None => return,
             },
         };
@@ -400,9 +405,9 @@ impl Replica {
             match making.goal {
                 Goal::Followers | Goal::Backup | Goal::Seed => making.pieces.push(bytes),
                 Goal::Disk => {
-                    let last = progress == SliceProgress::Done
-                        && making.before == offset + bytes.len() as u64;
-                    self.save(step, point, offset, bytes, last);
+                    let piece_end = offset + bytes.len() as u64;
+                    let is_last = progress == SliceProgress::Done && piece_end == making.cut_bytes;
+                    self.save(step, point, offset, bytes, is_last);
                 }
             }
         }
@@ -415,7 +420,7 @@ impl Replica {
 
     /// Passes a complete snapshot on to whatever it was made for.
     fn finish_making(&mut self, step: &mut Step<'_>, making: Making, point: Point) {
-        let Making { goal, pieces, before: total, pages, .. } = making;
+        let Making { goal, pieces, cut_bytes: total, pages, .. } = making;
         let snapshot = OutgoingSnapshot { point, pieces, total };
 
         match goal {
@@ -441,26 +446,32 @@ impl Replica {
     /// child that no longer needs it.
     fn begin_making(&mut self, making: &mut Making) -> Option<(Point, SliceProgress)> {
         let mut point = (self.applied, self.raft.log().term_at(self.applied)?);
+
+        // Followers may be waiting for a snapshot file too. Raft must then keep the later entries.
         let is_for_followers = making.goal == Goal::Followers
             || (making.goal == Goal::Disk && self.is_snapshot_awaited());
         if is_for_followers {
             self.raft.on_snapshot_begun(self.applied);
         }
 
-        match (making.goal, self.state.bodies()) {
-            (Goal::Seed, _) => point = self.begin_seed(point)?,
-            (Goal::Followers, _) | (_, None) => {}
-            (Goal::Disk | Goal::Backup, Some(bodies)) => {
-                self.pages.save_below(bodies.open_page());
-                if making.goal == Goal::Backup {
-                    making.pages = bodies.pages_from(0).collect();
-                    self.pages.backup_below = bodies.open_page();
+        match making.goal {
+            Goal::Followers => {}
+            Goal::Seed => point = self.begin_seed(point)?,
+            // These two need the files of all sealed pages.
+            Goal::Disk | Goal::Backup => {
+                if let Some(bodies) = self.state.bodies() {
+                    self.pages.save_below(bodies.open_page());
+                    if making.goal == Goal::Backup {
+                        making.pages = bodies.pages_from(0).collect();
+                        self.pages.backup_below = bodies.open_page();
+                    }
                 }
             }
         }
         making.point = Some(point);
 
-        // A snapshot consists of the Raft configuration followed by the state.
+        // A snapshot consists of the Raft configuration followed by the state. One that initializes
+        // another replica also includes the recent cache changes, so that watches can continue.
         self.raft.log().configuration_at(self.applied).encode(&mut making.piece);
         if let State::Data(machine) = &mut self.state
             && (is_for_followers || making.goal == Goal::Seed)
@@ -523,17 +534,24 @@ impl Replica {
         assert!(first >= log.first_index(), "what is not applied is in memory");
         assert!(last <= log.last_index(), "the WAL holds no more than the log");
 
-        let mut first = first;
-        while first <= last {
+        // Copy the entries in records that fit into the current WAL batch.
+        let mut from = first;
+        while from <= last {
             let room = step.shared.wal.carry_room();
-            let to = log.run_end(first, last, room);
-            let bytes = log.bytes(first, to);
+            let to = log.run_end(from, last, room);
+            let bytes = log.bytes(from, to);
             let last_term = log.term_at(to).expect("a run lies in memory");
             if bytes.len() > room {
                 break; // The next loop iteration's WAL batch has room.
             }
-            step.shared.wal.append(Record::Carry { group, first, last: to, last_term, bytes });
-            first = to.next();
+            step.shared.wal.append(Record::Carry {
+                group,
+                first: from,
+                last: to,
+                last_term,
+                bytes,
+            });
+            from = to.next();
         }
         false
     }
@@ -587,6 +605,8 @@ impl Replica {
         self.pages.reconcile(self.state.machine().bodies(), step.now);
     }
 
+    /// Appends the WAL record of a snapshot that is on disk. A snapshot from the leader also
+    /// replaces the state.
     fn record(&mut self, step: &mut Step<'_>, saving: Saving) {
         let (index, term) = saving.point;
         match saving.installs {
@@ -641,15 +661,16 @@ impl Replica {
         }
 
         self.raft.snapshot_made(index, term);
+
+        // Offer the new file to the followers that wait for it. If the log does not continue this
+        // file, Raft requests another, but only while a follower still needs one.
         if self.is_snapshot_awaited() {
             self.offer_file(step);
         }
-        // If the log does not continue this file, Raft requests another, but only while a follower
-        // still needs one.
         self.stream.is_awaited = false;
 
         // A complete snapshot from the leader may have waited for this one.
-        self.install();
+        self.install_if_complete();
     }
 
     /// Replaces the state with that of an installed snapshot.
@@ -678,6 +699,7 @@ impl Replica {
             return self.raft.on_snapshot_ready(step.now, index, term, outgoing.total);
         }
 
+        // A snapshot that is already being made for followers will serve this one too.
         let goal = self.snapshots.making.as_ref().map(|making| making.goal);
         if goal == Some(Goal::Followers) {
             self.snapshots.wanted = false;
@@ -685,8 +707,12 @@ impl Replica {
         }
 
         let uses_file = self.offer_file(step);
+        if uses_file {
+            return;
+        }
+
+        // Make a snapshot in memory, after any other one that is in progress.
         match goal {
-            _ if uses_file => {}
             Some(_) => self.snapshots.wanted = true,
             None => self.snapshots.make(Goal::Followers),
         }
@@ -695,6 +721,8 @@ impl Replica {
     /// Stores the next piece of the leader's snapshot.
     pub(in crate::shard) fn on_piece(&mut self, install: &Install, piece: &[u8]) {
         let point = (install.index, install.term);
+
+        // A first piece starts a new snapshot, which replaces any incomplete one.
         if install.offset == 0 {
             let begun = IncomingSnapshot {
                 point,
@@ -714,36 +742,39 @@ impl Replica {
         assert_eq!(incoming.received, install.offset, "pieces follow each other");
 
         // The first piece starts with the Raft configuration, which the checksum does not cover.
-        let mut state = piece;
+        let mut state_bytes = piece;
         if install.offset == 0
             && let Some((configuration, rest)) = Configuration::split(piece)
         {
             incoming.configuration = Some(configuration);
-            state = rest;
+            state_bytes = rest;
         }
-        incoming.sum.add(state);
+        incoming.sum.add(state_bytes);
 
         incoming.pieces.push(piece.to_vec());
         incoming.received += piece.len() as u64;
         assert!(incoming.received <= install.total, "pieces end where the whole does");
         incoming.total = install.total;
-        self.install();
+        self.install_if_complete();
     }
 
     /// Begins to install the leader's snapshot once it is complete, and no other snapshot is being
     /// saved.
-    fn install(&mut self) {
+    fn install_if_complete(&mut self) {
         let is_whole = self.snapshots.incoming.as_ref().is_some_and(|it| it.received >= it.total);
         if self.snapshots.is_busy() || !is_whole {
             return;
         }
 
         let Some(incoming) = self.snapshots.incoming.take() else { return };
-        let known = incoming.configuration.filter(|it| *it != Configuration::UNKNOWN);
         let is_intact = incoming.sum.is_valid();
-        let Some(configuration) = known.filter(|_| is_intact) else {
-            self.snapshots.discarded.extend(incoming.pieces);
-            return self.raft.on_snapshot_refused(); // It was damaged in transit.
+        let configuration = match incoming.configuration {
+            Some(decoded) if is_intact && decoded != Configuration::UNKNOWN => decoded,
+            // The snapshot was damaged in transit.
+            _ => {
+                self.snapshots.discarded.extend(incoming.pieces);
+                return self.raft.on_snapshot_refused();
+            }
         };
 
         self.snapshots.installing = Some(Installing {
@@ -751,17 +782,19 @@ impl Replica {
             configuration,
             restoring: self.state.restore_begin(&self.machine),
             unread: incoming.pieces.into(),
-            read: Vec::new(),
+            last_fed: Vec::new(),
             saved: 0,
         });
     }
 
+    /// Decodes the next slice of the leader's snapshot, and feeds the decoder another piece once it
+    /// has used up its input.
     fn continue_restoring(&mut self, step: &mut Step<'_>, slice: Slice) {
         let Some(mut installing) = self.snapshots.installing.take() else { return };
         let lacks_memory = self.is_forming() && step.shared.rooms.own.is_exhausted();
         if lacks_memory && installing.unread.len() > 1 {
-            // Give up the copy of a shard that splits. Its parent starts another once there is
-            // memory for it.
+            // Give up the copy of a shard that splits: `finish_restoring` refuses an incomplete
+            // state. The parent starts another copy once there is memory for it.
             return self.finish_restoring(step, installing);
         }
 
@@ -770,18 +803,7 @@ impl Replica {
         if matches!(restored, Ok(Restored::NeedsInput | Restored::Whole))
             && let Some(piece) = installing.unread.pop_front()
         {
-            // Skip the Raft configuration at the start of the first piece, which is already
-            // decoded.
-            let split = Configuration::split(&piece).filter(|_| installing.read.is_empty());
-            installing.restoring.feed(split.map_or(&piece[..], |(_, state)| state));
-
-            // Save the previous piece. The last one is held back until the state proves usable.
-            let previous = core::mem::replace(&mut installing.read, piece);
-            let offset = installing.saved;
-            installing.saved += previous.len() as u64;
-            if !previous.is_empty() {
-                self.save(step, installing.point, offset, previous, false);
-            }
+            self.feed_piece(step, &mut installing, piece);
             self.snapshots.installing = Some(installing);
         } else if restored == Ok(Restored::More) {
             self.snapshots.installing = Some(installing);
@@ -790,34 +812,57 @@ impl Replica {
         }
     }
 
+    /// Feeds a piece of the leader's snapshot to the decoder, and passes the previous piece to the
+    /// disk. So the last piece is held back until the state proves usable.
+    fn feed_piece(&self, step: &mut Step<'_>, installing: &mut Installing, piece: Vec<u8>) {
+        // Skip the Raft configuration at the start of the first piece, which is already decoded.
+        let is_first = installing.last_fed.is_empty();
+        let state_bytes = match Configuration::split(&piece) {
+            Some((_, rest)) if is_first => rest,
+            _ => &piece,
+        };
+        installing.restoring.feed(state_bytes);
+
+        let previous = core::mem::replace(&mut installing.last_fed, piece);
+        let offset = installing.saved;
+        installing.saved += previous.len() as u64;
+        if !is_first {
+            self.save(step, installing.point, offset, previous, false);
+        }
+    }
+
     /// Completes the file of the leader's snapshot. The restored state replaces the current one
-    /// once that is on disk.
+    /// once that is on disk. Refuses the snapshot if its state is incomplete, or needs a newer
+    /// feature level.
     fn finish_restoring(&mut self, step: &mut Step<'_>, installing: Installing) {
-        let Installing { point, configuration, restoring, unread, read, saved } = installing;
+        let Installing { point, configuration, restoring, unread, last_fed, saved } = installing;
         let group = self.group;
         let (index, _) = point;
-        let bytes = saved + read.len() as u64;
+        let total_bytes = saved + last_fed.len() as u64;
 
         let state = match restoring.finish() {
             Ok(state) if state.level() <= self.raft.level_max() => state,
             unfit => {
+                // Delete the partial file, and free the pieces and any decoded state in slices.
                 if saved > 0 {
                     step.effects.drops.push((group, index));
                 }
                 self.snapshots.discarded.extend(unread);
-                self.snapshots.replaced.extend(unfit);
-                return self.raft.on_snapshot_refused(); // It is incomplete or unsupported.
+                self.snapshots.replaced.extend(unfit.ok());
+                return self.raft.on_snapshot_refused();
             }
         };
 
         assert!(self.snapshots.saving.is_none(), "one snapshot is saved at a time");
-        step.effects.notes.push(Note::SnapshotInstalled { group, index, bytes });
+        step.effects.notes.push(Note::SnapshotInstalled { group, index, bytes: total_bytes });
+
+        // Start to fetch and save the pages that the new state refers to.
         if let Some(bodies) = state.bodies() {
             self.pages.reconcile(bodies, step.now);
             self.pages.save_below(bodies.open_page());
         }
 
-        self.save(step, point, saved, read, true);
+        self.save(step, point, saved, last_fed, true);
         let installs = Some((configuration, state));
         self.snapshots.saving = Some(Saving { point, installs, is_written: false });
     }
@@ -850,33 +895,37 @@ pub(crate) fn read(
     let mut restoring = state.restore_begin(config);
     let mut sum = Checksum::default();
     let mut members = None;
-    let mut fed = Ok(Restored::NeedsInput);
+    let mut progress = Ok(Restored::NeedsInput);
 
     let found = source(&mut |piece| {
-        if fed.is_err() {
+        // The callback cannot stop the source, so it skips the pieces that follow an error.
+        if progress.is_err() {
             return;
         }
 
-        let mut rest = piece;
+        let mut state_bytes = piece;
         if members.is_none() {
             // The Raft configuration is small, so it lies entirely within the first piece.
-            let Some((configuration, state)) = Configuration::split(piece) else {
-                fed = Err(Unreadable);
+            let Some((configuration, rest)) = Configuration::split(piece) else {
+                progress = Err(Unreadable);
                 return;
             };
             members = Some(configuration);
-            rest = state;
+            state_bytes = rest;
         }
 
-        sum.add(rest);
-        restoring.feed(rest);
-        fed = restoring.slice(Slice::WHOLE);
+        sum.add(state_bytes);
+        restoring.feed(state_bytes);
+        progress = restoring.slice(Slice::WHOLE);
     });
-
     if !found {
         return Ok(None);
     }
-    fed?;
-    let members = members.filter(|it| *it != Configuration::UNKNOWN && sum.is_valid());
-    Ok(Some((members.ok_or(Unreadable)?, restoring.finish()?)))
+    progress?;
+
+    let members = members.ok_or(Unreadable)?;
+    if members == Configuration::UNKNOWN || !sum.is_valid() {
+        return Err(Unreadable);
+    }
+    Ok(Some((members, restoring.finish()?)))
 }

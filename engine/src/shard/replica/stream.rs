@@ -41,17 +41,19 @@ impl Replica {
 
         // A small state is sent from memory, if plenty of that is free.
         let room = &step.shared.rooms.own;
-        if !room.is_large(machine.footprint().state())
-            && room.host.memory_free > 2 * room.used.state()
-        {
+        let is_small = !room.is_large(machine.footprint().state());
+        let has_spare_memory = room.host.memory_free > 2 * room.used.state();
+        if is_small && has_spare_memory {
             return false;
         }
 
+        // Offer the last file if it is the durable snapshot, and the log has all later entries. It
+        // replaces any earlier offer, whose snapshot in memory is freed.
         let durable = self.snapshots.durable();
-        let is_usable = durable.next() >= self.raft.log().first_index();
+        let log_continues_file = durable.next() >= self.raft.log().first_index();
         if let Some(((index, term), bytes)) = self.stream.file
             && index == durable
-            && is_usable
+            && log_continues_file
         {
             self.raft.withdraw_offer();
             self.snapshots.retain_only(None, None);

@@ -73,6 +73,8 @@ impl Replica {
     fn unload_for(&mut self, step: &Step<'_>, piece: &Snapshot<'_>) -> bool {
         let State::Data(machine) = &self.state else { return false };
 
+        // The state is outdated if the current leader's snapshot ends with an entry that this log
+        // lacks. It stays while something else needs it, or once the snapshot has begun to arrive.
         let index = Index(piece.index);
         let is_outdated = piece.term == self.raft.term().0
             && index > self.raft.commit()
@@ -85,6 +87,8 @@ impl Replica {
         if !is_outdated || is_in_use || self.raft.receiving().is_some() {
             return false;
         }
+
+        // A small state may be in memory twice.
         if !step.shared.rooms.own.is_large(machine.footprint().state()) {
             return false;
         }

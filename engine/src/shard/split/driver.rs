@@ -43,6 +43,8 @@ impl Driver {
     /// (see `outage.rs`).
     pub fn drive(&mut self, replica: &mut Replica, step: &mut Step<'_>, may_propose: bool) {
         self.wake_at = Time::MAX;
+
+        // The other replicas send their readiness reports. The leader's own is in its feeder.
         if let Some(report) = replica.feeder.as_ref().and_then(|it| it.report) {
             self.readiness.note(step.now, replica.node, report);
         }
@@ -59,6 +61,8 @@ impl Driver {
         let kind = match replica.state.machine().phase() {
             Phase::Serving => self.cut(replica, step.now, &mut payload),
             Phase::Frozen => self.take(replica, step, &mut payload),
+            // Dropping the other half's rows takes many steps, so continue in the next loop
+            // iteration.
             Phase::Clearing | Phase::Sweeping => {
                 self.wake_at = step.now;
                 replica.state.machine().next_split_entry(&mut self.cursor, &mut payload)

@@ -91,6 +91,8 @@ impl Shard {
         self.replica.advance_feed(step);
         self.replica.advance_forming(step);
 
+        // A paused shard has no leader state. A shard that serves, and is neither end of a feed,
+        // need not retain its log for a child.
         if self.is_paused() {
             self.depose(step);
         } else if self.replica.feeder.is_none() && !self.replica.is_forming() {
@@ -105,6 +107,8 @@ impl Shard {
             self.process_output(step);
         }
 
+        // Create the leader state and the driver if they are due, and propose the split's next
+        // entry.
         self.lead(step);
         let may_propose = self.leader.as_ref().is_none_or(|it| !it.base.outage.is_pending());
         if let Some(driver) = &mut self.driver {

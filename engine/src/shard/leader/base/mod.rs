@@ -91,15 +91,16 @@ impl Base {
             at = at.min(read.deadline);
         }
 
-        // Unless a tick is in flight, one is needed when a timer fires or the clock must be
-        // replicated.
+        // While the state machine has a pending deadline, a tick is needed at that deadline, or
+        // earlier to replicate the clock. Only one tick is in flight at a time.
         if self.ticked <= replica.applied
             && let Some(due) = replica.due
         {
             let raft = &replica.raft;
             let replicate_at =
                 raft.clock_moment(raft.log().last_time() + proposals::CLOCK_REPLICATED_EVERY);
-            at = at.min(raft.clock_moment(due).min(replicate_at).max(self.retry_at));
+            let tick_at = raft.clock_moment(due).min(replicate_at);
+            at = at.min(tick_at.max(self.retry_at));
         }
 
         if self.renewals.is_due() { at.min(self.retry_at) } else { at }
@@ -109,17 +110,19 @@ impl Base {
     pub fn depose(mut self, replica: &Replica, step: &mut Step<'_>, hint: Hint) {
         // A staged request was never proposed, so its client can safely be redirected to the next
         // leader.
-        let node =
+        let next_leader =
             replica.raft.leader().filter(|leader| *leader != replica.node).or(replica.transferee);
-        let redirect = Hint { node, engine: step.shared.engine, retry_ms: 0 };
+        let redirect = Hint { node: next_leader, engine: step.shared.engine, retry_ms: 0 };
         let mut responder = step.responder();
         while let Some(staged) = self.stage.take_any() {
-            match node {
+            match next_leader {
                 Some(_) => responder.error(staged.proposal().caller, Code::NotLeader, redirect),
                 None => responder.error(staged.proposal().caller, Code::Unavailable, hint),
             }
         }
 
+        // A proposed call may still be committed, so it is not redirected. Reads and deferred
+        // replies get the same error.
         for caller in self.calls.into_callers() {
             responder.error(caller, Code::Unavailable, hint);
         }

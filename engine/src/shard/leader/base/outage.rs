@@ -67,26 +67,34 @@ impl Context<'_> {
     /// Decides whether to ask the voters how long the shard was down. Called after an election, and
     /// when the shard reaches `Level::OUTAGES`.
     pub fn begin_outage(&mut self, step: &mut Step<'_>) {
+        // The meta group has no expiry clock, and so no outage to count.
         self.base.outage = Outage::Counted;
         if self.replica.group.shard().is_none() {
             return;
         }
 
-        let is_live =
-            step.shared.readings.get(self.replica.group).is_some_and(|it| !it.is_from_stamp);
-        // Skip the poll if this leader itself raised the feature level. Outages are counted only
-        // from `Level::OUTAGES` on. This leader has led ever since the shard reached that level, so
-        // there is no outage to count.
-        let has_raised = self.base.raised > Index::ZERO;
-
         if !self.replica.rules().outages {
             self.base.outage = Outage::BelowLevel;
-        } else if has_raised || (is_live && !self.replica.lacks_an_outage(step)) {
-            self.end_outage(step);
-        } else {
-            let poll = Poll { began: step.now, ask_at: step.now, answers: BTreeMap::new() };
-            self.base.outage = Outage::Asking(Box::new(poll));
+            return;
         }
+
+        // Outages are counted only from `Level::OUTAGES` on. If this leader itself raised the
+        // feature level, it has led ever since the shard reached that level, so there is no outage.
+        let has_raised_level = self.base.raised > Index::ZERO;
+        if has_raised_level {
+            return self.end_outage(step);
+        }
+
+        // After an ordinary election, this node has the previous leader's report of the expiry
+        // clock, and has measured no outage since.
+        let reading = step.shared.readings.get(self.replica.group);
+        let has_leaders_report = reading.is_some_and(|it| !it.is_from_stamp);
+        if has_leaders_report && !self.replica.lacks_an_outage(step) {
+            return self.end_outage(step);
+        }
+
+        let poll = Poll { began: step.now, ask_at: step.now, answers: BTreeMap::new() };
+        self.base.outage = Outage::Asking(Box::new(poll));
     }
 
     /// Records a voter's measurement.
@@ -146,6 +154,7 @@ impl Context<'_> {
             }
         }
 
+        // The poll goes on: ask the voters that have not answered yet.
         let Outage::Asking(poll) = &mut self.base.outage else { unreachable!("it is asking") };
         if step.now >= poll.ask_at {
             poll.ask_at = step.now + ASK_EVERY;
@@ -170,14 +179,17 @@ impl Context<'_> {
         let configuration = self.replica.raft.configuration();
 
         // A measurement advances with the time since its reply arrived, unless it is zero.
-        let measure = |node: NodeId| match poll.answers.get(&node) {
-            _ if node == self.replica.node => {
-                Some(self.replica.measurement(&step.shared.readings, step.now))
+        let measure = |node: NodeId| {
+            if node == self.replica.node {
+                return Some(self.replica.measurement(&step.shared.readings, step.now));
             }
-            Some((Elapsed::ZERO, _)) => Some(Elapsed::ZERO),
-            answer => answer.map(|(time, at)| *time + step.now.since(*at)),
+            match *poll.answers.get(&node)? {
+                (Elapsed::ZERO, _) => Some(Elapsed::ZERO),
+                (time, arrived_at) => Some(time + step.now.since(arrived_at)),
+            }
         };
 
+        // Sort the measurements in descending order, and take the lowest of the first majority.
         let mut times: Vec<Elapsed> =
             configuration.voters().filter_map(|voter| measure(voter.node)).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
@@ -185,6 +197,9 @@ impl Context<'_> {
 
         let lacks_answers = times.len() < configuration.voters().count();
         let may_rise = lacks_answers && times[0] > measured + MARGIN;
-        (!may_rise || step.now >= poll.began + DISAGREEMENT_WAIT).then_some(measured)
+        if may_rise && step.now < poll.began + DISAGREEMENT_WAIT {
+            return None;
+        }
+        Some(measured)
     }
 }

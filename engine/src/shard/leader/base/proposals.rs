@@ -25,8 +25,8 @@ pub const CLOCK_REPLICATED_EVERY: Duration = Duration::from_secs(10);
 const RENEWAL_TABLE_SLACK: usize = 1024;
 
 impl Context<'_> {
-    /// Proposes the entries that are due: renewals first, then a tick, the stickiness period, and
-    /// bootstrap entries.
+    /// Proposes the entries that are due: renewals first, then a tick, the stickiness period, a
+    /// state check, and bootstrap entries.
     pub fn propose_due_entries(&mut self, step: &mut Step<'_>) {
         if self.base.renewals.is_due() {
             let mut renewals = core::mem::take(&mut step.shared.scratch);
@@ -42,6 +42,7 @@ impl Context<'_> {
 
         // Remove ended sessions from the renewal table once they make up most of it.
         let remembered = self.base.renewals.len();
+        // The first test is implied by the second, and spares the access to the state machine.
         if remembered > RENEWAL_TABLE_SLACK
             && remembered > RENEWAL_TABLE_SLACK + 2 * self.replica.state.sessions()
         {
@@ -51,10 +52,12 @@ impl Context<'_> {
 
         // Timers fire only when an entry is applied. So propose a tick, instead of waiting for the
         // next client call.
-        let time = self.replica.raft.clock(step.now);
-        let needs_tick = |due| due <= time || self.is_clock_replication_due(step.now);
-        let due = self.replica.due.is_some_and(needs_tick);
-        if due && step.now >= self.base.retry_at {
+        let clock = self.replica.raft.clock(step.now);
+        let needs_tick = self
+            .replica
+            .due
+            .is_some_and(|deadline| deadline <= clock || self.is_clock_replication_due(step.now));
+        if needs_tick && step.now >= self.base.retry_at {
             self.propose_tick(step);
         }
 
@@ -69,6 +72,8 @@ impl Context<'_> {
             }
         }
 
+        // The meta shard has bootstrap entries to propose until they are applied. Wait until the
+        // whole log is applied, because it may already contain them.
         if self.replica.raft.last_index() == self.replica.applied {
             for (kind, payload) in self.replica.state.bootstrap_entries() {
                 assert!(

@@ -88,7 +88,9 @@ const CHECKS_UNREPORTED: usize = 4;
 const SAME_HOLDER_MS: u64 = 4;
 /// The minimum interval between scans for new waits, so that they are handled in batches.
 const NOTICED_EVERY: Duration = Duration::from_millis(1);
-/// A transaction's home shard remembers a reported wait for three check intervals plus this margin.
+/// A transaction's home shard remembers a reported wait for this many check intervals, plus
+/// `RECORD_MARGIN`.
+const RECORD_INTERVALS: u32 = 3;
 const RECORD_MARGIN: Duration = Duration::from_millis(100);
 
 /// The leader's state for cross-shard deadlock detection. When the leader's term ends, only the
@@ -217,30 +219,43 @@ impl Deadlocks {
             {
                 self.waits[checks].pop_front();
                 left -= 1;
-
-                let Some(kept_since) = cx.replica.state.kept_since(&wait) else {
-                    self.holder_cursors.remove(&wait.id);
-                    continue;
-                };
-
-                // Check the wait again later, because probes may be lost and leaders may change.
-                let next = (checks + 1).min(CHECK_DELAYS_MS.len() - 1);
-                let after = millis(CHECK_DELAYS_MS[next]);
-                self.waits[next].push_back((step.now + after, wait));
-
-                let is_stable = has_stable_holder(kept_since, cx.replica.raft.clock(step.now));
-                if !is_stable && checks < CHECKS_UNREPORTED {
-                    continue;
-                }
-
-                let report =
-                    ProbeMessage::Waits { wait: wait.id, lasts: 3 * after + RECORD_MARGIN };
-                self.send_probe(cx, step, home(&wait.id.by, step.shared.layout), &report);
-                if is_stable {
-                    let search = Search { probes: CYCLE_PROBES_MAX, path: Vec::new() };
-                    self.follow(cx, step, wait.id, search);
-                }
+                self.check_wait(cx, step, wait, checks);
             }
+        }
+    }
+
+    /// Runs the next deadlock check of a wait that has been checked `checks` times. Reports the
+    /// wait to its transaction's home shard, and searches for a cycle if the holder is stable.
+    fn check_wait(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        wait: LocalWait,
+        checks: usize,
+    ) {
+        let Some(kept_since) = cx.replica.state.kept_since(&wait) else {
+            // The wait has ended.
+            self.holder_cursors.remove(&wait.id);
+            return;
+        };
+
+        // Check the wait again later, because probes may be lost and leaders may change.
+        let next = (checks + 1).min(CHECK_DELAYS_MS.len() - 1);
+        let after = millis(CHECK_DELAYS_MS[next]);
+        self.waits[next].push_back((step.now + after, wait));
+
+        // A lock that changes hands is in no cycle. But a long wait for it is still reported,
+        // because a search that starts elsewhere may need the report.
+        let is_stable = has_stable_holder(kept_since, cx.replica.raft.clock(step.now));
+        if is_stable || checks >= CHECKS_UNREPORTED {
+            let lasts = RECORD_INTERVALS * after + RECORD_MARGIN;
+            let report = ProbeMessage::Waits { wait: wait.id, lasts };
+            self.send_probe(cx, step, home(&wait.id.by, step.shared.layout), &report);
+        }
+
+        if is_stable {
+            let search = Search { probes: CYCLE_PROBES_MAX, path: Vec::new() };
+            self.follow(cx, step, wait.id, search);
         }
     }
 
@@ -320,6 +335,7 @@ impl Deadlocks {
             }
         }
 
+        // Give up if one more edge would leave no room for the edge that closes a cycle.
         if path.len() + 1 >= CYCLE_MEMBERS_MAX {
             return;
         }
@@ -332,9 +348,10 @@ impl Deadlocks {
             self.holder_cursors.insert(wait, cursor);
         }
 
-        for ((holder, fence), probes) in holders.iter().zip(shares(probes, holders.len())) {
+        // Ask each holder's home shard where that holder waits. The branches share the probes.
+        for ((holder, fence), share) in holders.iter().zip(shares(probes, holders.len())) {
             path.push(Edge { group, wait, fence: *fence });
-            let search = Search { probes, path: path.clone() };
+            let search = Search { probes: share, path: path.clone() };
             let to = home(holder, step.shared.layout);
             self.send_probe(cx, step, to, &ProbeMessage::Seek(*holder, search));
             path.pop();
@@ -381,6 +398,8 @@ impl Deadlocks {
         }
     }
 
+    /// Confirms a cycle's next edges, as far as they are in this shard. Then passes the cycle on,
+    /// or breaks it if its confirmation round is complete.
     fn confirm(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mut cycle: Confirmation) {
         if cycle.confirmed == 0 {
             cycle.began = (cx.replica.raft.term(), step.now);
@@ -390,9 +409,9 @@ impl Deadlocks {
         while let Some(edge) =
             cycle.edges.get(cycle.confirmed).filter(|it| it.group == cx.replica.group)
         {
-            let next = &cycle.edges[(cycle.confirmed + 1) % cycle.edges.len()];
-            let Some((lock, fence)) = cx.replica.state.blocking_grant(&edge.wait, &next.wait.by)
-            else {
+            // Each edge's wait is blocked by the transaction that waits in the following edge.
+            let holder = &cycle.edges[(cycle.confirmed + 1) % cycle.edges.len()].wait.by;
+            let Some((lock, fence)) = cx.replica.state.blocking_grant(&edge.wait, holder) else {
                 return;
             };
             if fence != edge.fence {
@@ -410,12 +429,11 @@ impl Deadlocks {
 
         // After its last edge, the cycle returns to the first edge's shard, where the victim waits.
         let next = cycle.edges.get(cycle.confirmed);
-        let next = next.map(|edge| edge.group);
-        let first = cycle.edges[0].group;
-        if next.is_none() && first == cx.replica.group {
-            self.refuse_youngest(cx, step, &cycle);
-        } else {
-            self.send_probe(cx, step, next.unwrap_or(first), &ProbeMessage::Confirm(cycle));
+        let victims_group = cycle.edges[0].group;
+        match next.map(|edge| edge.group) {
+            Some(group) => self.send_probe(cx, step, group, &ProbeMessage::Confirm(cycle)),
+            None if victims_group == cx.replica.group => self.refuse_youngest(cx, step, &cycle),
+            None => self.send_probe(cx, step, victims_group, &ProbeMessage::Confirm(cycle)),
         }
     }
 
@@ -425,8 +443,8 @@ impl Deadlocks {
     fn refuse_youngest(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, cycle: &Confirmation) {
         assert!(cycle.confirmed > 0, "the youngest's own wait was seen again");
 
-        // Drop the cycle if the term has changed: `began` is then from another leader's clock, so
-        // the cycle's age is unknown.
+        // Drop a cycle that is too old. If the term has changed, `began` is from another leader's
+        // clock, so the cycle's age is unknown.
         let (term, began) = cycle.began;
         let is_old = step.now.since(began) > millis(CYCLE_AGE_MS_MAX);
         if term != cx.replica.raft.term() || is_old || !cx.replica.rules().extended_locks {
@@ -439,11 +457,16 @@ impl Deadlocks {
         // Each member's search finds the same cycle, so do not propose an entry if one for this
         // wait is already in flight.
         self.ending.retain(|_, index| *index > cx.replica.applied);
-        let is_ending = self.ending.contains_key(&wait);
-        if is_ending || cx.replica.state.blocking_grant(&wait, &holder).is_none() {
+        if self.ending.contains_key(&wait) {
             return;
         }
 
+        // The wait may have ended while the confirmation went around the cycle.
+        if cx.replica.state.blocking_grant(&wait, &holder).is_none() {
+            return;
+        }
+
+        // If the entry cannot be proposed now, a later search finds the cycle again.
         let mut payload = Vec::new();
         Deadlock { wait, holder, cycle: victim_detail(cycle) }.encode(&mut payload);
         if cx.base.outage.is_pending() || !step.has_room(payload.len()) {

@@ -68,9 +68,7 @@ impl Ticks {
         let when = str::from_utf8(when).ok()?.trim();
 
         let is_extended = level.rules().extended_schedules;
-        let nickname =
-            NICKNAMES.iter().find(|(name, _)| is_extended && name.eq_ignore_ascii_case(when));
-        let expression = nickname.map_or(when, |(_, expression)| expression);
+        let expression = if is_extended { expand_nickname(when) } else { when };
 
         let words: Vec<_> = expression.split_whitespace().collect();
         match words[..] {
@@ -140,6 +138,12 @@ impl Cron {
     }
 }
 
+/// The cron expression for a nickname such as `@daily`. Any other text is returned unchanged.
+fn expand_nickname(when: &str) -> &str {
+    let nickname = NICKNAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(when));
+    nickname.map_or(when, |(_, expression)| expression)
+}
+
 fn has(bits: u64, number: i8) -> bool {
     bits >> number & 1 == 1
 }
@@ -188,18 +192,22 @@ fn field(text: &str, min: usize, max: usize, names: &str, wraps: bool) -> Option
         let (range, step) = part.split_once('/').unwrap_or((part, "1"));
         let (first, last) = match range.split_once('-') {
             Some((first, last)) => match (number(first)?, number(last)?) {
+                // A range such as `fri-sun` ends with the higher of Sunday's two numbers.
                 (first, last) if wraps && last == min && first > min => (first, max),
-                range => range,
+                bounds => bounds,
             },
             None if range == "*" => (min, max),
-            None if range == part => (number(range)?, number(range)?),
+            None if !part.contains('/') => (number(range)?, number(range)?),
             // A single number with a step, such as `5/15`, runs to the field's maximum.
             None => (number(range)?, max),
         };
 
-        let step = step.parse().ok().filter(|step| *step > 0 && first <= last)?;
-        for number in (first..=last).step_by(step) {
-            bits |= 1 << number;
+        let step: usize = step.parse().ok()?;
+        if step == 0 || first > last {
+            return None;
+        }
+        for value in (first..=last).step_by(step) {
+            bits |= 1 << value;
         }
     }
     Some(bits)

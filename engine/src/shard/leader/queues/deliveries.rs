@@ -105,6 +105,8 @@ impl Deliveries {
 
         let mut responder = step.responder();
         let mut served = Served::Yes;
+
+        // There is no cursor if a body is not in memory.
         match (cursor, wanted) {
             // All pages are loaded, yet one lacks a body that the state refers to. The body must
             // have been removed by log entries that this replica has not applied. A newer leader
@@ -112,6 +114,8 @@ impl Deliveries {
             (None, _) if pages.iter().all(|page| cx.replica.pages.get(*page).is_some()) => {
                 responder.error(caller, Code::Unavailable, Hint::retry(20))
             }
+            // The reply waits for its pages. `serve_cold` loads them, so they are taken out of
+            // `pages`.
             (None, _) => {
                 assert!(!pages.is_empty(), "a missing body lies in some page");
                 self.cold.push_back(ColdAnswer {
@@ -134,6 +138,7 @@ impl Deliveries {
         }
         step.shared.scratch = rows;
 
+        // Mark the pages of the reply as recently used, and read ahead of the last one.
         if let Some((&last, earlier)) = pages.split_last() {
             for page in earlier {
                 cx.replica.need_page(step, *page);
@@ -153,14 +158,17 @@ impl Deliveries {
         {
             let bodies = cx.replica.state.machine().bodies();
             let pages = &cx.replica.pages;
+
+            // A page that is no longer in use will never be loaded, so it is not waited for.
             let is_ready =
                 cold.pages.iter().all(|page| pages.get(*page).is_some() || bodies.is_spent(*page));
-
-            if is_ready || cold.until <= step.now {
+            let has_timed_out = cold.until <= step.now;
+            if is_ready || has_timed_out {
                 let ColdAnswer { caller, wanted, .. } = self.cold.remove(at).expect("it is there");
-                match is_ready {
-                    true => self.answer_with(cx, step, caller, wanted),
-                    false => step.responder().error(caller, Code::Unavailable, Hint::retry(20)),
+                if is_ready {
+                    self.answer_with(cx, step, caller, wanted);
+                } else {
+                    step.responder().error(caller, Code::Unavailable, Hint::retry(20));
                 }
                 continue;
             }
@@ -197,14 +205,18 @@ fn write_messages(
     let machine = replica.state.machine();
     let mut is_whole = true;
     let mut write = |MessageView { label, body }| {
-        if let Err(at) = body
-            && !pages.contains(&at.page())
-        {
-            pages.push(at.page());
-        }
+        // A view has either the body, or the body's position in a sealed page.
+        let body = match body {
+            Ok(body) => Some(body),
+            Err(at) => {
+                if !pages.contains(&at.page()) {
+                    pages.push(at.page());
+                }
+                replica.pages.get(at.page()).and_then(|page| page.body(at.place()))
+            }
+        };
 
         // After a missing body, the remaining messages only add their pages.
-        let body = body.map_or_else(|at| replica.pages.get(at.page())?.body(at.place()), Some);
         match body {
             Some(body) if is_whole => Envelope { label, body }.write(rows),
             _ => is_whole = false,

@@ -81,10 +81,14 @@ impl Inquiry {
         step: &mut Step<'_>,
     ) -> Option<Inquiry> {
         let replica = &*cx.replica;
-        let page = replica.pages.first_unreadable().filter(|_| may_give_up_pages(replica))?;
+        let page = replica.pages.first_unreadable()?;
+        if !may_give_up_pages(replica) {
+            return None;
+        }
         assert!(replica.pages.get(page).is_none(), "a page that is in memory is not lacking");
         let mut inquiry = before.filter(|it| it.page == page).unwrap_or_else(|| Inquiry::new(page));
 
+        // Ask all other members repeatedly, because their answers expire.
         let members = replica.raft.configuration().members().iter().map(|member| member.node);
         let others = members.filter(|node| *node != replica.node);
         if inquiry.ask_at <= step.now {
@@ -96,6 +100,8 @@ impl Inquiry {
             }
         }
 
+        // Once no member can read the page, remove its messages, with one entry in flight at a
+        // time.
         let is_due = inquiry.proposed <= replica.applied && inquiry.is_unanimous(others, step.now);
         inquiry.has_more = false;
         if is_due {

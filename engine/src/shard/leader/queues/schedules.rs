@@ -72,27 +72,27 @@ impl QueueDuties {
     fn warn_of_queues(&mut self, replica: &Replica, step: &mut Step<'_>) {
         let machine = replica.state.machine();
         let group = replica.group;
-        let (rows, room) = machine.queue_room();
-        let bodies = machine.bodies_bytes();
-        let partitions = machine.queues_halted();
+        let (rows_bytes, limits) = machine.queue_room();
+        let bodies_bytes = machine.bodies_bytes();
+        let halted = machine.queues_halted();
 
-        // True if a budget is nearly used up. The threshold is low enough that the warning comes
-        // before pushes are refused.
-        let is_short =
-            |used: u64, most: u64| 2 * used / QUEUE_SHARE_OF_FREE >= most.saturating_sub(used);
+        // A queue refuses pushes once it uses `QUEUE_SHARE_OF_FREE` times the free space. Warn at
+        // half that ratio, so that the warning comes first.
+        let is_nearly_full =
+            |used: u64, limit: u64| 2 * used / QUEUE_SHARE_OF_FREE >= limit.saturating_sub(used);
         let mut warn = |note| {
             step.effects.notes.push(note);
             self.warn_at = step.now + WARN_EVERY;
         };
 
-        if is_short(rows, room.rows_bytes) {
-            warn(Note::QueuesFull { group, bytes: rows });
+        if is_nearly_full(rows_bytes, limits.rows_bytes) {
+            warn(Note::QueuesFull { group, bytes: rows_bytes });
         }
-        if is_short(bodies, room.bodies_bytes) {
-            warn(Note::QueuesFillDisk { group, bytes: bodies });
+        if is_nearly_full(bodies_bytes, limits.bodies_bytes) {
+            warn(Note::QueuesFillDisk { group, bytes: bodies_bytes });
         }
-        if partitions > 0 {
-            warn(Note::QueuesHalted { group, partitions });
+        if halted > 0 {
+            warn(Note::QueuesHalted { group, partitions: halted });
         }
     }
 
@@ -110,6 +110,8 @@ impl QueueDuties {
         let steps =
             machine.backfill_steps(self.last_backfill, |at| pages.get(at.page())?.body(at.place()));
 
+        // Each step is an entry's payload, or a page that must be loaded first. Only the first such
+        // page is loaded.
         for (turn, next) in steps.take(BACKFILLS_AT_ONCE_MAX) {
             self.last_backfill = turn;
             match next {
@@ -125,6 +127,8 @@ impl QueueDuties {
         }
     }
 
+    /// Proposes a new queue budget, the schedule ticks and the backfill steps that are due, and
+    /// sets `wake_at`. Also warns of queues that need attention.
     fn propose_entries(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         assert!(self.proposed <= cx.replica.applied, "no tick is proposed twice");
         if !cx.replica.rules().topics {
@@ -144,19 +148,22 @@ impl QueueDuties {
         // The schedules are ordered by their next ticks, so the first that is not due ends the
         // loop.
         for (number, schedule) in machine.next_ticks().take(FIRINGS_AT_ONCE_MAX) {
-            let now_ms = step.shared.unix_ms(step.now);
-            let Some(now_ms) = now_ms.filter(|now_ms| schedule.next_ms <= *now_ms) else {
-                let left = now_ms.map_or(CLOCK_CHECK_EVERY, |now_ms| {
-                    Duration::from_millis(schedule.next_ms - now_ms)
-                });
-                self.wake_at = step.now + left.min(CLOCK_CHECK_EVERY);
+            let Some(now_ms) = step.shared.unix_ms(step.now) else {
+                // The engine has not read the wall clock yet.
+                self.wake_at = step.now + CLOCK_CHECK_EVERY;
                 break;
             };
+            if now_ms < schedule.next_ms {
+                let left = Duration::from_millis(schedule.next_ms - now_ms);
+                self.wake_at = step.now + left.min(CLOCK_CHECK_EVERY);
+                break;
+            }
             entries.push((kind::SCHEDULE_FIRE, fire(number, &schedule, now_ms).encode()));
         }
 
         self.advance_backfills(cx.replica, step, &mut entries);
 
+        // After a proposal, wake at once, so that the next loop iteration flushes it.
         for (kind, payload) in entries {
             let proposed = cx.propose_own(step, kind, &payload);
             match proposed {

@@ -53,6 +53,8 @@ impl Replica {
             return;
         }
 
+        // Ignore a new snapshot that does not fit on the disk. The child keeps asking, so the piece
+        // is sent again.
         let begins = piece.offset == 0 && self.raft.receiving().is_none();
         if begins {
             let fits = step.shared.rooms.admits_snapshot(step.now, piece.total);
@@ -125,6 +127,8 @@ impl Replica {
         }
     }
 
+    /// Builds the request that tells the parent how far this child has got, and what it accepts
+    /// next. `number` is the request's sequence number.
     fn position(&self, step: &Step<'_>, number: u64) -> FeedAsk {
         let raft = &self.raft;
         assert!(!raft.is_member(), "a member asks its parent for nothing");
@@ -134,6 +138,7 @@ impl Replica {
             incarnation: raft.incarnation().0,
             number,
             last: raft.last_index().0,
+            // Nothing counts as durable while pages of message bodies are still missing.
             durable: if self.pages.is_whole() { raft.durable().0 } else { 0 },
             seed: raft.receiving().map_or(0, |(index, _)| index.0),
             received: raft.received(),

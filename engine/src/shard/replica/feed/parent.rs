@@ -26,6 +26,9 @@ const CHILD_SILENT: Duration = Duration::from_secs(5);
 /// of the split. It is shorter because the parent accepts writes again, so the log that it retains
 /// for the child keeps growing. By then the child can also catch up from its own leader.
 const CHILD_SILENT_LATER: Duration = Duration::from_millis(200);
+/// A step of throttling takes 1/`PRESSURE_MEMORY_PART` of the node's memory in retained log, if
+/// that is less than [`FEED_PRESSURE_BYTES`].
+const PRESSURE_MEMORY_PART: u64 = 128;
 
 /// The state of a parent shard's replica while it copies data to the child shard of a split.
 pub(in crate::shard) struct Feeder {
@@ -117,10 +120,13 @@ impl Replica {
         }
     }
 
+    /// Returns the feeder for the split of `range`. Creates it if there is none, or only one for
+    /// another range.
     fn feeder_for(&mut self, now: Time, range: Range) -> &mut Feeder {
         if self.feeder.as_ref().is_none_or(|it| it.range != range) {
             self.set_seed(Seed::None);
             self.feeder = None;
+            // Keep the whole log until the child's position is known.
             self.raft.pin_log(Some(Index::ZERO));
         }
 
@@ -179,6 +185,8 @@ impl Replica {
         let timeout = if self.has_taken_half(range) { CHILD_SILENT_LATER } else { CHILD_SILENT };
 
         if step.now >= heard_at + timeout {
+            // The child is silent, so release the seed and the log. If the split is still wanted,
+            // keep the feeder without a request, so that it offers the feed again.
             self.set_seed(Seed::None);
             match &mut self.feeder {
                 Some(feeder) if step.now < feeder.wanted_at + timeout => feeder.ask = None,
@@ -192,22 +200,27 @@ impl Replica {
             }
 
             // Keep the entries that the child still needs. It needs none after the cut.
-            let cut = self.cut_of(range).map_or(u64::MAX, |cut| cut.index);
+            let cut_index = self.cut_of(range).map_or(u64::MAX, |cut| cut.index);
             let needed = self.feeder.as_ref().and_then(|it| it.needed_after());
-            self.raft.pin_log(needed.filter(|after| after.0 < cut));
+            self.raft.pin_log(needed.filter(|after| after.0 < cut_index));
         }
 
         self.report_to_leader(step);
     }
 
+    /// Decides whether the child can follow the log or needs a seed, and sends what it needs next.
+    /// `last` is the last entry that the child may get.
     fn answer(&mut self, step: &mut Step<'_>, ask: &FeedAsk, last: Index) {
+        // The log continues a copy at `index` if the later entries are still in memory, or if the
+        // copy needs none. An empty copy always needs a seed.
         let base = self.raft.first_index().prev();
         let continues = |index: Index| index > Index::ZERO && index >= base.min(last);
+
         let follows = ask.accepts != ACCEPTS_NOTHING && continues(Index(ask.last));
         let Some(feeder) = &mut self.feeder else { return };
         feeder.follows_since = follows.then(|| feeder.follows_since.unwrap_or(step.now));
 
-        let has_seed = || match &feeder.seed {
+        let is_seed_ready_or_coming = || match &feeder.seed {
             // A child that starts over needs a new seed, because the pieces that it had received
             // were freed.
             Seed::Made(seed) => {
@@ -217,9 +230,10 @@ impl Replica {
             Seed::Due => true,
             Seed::None | Seed::Waiting(_) => false,
         };
-        if follows || ask.accepts != ACCEPTS_ALL {
+        let needs_seed = !follows && ask.accepts == ACCEPTS_ALL;
+        if !needs_seed {
             self.set_seed(Seed::None);
-        } else if !has_seed() {
+        } else if !is_seed_ready_or_coming() {
             self.request_seed(step, ask);
         }
 
@@ -234,7 +248,9 @@ impl Replica {
         // Ignore a request for a position that was just answered. If the child still asks for it
         // `ASK_EVERY / 2` after the answer, the answer was probably lost and is sent again.
         let position = [ask.last, ask.seed, ask.received];
-        let is_answered = |(at, time)| at == position && feeder.heard_at < time + ASK_EVERY / 2;
+        let is_answered = |(answered, answered_at)| {
+            answered == position && feeder.heard_at < answered_at + ASK_EVERY / 2
+        };
         if feeder.answered.is_some_and(is_answered) {
             return;
         }
@@ -262,6 +278,7 @@ impl Replica {
             let piece = FeedPiece { index, term, offset, total, leads, bytes };
             envelopes.put_local(child, FeedPiece::KIND, |b| piece.encode(b));
         } else {
+            // The child has every entry so far, or no seed is ready for it.
             return;
         }
 
@@ -298,8 +315,11 @@ impl Replica {
     /// Neither is sent once the `SPLIT` entry is applied.
     fn report_to_leader(&mut self, step: &mut Step<'_>) {
         let Some(feeder) = &self.feeder else { return };
-        let is_open = self.has_whole(feeder.range) && self.cut_of(feeder.range).is_none();
-        let report = feeder.ask.filter(|_| is_open).map(|ask| self.report_of(feeder, &ask, step));
+        let is_before_cut = self.has_whole(feeder.range) && self.cut_of(feeder.range).is_none();
+        let report = match &feeder.ask {
+            Some(ask) if is_before_cut => Some(self.report_of(feeder, ask, step)),
+            _ => None,
+        };
 
         // Send a changed report at once, and repeat an unchanged one periodically.
         let Some(feeder) = &mut self.feeder else { return };
@@ -309,12 +329,13 @@ impl Replica {
         feeder.report = report;
         feeder.report_at = step.now + REPORT_EVERY;
 
+        // A leader sends itself nothing, because its split driver reads `feeder.report`.
         match (report, self.raft.leader()) {
             (Some(report), Some(leader)) if leader != self.node => {
                 let header = Header { shard: self.group.0, ..Header::new(SplitReady::KIND, 0) };
                 wire::frame(step.effects.peers.to(leader.0), &header, |b| report.encode(b));
             }
-            (None, _) if is_open => {
+            (None, _) if is_before_cut => {
                 let offer = FeedOffer { parent: self.group.0 };
                 step.shared
                     .envelopes
@@ -324,21 +345,27 @@ impl Replica {
         }
     }
 
+    /// Builds the report of whether the child is ready for the cut: it follows the log, and its
+    /// durable copy is close to the applied state.
     fn report_of(&self, feeder: &Feeder, ask: &FeedAsk, step: &Step<'_>) -> SplitReady {
         assert!(self.cut_of(feeder.range).is_none(), "reports end with the cut");
         assert!(ask.child == feeder.child().0, "a report is about the child that is fed");
 
-        let lag = self.raft.log().bytes_between(Index(ask.durable), self.applied);
-        let is_close = ask.durable > 0 && lag <= FEED_READY_BYTES_MAX as u64;
+        let has_durable_copy = ask.durable > 0;
+        let lag_bytes = self.raft.log().bytes_between(Index(ask.durable), self.applied);
+        let is_close = has_durable_copy && lag_bytes <= FEED_READY_BYTES_MAX as u64;
         let is_ready = feeder.follows_since.is_some() && is_close;
 
         // `pressure` tells the leader how much to throttle writes. It rises with the size of the
         // log that is retained for the child, and with each second for which the child fails to
         // catch up.
-        let late =
-            feeder.follows_since.filter(|_| ask.durable > 0).map(|at| step.now.since(at).as_secs());
-        let unit = FEED_PRESSURE_BYTES.min(step.shared.rooms.own.host.memory.div_ceil(128));
-        let pressure = (self.pinned_bytes(feeder) / unit).max(late.unwrap_or(0));
+        let late_seconds = match feeder.follows_since {
+            Some(since) if has_durable_copy => step.now.since(since).as_secs(),
+            _ => 0,
+        };
+        let memory_part = step.shared.rooms.own.host.memory.div_ceil(PRESSURE_MEMORY_PART);
+        let bytes_per_step = FEED_PRESSURE_BYTES.min(memory_part);
+        let pressure = (self.pinned_bytes(feeder) / bytes_per_step).max(late_seconds);
 
         SplitReady {
             replica: self.raft.incarnation().0,

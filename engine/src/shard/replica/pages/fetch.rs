@@ -21,6 +21,17 @@ pub(in crate::shard) const ASK_AGAIN: Duration = Duration::from_millis(250);
 /// below `PAGE_WAIT_MS_MAX`, after which a snapshot installation that receives no page is
 /// abandoned.
 const DOUBLINGS_MAX: u32 = 2;
+/// The maximum number of unanswered requests for pages.
+const REQUESTS_MAX: usize = PAGES_AT_ONCE_MAX / 2;
+
+/// A replica that may be asked for a page.
+#[derive(Clone, Copy)]
+enum Source {
+    /// The replica on this node of the shard that is being split to create this one.
+    Parent(GroupId),
+    /// This shard's replica on another node.
+    Peer(NodeId),
+}
 
 /// The state of fetching a replica's missing pages from other replicas.
 #[derive(Default)]
@@ -31,7 +42,8 @@ pub(super) struct Fetches {
     /// The page that was requested last. Missing pages are requested round-robin, so that a page
     /// which no replica has cannot block the others.
     last: u64,
-    /// The number of request timeouts so far. It rotates the choice of the replica to ask.
+    /// The number of times that requests have timed out. It rotates the choice of the replica to
+    /// ask, and is reset only when the store is reconciled with another state.
     timeouts: usize,
     /// The time at which the last page arrived.
     moved_at: Option<Time>,
@@ -87,11 +99,12 @@ impl Fetches {
         self.moved_at = Some(now);
     }
 
+    /// Marks the next missing page without a pending request as requested, and returns it.
     fn ask_next(&mut self, now: Time) -> Option<u64> {
         let mut round = self.lacking.range(self.last + 1..).chain(&self.lacking);
         self.last = *round.find(|page| !self.asked.contains_key(page))?;
         self.asked.insert(self.last, self.answer_due(now));
-        assert!(self.asked.len() <= PAGES_AT_ONCE_MAX / 2, "few are on their way");
+        assert!(self.asked.len() <= REQUESTS_MAX, "few are on their way");
         Some(self.last)
     }
 }
@@ -119,56 +132,79 @@ impl PageStore {
 
 impl Replica {
     /// Requests missing pages from another replica, but no faster than the local disk can store
-    /// them. Asks the leader first, and moves on to the next member after each timeout.
+    /// them. [`Replica::page_source`] chooses that replica.
     pub(super) fn fetch_pages(&mut self, step: &mut Step<'_>) {
-        let pages = &mut self.pages;
-        let now = step.now;
-        if pages.fetches.lacking.is_empty() {
+        if self.pages.fetches.lacking.is_empty() {
+            return;
+        }
+        self.expire_page_requests(step);
+
+        // The pages of an arriving snapshot must not fill the disk. The next page's size is
+        // unknown, so only require that one byte fits after the unsaved pages. `take_page` checks
+        // the real size.
+        let is_disk_full = self.snapshots.arriving().is_some()
+            && !step.shared.rooms.fits_on_disk(self.pages.unsaved_bytes + 1);
+        let is_disk_busy = self.pages.saving() >= PAGES_AT_ONCE_MAX;
+        if is_disk_full || is_disk_busy {
             return;
         }
 
-        // Give up the requests that have timed out. If the page has a file, read that again,
-        // because a later read may succeed.
-        let timed_out = pages.fetches.asked.iter().filter(|(_, until)| **until <= now);
-        let silent: Vec<u64> = timed_out.map(|(page, _)| *page).collect();
-        if !silent.is_empty() {
+        let source = self.page_source();
+        while self.pages.fetches.asked.len() < REQUESTS_MAX {
+            let Some(page) = self.pages.fetches.ask_next(step.now) else { break };
+            let ask = |b: &mut Vec<u8>| PageAsk { page }.encode(b);
+            match source {
+                Some(Source::Parent(parent)) => {
+                    step.shared.envelopes.put_local(parent, PageAsk::KIND, ask);
+                }
+                Some(Source::Peer(node)) => {
+                    let header = Header { shard: self.group.0, ..Header::new(PageAsk::KIND, 0) };
+                    wire::frame(step.effects.peers.to(node.0), &header, ask);
+                }
+                // The page still counts as requested, so that the timeout retries its file.
+                None => {}
+            }
+        }
+    }
+
+    /// Gives up the requests that have timed out, and moves on to the next source. If such a page
+    /// has a file, reads that again, because a later read may succeed.
+    fn expire_page_requests(&mut self, step: &mut Step<'_>) {
+        let pages = &mut self.pages;
+        let expired = pages.fetches.asked.iter().filter(|(_, until)| **until <= step.now);
+        let unanswered: Vec<u64> = expired.map(|(page, _)| *page).collect();
+        if !unanswered.is_empty() {
             pages.fetches.timeouts += 1;
         }
-        for page in silent {
+
+        for page in unanswered {
             pages.fetches.asked.remove(&page);
             pages.read(step, self.group, page, FileWork::Load);
         }
+    }
 
+    /// Chooses the replica to ask for pages. Returns `None` if there is no other replica.
+    ///
+    /// The sources take turns, and each timeout passes the turn on. The leader comes first, and
+    /// then all members on other nodes, among which the leader has a second turn. The arrival of a
+    /// page does not restart the rotation, so a later fetch need not begin with the leader.
+    fn page_source(&self) -> Option<Source> {
+        let leader = self.raft.leader();
         let members = self.raft.configuration().members().iter().map(|member| member.node);
-        let mut others: Vec<NodeId> = self.raft.leader().into_iter().chain(members).collect();
-        others.retain(|node| *node != self.node);
+        let peers = leader.into_iter().chain(members).filter(|node| *node != self.node);
+        let mut sources: Vec<Source> = peers.map(Source::Peer).collect();
 
-        // A shard that a split is creating requests the page from its parent shard's replica on
-        // this node.
-        let parent = self.forming.as_ref().map(|it| it.parent);
-        if parent.is_some() && self.raft.leader().is_none() {
-            others.insert(0, self.node);
-        }
-
-        let has_room = self.snapshots.arriving().is_none()
-            || step.shared.rooms.fits_on_disk(pages.unsaved_bytes + 1);
-        while has_room
-            && pages.fetches.asked.len() < PAGES_AT_ONCE_MAX / 2
-            && pages.saving() < PAGES_AT_ONCE_MAX
-            && let Some(page) = pages.fetches.ask_next(now)
+        // While a split's child is copying its parent and knows no leader, the parent comes first.
+        if let Some(forming) = &self.forming
+            && leader.is_none()
         {
-            let Some(to) = others.get(pages.fetches.timeouts % others.len().max(1)) else {
-                continue;
-            };
-
-            let ask = |b: &mut Vec<u8>| PageAsk { page }.encode(b);
-            if let Some(parent) = parent.filter(|_| *to == self.node) {
-                step.shared.envelopes.put_local(parent, PageAsk::KIND, ask);
-            } else {
-                let header = Header { shard: self.group.0, ..Header::new(PageAsk::KIND, 0) };
-                wire::frame(step.effects.peers.to(to.0), &header, ask);
-            }
+            sources.insert(0, Source::Parent(forming.parent));
         }
+
+        if sources.is_empty() {
+            return None;
+        }
+        Some(sources[self.pages.fetches.timeouts % sources.len()])
     }
 
     /// Handles another replica's request for a page. If `from` is this node, the requester is the
@@ -219,27 +255,29 @@ impl Replica {
         }
     }
 
+    /// Stores a page that another replica has sent. `group` is the group id that the page's file
+    /// carries.
     fn take_page(&mut self, step: &mut Step<'_>, group: GroupId, give: PageGive<'_>) {
         let PageGive { page, file } = give;
         let pages = &mut self.pages;
+
+        // The page may have arrived before. A late answer still adjusts the timeouts.
         if !pages.lacks(page) {
             return pages.fetches.on_arrival(page, step.now);
         }
 
-        // Several pages are requested at once, so the disk may have filled since. The request then
-        // times out.
-        let bytes = pages.unsaved_bytes + file.len() as u64 + step.shared.wal.bytes_due();
-        if self.snapshots.arriving().is_some()
-            && !file.is_empty()
-            && !step.shared.rooms.fits_on_disk(bytes)
-        {
-            return;
-        }
-
         if file.is_empty() {
+            // The sender knows that the page is no longer in use, so there is nothing to store.
             pages.fetches.on_arrival(page, step.now);
         } else {
+            // Several pages are requested at once, so the disk may have filled since. If so, or if
+            // the file is damaged, ignore it. The request then times out.
+            let due_bytes = pages.unsaved_bytes + file.len() as u64 + step.shared.wal.bytes_due();
+            if self.snapshots.arriving().is_some() && !step.shared.rooms.fits_on_disk(due_bytes) {
+                return;
+            }
             let Ok(bodies) = BodyPage::from_file_of((group, page), file) else { return };
+
             pages.fetches.on_arrival(page, step.now);
             pages.hold(page, bodies, Time::ZERO);
             pages.save_below(page + 1);

@@ -447,12 +447,14 @@ impl Replica {
         self.record_if_saved(step);
         self.advance_backup_pages(step);
 
-        let reviews = self.pages.shrunk.range(self.kept_below()..).next().is_some();
+        // Note whether work remains for the next loop iteration, and whether the store needs any
+        // further maintenance at all.
+        let has_reviews = self.pages.shrunk.range(self.kept_below()..).next().is_some();
         let pages = &mut self.pages;
-        pages.has_more = reviews || pages.next_to_save(budget).is_some();
-        let is_idle =
+        pages.has_more = has_reviews || pages.next_to_save(budget).is_some();
+        let is_empty =
             pages.resident.is_empty() && pages.files.is_empty() && pages.fetches.len() == 0;
-        pages.is_used = !is_idle || pages.is_busy();
+        pages.is_used = !is_empty || pages.is_busy();
     }
 
     /// Returns the page number below which pages must keep their unused message bodies, because a
@@ -471,7 +473,7 @@ impl Replica {
     /// Deletes unused pages, and rewrites page files that are mostly unused. Each call handles a
     /// limited number.
     fn review_pages(&mut self, step: &mut Step<'_>) {
-        let kept = self.kept_below();
+        let kept_below = self.kept_below();
         let bodies = self.state.machine().bodies();
         let group = self.group;
 
@@ -481,7 +483,7 @@ impl Replica {
         let pages = &mut self.pages;
 
         for _ in 0..REVIEWS_TURN_MAX {
-            let Some(&page) = pages.shrunk.range(kept..).next() else { break };
+            let Some(&page) = pages.shrunk.range(kept_below..).next() else { break };
             pages.shrunk.remove(&page);
             if pages.busy.contains_key(&page) {
                 // Skip the page for now. It is queued again when its file operation completes.
@@ -492,13 +494,14 @@ impl Replica {
             }
         }
 
-        // Start the rewrites that are due. A page that a backup needs is reviewed again later.
+        // Start the rewrites that are due, while fewer than half of the allowed file operations are
+        // in progress. A page that a backup needs is reviewed again later.
         while pages.busy.len() < PAGES_AT_ONCE_MAX / 2
             && let Some(&(due_at, page)) = pages.sparse.front()
             && due_at <= step.now
         {
             pages.sparse.pop_front();
-            if page < kept {
+            if page < kept_below {
                 pages.shrunk.insert(page);
             } else if pages.is_sparse(page, bodies) {
                 pages.read(step, group, page, FileWork::Rewrite);
@@ -558,6 +561,8 @@ impl Replica {
         let group = self.group;
         let work = self.pages.busy.remove(&page);
         assert!(!matches!(work, None | Some(FileWork::Save(_))), "the page was being read");
+
+        // `review_pages` skips a page whose file is busy, so queue the page again.
         self.pages.shrunk.insert(page);
 
         // Neither a failed read nor an unknown version counts towards the page being unreadable.
@@ -571,11 +576,14 @@ impl Replica {
             }
         };
 
+        // The file is intact. Pass it to any replica or backup that waits for it, and stop fetching
+        // the page.
         self.pages.bad_reads.remove(&page);
         self.lend_file(step, page, file);
         self.back_up_file(page, file);
         self.pages.fetches.end(page);
 
+        // A rewrite is dropped if a backup that began meanwhile needs all of the file's bodies.
         if work == Some(FileWork::Load) {
             self.pages.hold(page, bodies, step.now);
         } else if work == Some(FileWork::Rewrite) && page >= self.kept_below() {
@@ -588,6 +596,8 @@ impl Replica {
     /// otherwise the page is fetched from another replica. Until then the file is kept, because a
     /// later read may succeed.
     fn on_page_damaged(&mut self, step: &mut Step<'_>, page: u64) {
+        // The replicas that wait for this file get no answer, and will ask another. A backup may
+        // need the file too, so it is aborted.
         self.pages.borrowers.retain(|(lent, _)| *lent != page);
         self.end_backup(step);
 

@@ -47,16 +47,20 @@ impl ReplayedPages {
         for event in core::mem::take(machine.page_updates()) {
             match event {
                 PageEvent::Sealed(page, bodies) => {
-                    let is_over = store.resident_bytes + bodies.memory() > budget;
-                    let file_bytes = match &mut files {
-                        Some(files) if is_over => spill(*files, (group, page), level, &bodies),
+                    let is_over_budget = store.resident_bytes + bodies.memory() > budget;
+                    let spilled_bytes = match &mut files {
+                        Some(files) if is_over_budget => {
+                            spill(*files, (group, page), level, &bodies)
+                        }
                         _ => None,
                     };
-                    match file_bytes {
+                    match spilled_bytes {
                         Some(bytes) => _ = store.files.insert(page, bytes),
                         None => store.hold(page, bodies, Time::ZERO),
                     }
                 }
+                // The page is no longer in use. A file that cannot be removed stays listed, so that
+                // the running engine deletes it.
                 PageEvent::Shrunk(page) if machine.bodies().is_spent(page) => {
                     store.evict(page);
                     if store.files.contains_key(&page)

@@ -190,7 +190,10 @@ impl Directory {
             near_caches.insert(NOBODY);
         }
 
-        self.lease_holders.is_changed = !near_caches.iter().eq(&self.lease_holders.newest);
-        self.lease_holders.is_changed.then(|| near_caches.into_iter().collect())
+        // A list that differs stays marked as changed, so it is returned again if its proposal is
+        // refused.
+        let differs = !near_caches.iter().eq(&self.lease_holders.newest);
+        self.lease_holders.is_changed = differs;
+        differs.then(|| near_caches.into_iter().collect())
     }
 }

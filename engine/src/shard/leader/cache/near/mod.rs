@@ -84,6 +84,10 @@ const LEASE: Duration = Duration::from_millis(NEAR_CACHE_LEASE_MS as u64 * 11 / 
 /// towards the limit until its near cache acknowledges the invalidation.
 const RESERVE_PART: usize = 8;
 
+/// The condition that writes wait for while near caches may serve entries of earlier leaders. The
+/// tickets of single keys start at 1.
+const EARLIER_LEASES: Awaited = Awaited::Invalidation(0);
+
 type CacheKey = Arc<[u8]>;
 
 /// The leader's record of which near caches have which keys. When the leader's term ends, only the
@@ -298,9 +302,10 @@ impl Directory {
     /// if they need not wait.
     fn invalidate(&mut self, now: Time, key: &[u8]) -> Option<Awaited> {
         if self.closed_until.is_some() {
-            return Some(Awaited::Invalidation(0));
+            return Some(EARLIER_LEASES);
         }
 
+        // A key that is not cached needs no wait. If its invalidation has begun, join that one.
         let (key, record) = self.keys.get_key_value(key)?;
         if record.awaited > 0 {
             return Some(Awaited::Invalidation(record.awaited));
@@ -410,7 +415,7 @@ impl Directory {
         if self.closed_until.is_some_and(|until| until <= now) {
             self.closed_until = None;
             self.counts.closed += self.lease_holders.end_call(now);
-            return Some(Awaited::Invalidation(0));
+            return Some(EARLIER_LEASES);
         }
 
         let key = self.released.pop_front()?;
@@ -486,12 +491,13 @@ impl Directory {
         match self.near_caches.get_mut(&id) {
             Some(near_cache) if near_cache.epoch > *epoch => return false,
             Some(near_cache) if near_cache.epoch == *epoch => {
+                // The poll acknowledges the invalidations up to the number `dropped`.
                 let acknowledged =
                     near_cache.invalidations.partition_point(|it| it.number <= *dropped);
                 self.counts.acknowledged += acknowledged as u64;
-                let gone: Vec<CacheKey> =
+                let dropped_keys: Vec<CacheKey> =
                     near_cache.invalidations.drain(..acknowledged).map(|it| it.key).collect();
-                for key in &gone {
+                for key in &dropped_keys {
                     near_cache.keys.remove(key);
                 }
 
@@ -501,15 +507,15 @@ impl Directory {
                     near_cache.until = until;
                 }
 
-                for key in &gone {
+                for key in &dropped_keys {
                     self.remove_holder(id, key);
                 }
             }
-            before => {
+            earlier_record => {
                 // The near cache is new, or has begun a new epoch by dropping all its entries. In
                 // the second case, count its pending invalidations as acknowledged. Then start a
                 // fresh record.
-                match before {
+                match earlier_record {
                     Some(near_cache) => {
                         self.counts.acknowledged += near_cache.invalidations.len() as u64
                     }
@@ -517,6 +523,8 @@ impl Directory {
                 }
                 self.forget(id);
 
+                // A near cache that closes has dropped its entries, so it leaves the list of lease
+                // holders, and a roll call need not wait for it.
                 let is_closed = *epoch == EPOCH_CLOSED;
                 if is_closed {
                     self.lease_holders.note_change();
@@ -577,13 +585,16 @@ impl Directory {
         self.make_room(now, id);
 
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return false };
-        let is_current = near_cache.epoch == fill.epoch && now < near_cache.until;
+
+        // Caching is unsafe without a valid lease, and while a write of the key is unapplied or
+        // waits for invalidations. All holders of a key must also have the same kind of entry.
+        let has_lease = near_cache.epoch == fill.epoch && now < near_cache.until;
         let is_written = applied < self.unseen || applied < self.written[slot];
         let record = self.keys.get(fill.key);
         let conflicts =
             record.is_some_and(|record| record.awaited > 0 || record.content != content);
         let is_closed = self.closed_until.is_some() || now < self.paused_until;
-        if !is_current || conflicts || is_closed || is_written {
+        if !has_lease || conflicts || is_closed || is_written {
             return false;
         }
 

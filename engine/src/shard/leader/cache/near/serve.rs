@@ -76,15 +76,19 @@ impl NearCaches {
             let unapplied =
                 (replica.applied.0 + 1..=last.0).filter_map(|at| raft.log().entry(Index(at)));
             let leases = unapplied.filter(|entry| entry.header.kind == kind::NEAR_CACHE_LEASE);
+
+            // The latest end of the leases counts, and the last list of their holders.
             let mut until = machine.copies_until();
             let mut near_caches = machine.near_caches();
-            for (later, named) in leases.filter_map(|entry| decode_lease_holders(entry.payload)) {
-                until = until.max(later);
-                near_caches = named;
+            for (logged_until, holders) in
+                leases.filter_map(|entry| decode_lease_holders(entry.payload))
+            {
+                until = until.max(logged_until);
+                near_caches = holders;
             }
 
-            // Add one lease period as a margin, because the clocks of two leaders may differ a
-            // little.
+            // `until` is zero if no lease was ever logged. Otherwise add one lease period as a
+            // margin, because the clocks of two leaders may differ a little.
             let may_be_cached = until > Elapsed::ZERO && raft.clock(now) < until + LEASE;
             directory.begin(may_be_cached.then(|| now + LEASE));
             directory.begin_roll_call(now, last, near_caches);
@@ -181,6 +185,8 @@ impl NearCaches {
         }
 
         let claimant = match &command.op {
+            // A write-back is an owner's own write, so it goes ahead. The key is recalled only if
+            // its ownership must end anyway.
             Op::Cache(CacheOp::WriteBack(write)) => {
                 if let Some(owner) = machine.overstaying_owner(write.key) {
                     self.directory.recall(owner, write.key);
@@ -299,25 +305,30 @@ impl NearCaches {
     /// - There are lease holders, and the recorded time is less than half of
     ///   `NEAR_CACHE_HORIZON_MS` away.
     fn log_leases(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        let horizon = millis(NEAR_CACHE_HORIZON_MS);
-        let clock = cx.replica.raft.clock(step.now);
-        let lasts = cx.replica.state.machine().copies_until() >= clock + horizon / 2;
-        if self.directory.leases_logged > cx.replica.applied || !self.directory.has_holder_list() {
+        let is_in_flight = self.directory.leases_logged > cx.replica.applied;
+        if is_in_flight || !self.directory.has_holder_list() {
             return;
         }
 
-        let changed = if cx.replica.rules().cache_ownership {
+        let horizon = millis(NEAR_CACHE_HORIZON_MS);
+        let clock = cx.replica.raft.clock(step.now);
+        let ends_soon = cx.replica.state.machine().copies_until() < clock + horizon / 2;
+
+        // Below this feature level the list stays empty, which stands for all near caches.
+        let new_list = if cx.replica.rules().cache_ownership {
             self.directory.next_holder_list()
         } else {
             None
         };
         let has_holders = self.directory.holders().next().is_some();
-        let needs_extension = has_holders && !lasts;
-        if !needs_extension && changed.is_none() {
+        let needs_extension = has_holders && ends_soon;
+        if !needs_extension && new_list.is_none() {
             return;
         }
 
-        let near_caches = changed.unwrap_or_else(|| self.directory.lease_holders.newest().to_vec());
+        let near_caches =
+            new_list.unwrap_or_else(|| self.directory.lease_holders.newest().to_vec());
+
         // Without lease holders, there is no lease to extend, so log the current time. This cannot
         // shorten an earlier lease, because the state machine keeps the latest time ever logged.
         let until = if has_holders { clock + horizon } else { clock };
@@ -349,6 +360,7 @@ impl NearCaches {
         match read {
             DirectoryRead::Follow(poll) => self.serve_follow(replica, step, caller, &poll),
             DirectoryRead::Announce(announcement) => {
+                // An announcement counts only if it answers this leader's roll call.
                 if announcement.tenure == replica.raft.term().0 {
                     self.directory.on_announced(step.now, SessionId(announcement.agent));
                 }
@@ -405,15 +417,18 @@ impl NearCaches {
         let machine = replica.state.machine();
         let is_backed = machine.copies_until() >= replica.raft.clock(now) + LEASE
             && self.directory.lease_holders.lists(machine.near_caches(), id);
+        if !is_backed {
+            return answer_without_lease(replica, step, caller);
+        }
+
         let near_cache = self.directory.near_caches.get_mut(&id);
-        let near_cache = near_cache
-            .filter(|near_cache| near_cache.epoch == poll.epoch && near_cache.may_renew(now));
-        let Some(near_cache) = near_cache.filter(|_| is_backed) else {
-            return answer_follow(replica, step, caller, 0, 0, &[]);
+        let renewable = near_cache.filter(|it| it.epoch == poll.epoch && it.may_renew(now));
+        let Some(near_cache) = renewable else {
+            return answer_without_lease(replica, step, caller);
         };
 
         let pending_poll = PendingPoll { caller, answer_at: step.now + millis(poll.wait_ms) };
-        let before = near_cache.pending_poll.replace(pending_poll);
+        let replaced = near_cache.pending_poll.replace(pending_poll);
 
         // Answer the poll at once if there are invalidations or recalls to send, or if the near
         // cache held an earlier leader's lease and must be told of the leader change.
@@ -425,8 +440,8 @@ impl NearCaches {
         self.directory.reset_timer(id);
 
         // A near cache has one pending poll at a time, so the replaced poll ends without a lease.
-        if let Some(before) = before {
-            answer_follow(replica, step, before.caller, 0, 0, &[]);
+        if let Some(replaced) = replaced {
+            answer_without_lease(replica, step, replaced.caller);
         }
     }
 
@@ -454,7 +469,7 @@ impl NearCaches {
     #[cold]
     fn answer_due_polls(&mut self, replica: &Replica, step: &mut Step<'_>) {
         for caller in core::mem::take(&mut self.directory.orphaned_polls) {
-            answer_follow(replica, step, caller, 0, 0, &[]);
+            answer_without_lease(replica, step, caller);
         }
         while let Some(id) = self.directory.to_notify.pop_front() {
             self.answer_poll(replica, step, id);
@@ -556,17 +571,21 @@ impl NearCaches {
     ) -> Served {
         let at = replica.read_at(step.now);
         let &Read::Fill { fill, keeps_absence } = read else { unreachable!("it is a fill") };
-        let ends = replica.state.machine().entry_deadline(fill.key);
-        if step.now >= deadline || (ends.is_none() && !keeps_absence) {
+
+        // Only a value, or a key's absence in a lookup, can be cached. Anything else is served as
+        // an ordinary read, and so is a read that has timed out or whose reply must be deferred.
+        let entry_expiry = replica.state.machine().entry_deadline(fill.key);
+        let is_missing = entry_expiry.is_none();
+        if step.now >= deadline || (is_missing && !keeps_absence) {
             return serve(&replica.state, at, step, caller, probe, read, deadline);
         }
 
-        // Only a value, or a key's absence in a lookup, can be cached. The rest are ordinary reads.
-        let (content, version, value, ends) = match (replica.state.read(probe, read, at), ends) {
-            (View::Entry { version, value }, Some(ends))
+        let view = replica.state.read(probe, read, at);
+        let (content, version, value, expiry) = match (view, entry_expiry) {
+            (View::Entry { version, value }, Some(expiry))
                 if step.responder().admits_reply(caller, value.len()) =>
             {
-                (CachedContent::Value, version, value, ends)
+                (CachedContent::Value, version, value, expiry)
             }
             (View::Refused(Code::KeyUnknown), _) if keeps_absence => {
                 (CachedContent::Absence, 0, &[][..], Elapsed::MAX)
@@ -574,9 +593,10 @@ impl NearCaches {
             _ => return serve(&replica.state, at, step, caller, probe, read, deadline),
         };
 
-        let keep_ms = match ends {
+        // The near cache may keep the entry until it expires. A keep time of 0 forbids caching.
+        let keep_ms = match expiry {
             Elapsed::MAX => u64::MAX,
-            ends => ends.0.saturating_sub(at.clock.0) / 1_000_000,
+            _ => expiry.0.saturating_sub(at.clock.0) / 1_000_000,
         };
 
         let is_write_hot = self.write_hot.on_asked(fill.key);
@@ -596,6 +616,11 @@ impl NearCaches {
 fn forbids_near_caching(state: &State, key: &[u8]) -> bool {
     let (mode, _) = state.machine().sharing(key);
     mode == NearCacheMode::Uncopied
+}
+
+/// Ends a near cache's poll with neither a lease nor invalidations.
+fn answer_without_lease(replica: &Replica, step: &mut Step<'_>, caller: Caller) {
+    answer_follow(replica, step, caller, 0, 0, &[]);
 }
 
 fn answer_follow(
