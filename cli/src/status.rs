@@ -4,6 +4,7 @@
 use crate::Done;
 use crate::args::{Common, Status};
 use crate::cluster::table::{self, show_phi, state_name};
+use crate::output::colour::{GREEN, RED, YELLOW};
 use crate::output::{Failure, Output, exit};
 use crate::probes::probe_all;
 use client::admin::Change;
@@ -63,7 +64,7 @@ fn print_fetched(common: &Common, url: &str, output: &Output) -> Done {
 fn watch(common: &Common, output: &Output) -> Done {
     let begun = Instant::now();
     let mut watch = common.transport.watch(common.servers.clone());
-    let mut lost = false;
+    let mut is_outage_reported = false;
 
     // The first failure is not retried, because the addresses are probably wrong.
     let mut changes = watch.next(WATCH_WAIT)?;
@@ -78,12 +79,12 @@ fn watch(common: &Common, output: &Output) -> Done {
 
         changes = match watch.next(WATCH_WAIT) {
             Ok(changes) => {
-                lost = false;
+                is_outage_reported = false;
                 changes
             }
             Err(error) => {
-                if !lost {
-                    lost = true;
+                if !is_outage_reported {
+                    is_outage_reported = true;
                     let seconds = begun.elapsed().as_secs_f64();
                     output.note(&format!("{seconds:9.3}  no node answers; waiting: {error}"))?;
                 }
@@ -105,6 +106,7 @@ fn change_json(change: &Change) -> Value {
         }
         Change::Gone(node) => json!({ "kind": "gone", "node": node.id, "address": node.address }),
         Change::Shard { was, is } => {
+            // Leader 0 means that no leader is known.
             let leader = |placement: &Placement| (placement.leader > 0).then_some(placement.leader);
             json!({
                 "kind": "shard",
@@ -120,7 +122,7 @@ fn change_json(change: &Change) -> Value {
 
 /// Formats a cluster change as text.
 fn change_text(change: &Change) -> String {
-    let by = |leader: u32| match leader {
+    let leader_text = |leader: u32| match leader {
         0 => String::from("no leader"),
         leader => format!("leader {leader}"),
     };
@@ -129,12 +131,13 @@ fn change_text(change: &Change) -> String {
         Change::Node(node) => format!("node {} is at {}", node.id, node.address),
         Change::Gone(node) => format!("node {} was removed", node.id),
         Change::Shard { was: None, is } => {
-            format!("shard {}: {}, replicas {:?}", is.shard, by(is.leader), is.replicas)
+            format!("shard {}: {}, replicas {:?}", is.shard, leader_text(is.leader), is.replicas)
         }
         Change::Shard { was: Some(was), is } => {
             let mut text = format!("shard {}:", is.shard);
             if was.leader != is.leader {
-                let _ = write!(text, " {} (was {})", by(is.leader), by(was.leader));
+                let _ =
+                    write!(text, " {} (was {})", leader_text(is.leader), leader_text(was.leader));
             }
             if was.replicas != is.replicas {
                 let _ = write!(text, " replicas {:?} (was {:?})", is.replicas, was.replicas);
@@ -144,54 +147,69 @@ fn change_text(change: &Change) -> String {
     }
 }
 
+/// Converts the cluster's status to JSON. `probes` has one result for each of `nodes`.
 fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, Error>]) -> Value {
     let statuses = statuses(probes);
-
-    let node = |((node, probe), status): ((&Node, &Result<Probe, Error>), &Option<Value>)| {
-        let seen = view.node(node.id);
-        let mut row = json!({
-            "id": node.id,
-            "address": node.address,
-            "engines": node.engines,
-            "up": probe.is_ok(),
-            "phi": seen.and_then(|seen| seen.phi),
-            "peer_round_trip_us": seen.and_then(|seen| seen.round_trip_us),
-            "leads": led_by(node.id, view),
-        });
-        match probe {
-            Ok(probe) => {
-                row["round_trip_us"] = json!(probe.round_trip.as_secs_f64() * 1e6);
-                row["security"] = json!(status.as_ref().map(security_mode));
-                row["status"] = json!(status);
-            }
-            Err(error) => row["error"] = json!(error.to_string()),
-        }
-        row
-    };
-
     let lost = messages_lost(&statuses);
     let growth = Growth::new(&statuses);
-    let shard = |group: &Group| {
-        let replicas: Vec<u32> = group.members.iter().map(|member| member.node).collect();
-        json!({
-            "shard": group.group - 1,
-            "leader": group.leader,
-            "replicas": replicas,
-            "lacks_pages": group.lacks_pages(),
-            "messages_lost": lost.get(&group.group).unwrap_or(&0),
-        })
-    };
 
-    let rows = nodes.iter().zip(probes).zip(&statuses);
+    let mut node_rows = Vec::new();
+    for ((node, probe), status) in nodes.iter().zip(probes).zip(&statuses) {
+        node_rows.push(node_json(node, probe, status.as_ref(), view));
+    }
+
+    // Group 0 is the meta shard, which appears only in "groups".
+    let shard_rows = view.groups.iter().skip(1).map(|group| shard_json(group, &lost));
+
     json!({
         "cluster": view.cluster,
         "state": view.state().name(),
-        "nodes": rows.map(node).collect::<Vec<_>>(),
-        "shards": view.groups.iter().skip(1).map(shard).collect::<Vec<_>>(),
+        "nodes": node_rows,
+        "shards": shard_rows.collect::<Vec<_>>(),
         "split": table::split(&growth),
         "critical_zones": growth.critical_zones(view),
         "reverts": table::reverts(view, &growth),
         "groups": view.groups.iter().map(|it| table::group(it, &growth)).collect::<Vec<_>>(),
+    })
+}
+
+fn node_json(
+    node: &Node,
+    probe: &Result<Probe, Error>,
+    status: Option<&Value>,
+    view: &View,
+) -> Value {
+    let seen = view.node(node.id);
+    let mut row = json!({
+        "id": node.id,
+        "address": node.address,
+        "engines": node.engines,
+        "up": probe.is_ok(),
+        "phi": seen.and_then(|seen| seen.phi),
+        "peer_round_trip_us": seen.and_then(|seen| seen.round_trip_us),
+        "leads": led_by(node.id, view),
+    });
+
+    match probe {
+        Ok(probe) => {
+            row["round_trip_us"] = json!(probe.round_trip.as_secs_f64() * 1e6);
+            row["security"] = json!(status.map(security_mode));
+            row["status"] = json!(status);
+        }
+        Err(error) => row["error"] = json!(error.to_string()),
+    }
+    row
+}
+
+/// Converts a data shard to JSON. `messages_lost` maps a group to its number of lost messages.
+fn shard_json(group: &Group, messages_lost: &BTreeMap<u32, u64>) -> Value {
+    let replicas: Vec<u32> = group.members.iter().map(|member| member.node).collect();
+    json!({
+        "shard": group.group - 1,
+        "leader": group.leader,
+        "replicas": replicas,
+        "lacks_pages": group.lacks_pages(),
+        "messages_lost": messages_lost.get(&group.group).unwrap_or(&0),
     })
 }
 
@@ -219,7 +237,7 @@ fn resources(node: u32, status: &Value, output: &Output) -> Option<String> {
 
     if let Some(shortage) = resources["shortage"].as_str() {
         let warning = format!("warning: node {node}: {}", shortage.readable());
-        let _ = writeln!(text, "{}", output.paint(&warning, 33));
+        let _ = writeln!(text, "{}", output.paint(&warning, YELLOW));
     }
     Some(text)
 }
@@ -237,17 +255,18 @@ fn scrub(node: u32, status: &Value, output: &Output) -> Option<String> {
             let text = format!(
                 "files of node {node}: {pass}; {damaged} found damaged since its start, and {repair}. Check its disk"
             );
-            output.paint(&text, 33)
+            output.paint(&text, YELLOW)
         }
     };
     Some(line + "\n")
 }
 
+/// Formats the cluster's status as text: the table of nodes, then notes and problems.
 fn table(
     nodes: &[Node],
     view: &View,
     probes: &[Result<Probe, Error>],
-    status: &Status,
+    options: &Status,
     output: &Output,
 ) -> String {
     let mut out = format!("cluster {}, {} shards\n", view.cluster, view.groups.len() - 1);
@@ -264,7 +283,7 @@ fn table(
     out.push_str(&table::notices(view, &Growth::new(&statuses), output));
     out.push_str(&page_problems(view, probes, output));
 
-    if status.shards {
+    if options.shards {
         out.extend(view.groups.iter().skip(1).map(shard_line));
     }
 
@@ -280,7 +299,8 @@ fn node_table(
     statuses: &[Option<Value>],
     output: &Output,
 ) -> String {
-    let width = nodes.iter().map(|n| n.address.len()).max().unwrap_or(0).max(7);
+    let longest_address = nodes.iter().map(|it| it.address.len()).max().unwrap_or(0);
+    let width = longest_address.max("address".len());
     let head = "state  phi     peer rtt  client rtt  engines  security  leads shards";
     let mut out = format!("node  {:<width$}  {head}\n", "address");
 
@@ -288,8 +308,8 @@ fn node_table(
     for ((node, probe), status) in nodes.iter().zip(probes).zip(statuses) {
         let Node { id, address, engines, .. } = node;
         let state = match probe {
-            Ok(_) => output.paint("up   ", 32),
-            Err(_) => output.paint("down ", 31),
+            Ok(_) => output.paint("up   ", GREEN),
+            Err(_) => output.paint("down ", RED),
         };
 
         let seen = view.node(node.id);
@@ -317,7 +337,7 @@ fn node_notes(node: u32, status: &Value, output: &Output) -> String {
         let text = format!(
             "warning: node {node}: {count} replicas have diverged since its start. Check its hardware"
         );
-        let _ = writeln!(out, "{}", output.paint(&text, 33));
+        let _ = writeln!(out, "{}", output.paint(&text, YELLOW));
     }
 
     // Mention only epoll, because io_uring is the normal I/O backend. `--json` reports the
@@ -329,7 +349,7 @@ fn node_notes(node: u32, status: &Value, output: &Output) -> String {
 
     if let Some(warning) = status["security"]["warning"].as_str() {
         let text = format!("warning: node {node}: {}", warning.readable());
-        let _ = writeln!(out, "{}", output.paint(&text, 33));
+        let _ = writeln!(out, "{}", output.paint(&text, YELLOW));
     }
     out
 }
@@ -351,8 +371,9 @@ fn anonymous_clients(statuses: &[Option<Value>]) -> String {
     for client in lists.filter_map(Value::as_array).flatten() {
         let label =
             ["name", "address"].map(|key| client[key].as_str().unwrap_or_default().readable());
-        let absent_ms = clients.entry(label).or_insert(u64::MAX);
-        *absent_ms = client["absent_ms"].as_u64().unwrap_or(0).min(*absent_ms);
+        let absent_ms = client["absent_ms"].as_u64().unwrap_or(0);
+        let shortest = clients.entry(label).or_insert(absent_ms);
+        *shortest = absent_ms.min(*shortest);
     }
 
     let mut out = String::new();
@@ -382,7 +403,7 @@ fn page_problems(view: &View, probes: &[Result<Probe, Error>], output: &Output) 
     });
 
     let line = |(group, what): (u32, String)| {
-        output.paint(&format!("shard {}: {what}", group.saturating_sub(1)), 31) + "\n"
+        output.paint(&format!("shard {}: {what}", group.saturating_sub(1)), RED) + "\n"
     };
     lacking.chain(lost).map(line).collect()
 }
@@ -408,7 +429,9 @@ fn fetch_within(url: &str, transport: &Transport, deadline: Duration) -> Result<
 /// Fetches /status from a node's HTTP address with one GET. The token is sent only over TLS.
 fn fetch(url: &str, transport: &Transport) -> Result<String, String> {
     let no_ca = "https needs the cluster's CA. Pass a connection string as --servers @FILE";
-    let (secure, rest) = match url.split_once("://") {
+
+    // A URL without a scheme uses TLS if the transport does.
+    let (tls_parts, rest) = match url.split_once("://") {
         Some(("http", rest)) => (None, rest),
         Some(("https", rest)) => (Some(transport.tls_parts().ok_or(no_ca)?), rest),
         Some(_) => return Err(String::from("unsupported URL scheme. Use http:// or https://")),
@@ -421,7 +444,7 @@ fn fetch(url: &str, transport: &Transport) -> Result<String, String> {
 
     let socket = TcpStream::connect(&host).map_err(|e| e.to_string())?;
     let mut head = format!("GET /{path} HTTP/1.0\r\nHost: {host}\r\nAccept: application/json\r\n");
-    let answer = match secure {
+    let answer = match tls_parts {
         None => exchange(socket, head),
         Some((connector, token)) => {
             if !token.is_empty() {

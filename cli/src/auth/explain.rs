@@ -67,7 +67,7 @@ fn deciding(policy: &Policy, principal: &str, verb: Verb, name: &[u8]) -> (Verb,
     let verbs = || std::iter::once(verb).chain(including.iter());
 
     let is_of_queues = rules::QUEUE_VISIBLE.intersects(verb.into());
-    let queue = queue_of_subscription(name).filter(|_| is_of_queues);
+    let queue = if is_of_queues { queue_of_subscription(name) } else { None };
     let names = std::iter::once(name.to_vec()).chain(queue);
 
     let rights = edit::find(policy, principal).map(|it| policy.rights(it.id)).unwrap_or_default();
@@ -86,19 +86,13 @@ fn queue_of_subscription(name: &[u8]) -> Option<Vec<u8>> {
 /// Explains a decision by naming the permission that allows the action, or else the principal's
 /// closest permissions.
 fn reason(policy: &Policy, principal: &Principal, verb: Verb, name: &[u8]) -> String {
-    let those = |matches: &dyn Fn(&Permission) -> bool| {
-        let grants = policy.grants(principal).filter(|(_, permission)| matches(permission));
-        let each =
-            grants.map(|(role, permission)| format!("role {} allows {permission}", role.name));
-        each.collect::<Vec<_>>().join(", ")
-    };
+    let allowing = describe_grants(policy, principal, |it| it.allows(verb, name));
+    let same_verb = describe_grants(policy, principal, |it| it.verb == verb);
+    let same_name =
+        describe_grants(policy, principal, |it| it.verb.takes_prefix() && it.allows(it.verb, name));
 
-    let deciding = those(&|it| it.allows(verb, name));
-    let same_verb = those(&|it| it.verb == verb);
-    let same_name = those(&|it| it.verb.takes_prefix() && it.allows(it.verb, name));
-
-    if !deciding.is_empty() {
-        deciding
+    if !allowing.is_empty() {
+        allowing
     } else if !same_verb.is_empty() {
         format!("no prefix matches: {same_verb}")
     } else if !same_name.is_empty() && verb.takes_prefix() {
@@ -108,6 +102,18 @@ fn reason(policy: &Policy, principal: &Principal, verb: Verb, name: &[u8]) -> St
     } else {
         format!("none of its roles ({}) has this verb", principal.roles.join(", "))
     }
+}
+
+/// Lists the principal's permissions that match, each with its role. Returns an empty string if
+/// none matches.
+fn describe_grants(
+    policy: &Policy,
+    principal: &Principal,
+    matches: impl Fn(&Permission) -> bool,
+) -> String {
+    let grants = policy.grants(principal).filter(|(_, permission)| matches(permission));
+    let texts = grants.map(|(role, permission)| format!("role {} allows {permission}", role.name));
+    texts.collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

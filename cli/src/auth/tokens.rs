@@ -14,6 +14,8 @@ use wire::auth::{PrincipalId, Token, TokenHash};
 /// The time limit for a new token to reach every node. The nodes are polled every `ASK_EVERY`.
 const SPREAD_WITHIN: Duration = Duration::from_secs(5);
 const ASK_EVERY: Duration = Duration::from_millis(20);
+/// The expiry time of a token that has no lifetime.
+const NEVER_EXPIRES: u64 = 0;
 
 pub fn token(common: &Common, command: &Command, output: &Output) -> Done {
     match command {
@@ -40,6 +42,8 @@ pub fn token(common: &Common, command: &Command, output: &Output) -> Done {
     }
 }
 
+/// Generates a token, stores its hash in the policy, and prints a connection string that contains
+/// the token.
 fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: &Output) -> Done {
     let Some(connection) = common.connection.clone().filter(|it| it.is_tls()) else {
         let why = "creating a token needs an administrator's connection string. Pass --servers @admin.tercet";
@@ -48,7 +52,10 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
 
     let secret = tls::new_token();
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let expires_unix_ms = lifetime.map_or(0, |it| show::unix_ms().saturating_add(millis(it)));
+    let expires_unix_ms = match lifetime {
+        Some(lifetime) => show::unix_ms().saturating_add(millis(lifetime)),
+        None => NEVER_EXPIRES,
+    };
     let token = Token { hash: hash(&secret), expires_unix_ms };
 
     let written = change(common, |policy| {
@@ -60,6 +67,8 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
         }
         Ok(())
     })?;
+
+    // `written` still has the version that was read, and the cluster stores it as the next one.
     let lagging = await_policy(common, written.version + 1);
 
     let (mut document, _) = show::token(principal, &token);
@@ -71,11 +80,11 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
     let printed = output.result(&document, &connection).and_then(|()| output.sync());
     if let Err(failure) = printed {
         let id = token.hash.to_string();
-        let rest = match revoke(common, &id) {
+        let advice = match revoke(common, &id) {
             Ok(_) => String::from("The token was revoked"),
             Err(_) => format!("Revoke the token with: tercet auth token revoke {id}"),
         };
-        return Err(Failure::Other(failure.status(), format!("{failure}. {rest}")));
+        return Err(Failure::Other(failure.status(), format!("{failure}. {advice}")));
     }
 
     let id = token.hash;
@@ -94,18 +103,19 @@ fn await_policy(common: &Common, version: u64) -> Vec<u32> {
     // token.
     let Ok(topology) = common.transport.topology(&common.servers) else { return Vec::new() };
 
-    let mut nodes = topology.nodes;
+    let mut lagging = topology.nodes;
     let until = Instant::now() + SPREAD_WITHIN;
     loop {
-        let answers = statuses(&common.transport.probe_all(&nodes));
-        let behind = nodes.into_iter().zip(answers).filter_map(|(node, status)| {
+        // A node that reports no policy version is not waited for.
+        let answers = statuses(&common.transport.probe_all(&lagging));
+        let still_lagging = lagging.into_iter().zip(answers).filter_map(|(node, status)| {
             let enforced = status?["security"]["policy_version"].as_u64()?;
             (enforced < version).then_some(node)
         });
-        nodes = behind.collect();
+        lagging = still_lagging.collect();
 
-        if nodes.is_empty() || Instant::now() >= until {
-            return nodes.iter().map(|node| node.id).collect();
+        if lagging.is_empty() || Instant::now() >= until {
+            return lagging.iter().map(|node| node.id).collect();
         }
         std::thread::sleep(ASK_EVERY);
     }

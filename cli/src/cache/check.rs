@@ -11,7 +11,7 @@ use super::why::explain;
 use crate::Done;
 use crate::args::{Common, Rounds};
 use crate::output::{Failure, Output, exit};
-use client::{Cache, Entry, Error, Freshness, NearCache};
+use client::{Cache, Client, Entry, Error, Freshness, NearCache, Pending};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::process::ExitCode;
@@ -26,10 +26,14 @@ const REPLICA_READS: usize = 6;
 /// The time limit for a lagging replica to catch up. The replica is polled every `LAG_STEP`.
 const LAG_MAX: Duration = Duration::from_secs(1);
 const LAG_STEP: Duration = Duration::from_millis(1);
+/// The lowest version of an entry. A read that asks for at least this version accepts any.
+const ANY_VERSION: u64 = 1;
 /// The maximum number of events kept in each test key's history.
 const EVENTS_MAX: usize = 80;
 const NEAR_BYTES_MAX: usize = 4 << 20;
 
+/// Checks one test key per shard in each round. Fails at the first stale read, or at the end if a
+/// shard was never checked.
 pub fn check(common: &Common, rounds: &Rounds, near_caches: u8, output: &Output) -> Done {
     let client = common.connect()?;
     let near =
@@ -37,17 +41,7 @@ pub fn check(common: &Common, rounds: &Rounds, near_caches: u8, output: &Output)
     let readers =
         Readers { cache: client.cache(), near, ttl: rounds.every.saturating_add(TTL_MARGIN) };
 
-    // Find a test key for each shard. The keys contain a number from this session, so that
-    // concurrent checks write different keys.
-    let layout = client.layout();
-    let own = wire::cache::near_cache_number(client.session());
-    let mut checkers: Vec<_> = (0..layout.count())
-        .map(|shard| {
-            let mut keys = (0_u64..).map(|number| format!("tercet-check/{own:016x}/{number}"));
-            let key = keys.find(|key| layout.shard(key.as_bytes()) == shard);
-            KeyChecker::new(key.expect("keys fall into all shards"))
-        })
-        .collect();
+    let mut checkers = checker_per_shard(&client);
 
     for number in rounds.each() {
         let mut round = Round { number, ..Round::default() };
@@ -58,6 +52,7 @@ pub fn check(common: &Common, rounds: &Rounds, near_caches: u8, output: &Output)
                     return report_stale_read(&readers.cache, checker, what, output);
                 }
                 Err(Stop::Gone) => round.unchecked.push(format!("\"{}\" is gone", checker.key)),
+                // An invalid request would fail in every round.
                 Err(Stop::Failed(error @ Error::Invalid { .. })) => return Err(error.into()),
                 Err(Stop::Failed(error)) => {
                     checker.note(&error.to_string());
@@ -71,8 +66,24 @@ pub fn check(common: &Common, rounds: &Rounds, near_caches: u8, output: &Output)
 
     match checkers.iter().filter(|checker| !checker.was_checked).count() {
         0 => Ok(ExitCode::SUCCESS),
-        some => Err(Failure::Other(exit::UNAVAILABLE, format!("{some} shards were never checked"))),
+        count => {
+            Err(Failure::Other(exit::UNAVAILABLE, format!("{count} shards were never checked")))
+        }
     }
+}
+
+/// Finds a test key for each shard. The keys contain a number from this session, so that concurrent
+/// checks write different keys.
+fn checker_per_shard(client: &Client) -> Vec<KeyChecker> {
+    let layout = client.layout();
+    let own = wire::cache::near_cache_number(client.session());
+
+    let checker_of = |shard| {
+        let mut keys = (0_u64..).map(|number| format!("tercet-check/{own:016x}/{number}"));
+        let key = keys.find(|key| layout.shard(key.as_bytes()) == shard);
+        KeyChecker::new(key.expect("keys fall into all shards"))
+    };
+    (0..layout.count()).map(checker_of).collect()
 }
 
 /// The reason why the check of a key ended early.
@@ -101,52 +112,77 @@ impl Readers {
         let key = checker.key.clone();
         let value = round.number.to_string();
 
+        // Count the cached copies that the write has to invalidate, and then write.
         let begun = Instant::now();
         round.copies += self.near.iter().filter_map(|near| near.get_cached(&key)).count();
         let version = self.cache.put(&key, value.clone()).ttl(self.ttl).wait()?;
-        let written = Instant::now();
+        let written_at = Instant::now();
 
         // Send all reads before awaiting any, because a value may be stale only briefly.
         let copies: Vec<_> = self.near.iter().map(|near| near.get_cached(&key)).collect();
-        let ask = |at_least| {
-            [(); REPLICA_READS].map(|()| self.cache.read([&key], Freshness::AtLeast(at_least)))
-        };
-        let replicas = ask(version);
-        let leader = self.cache.get(&key);
+        let replica_reads = self.read_replicas(&key, version);
+        let leader_read = self.cache.get(&key);
 
         checker.on_written(Entry { version, value: value.into() });
-        round.write_max = round.write_max.max(written - begun);
+        round.write_max = round.write_max.max(written_at - begun);
 
         let mut on_read = |who: &str, entry| {
             round.reads += 1;
             checker.on_read(who, entry)
         };
         let name = |near: &NearCache| format!("near cache {:016x}", near.id());
-        for (near, copy) in self.near.iter().zip(copies).filter(|(_, copy)| copy.is_some()) {
-            on_read(&format!("the copy in {}", name(near)), copy)?;
+        for (near, copy) in self.near.iter().zip(copies) {
+            // A near cache without a copy has served nothing that could be stale.
+            if copy.is_some() {
+                on_read(&format!("the copy in {}", name(near)), copy)?;
+            }
         }
-        on_read("the leader", leader.wait()?)?;
-        for read in replicas {
+        on_read("the leader", leader_read.wait()?)?;
+        for read in replica_reads {
             on_read("a replica", read.wait()?.pop().flatten())?;
         }
 
-        // Measure the replicas' lag, with reads that accept any version.
-        while written.elapsed() < LAG_MAX {
-            let lag = written.elapsed();
-            let entries = ask(1).into_iter().map(|it| it.wait()).collect::<Result<Vec<_>, _>>()?;
-            let is_current =
-                |entry: &Option<Entry>| entry.as_ref().is_some_and(|it| it.version >= version);
-            if entries.iter().flatten().all(is_current) {
-                break;
-            }
-
-            round.lag_max = round.lag_max.max(lag);
-            std::thread::sleep(LAG_STEP.max(lag / 4));
-        }
+        self.measure_lag(&key, version, written_at, &mut round.lag_max)?;
 
         // These reads also fill the near caches for the next round.
         for near in &self.near {
             on_read(&name(near), near.get(&key)?)?;
+        }
+        Ok(())
+    }
+
+    /// Sends reads of `key` to random replicas, without waiting for the results.
+    fn read_replicas(
+        &self,
+        key: &str,
+        version_min: u64,
+    ) -> [Pending<Vec<Option<Entry>>>; REPLICA_READS] {
+        std::array::from_fn(|_| self.cache.read([key], Freshness::AtLeast(version_min)))
+    }
+
+    /// Polls the replicas until all reads show `version`, for at most [`LAG_MAX`]. Raises `lag_max`
+    /// to the time after the write at which a replica was last seen to lag.
+    fn measure_lag(
+        &self,
+        key: &str,
+        version: u64,
+        written_at: Instant,
+        lag_max: &mut Duration,
+    ) -> Result<(), Error> {
+        let is_current =
+            |entry: &Option<Entry>| entry.as_ref().is_some_and(|it| it.version >= version);
+
+        while written_at.elapsed() < LAG_MAX {
+            let lag = written_at.elapsed();
+            let reads = self.read_replicas(key, ANY_VERSION).into_iter();
+            let entries = reads.map(|read| read.wait()).collect::<Result<Vec<_>, _>>()?;
+            if entries.iter().flatten().all(is_current) {
+                break;
+            }
+
+            // The pause grows with the lag, so that a long lag takes few polls.
+            *lag_max = lag.max(*lag_max);
+            std::thread::sleep(LAG_STEP.max(lag / 4));
         }
         Ok(())
     }

@@ -151,6 +151,7 @@ fn watch(common: &Common, prefix: &OsStr, resume: watch::Resume, output: &Output
     })
 }
 
+/// Prints the entries that exist, and then fails if any key is missing.
 fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output) -> Done {
     let client = common.connect()?;
     let entries = match (keys, freshness) {
@@ -167,6 +168,7 @@ fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output
         document.insert(String::from("version"), json!(version));
         add_bytes(&mut document, "value", value);
 
+        // A single value is printed alone, so that it can be piped to another program.
         if keys.len() == 1 {
             output.bytes(&document.into(), value, "")?;
         } else {

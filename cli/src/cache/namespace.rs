@@ -18,13 +18,15 @@ pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> 
     let rows = match command {
         args::Namespace::Ls => all.iter().map(listed).collect(),
         args::Namespace::Set { name, change } => {
-            let before = all.iter().find(|(it, _)| it.name == name.as_bytes());
-            let (policy, was) =
-                before.map_or((Policy::DEFAULT, OnFull::Evict), |(it, was)| (it.policy, *was));
-            let policy = changed(policy, &change);
-            let on_full = change.eviction.map_or(was, |(_, on_full)| on_full);
+            let existing = all.iter().find(|(it, _)| it.name == name.as_bytes());
+            let (old_policy, old_on_full) = match existing {
+                Some((namespace, on_full)) => (namespace.policy, *on_full),
+                None => (Policy::DEFAULT, OnFull::Evict),
+            };
+            let policy = changed(old_policy, &change);
+            let on_full = change.eviction.map_or(old_on_full, |(_, on_full)| on_full);
 
-            match (was, on_full) {
+            match (old_on_full, on_full) {
                 // Unlike `set_with`, `set` also works below feature level 14.
                 (OnFull::Evict, OnFull::Evict) => namespaces.set(name.as_bytes(), policy).wait()?,
                 _ => namespaces.set_with(name.as_bytes(), policy, on_full).wait()?,
@@ -73,6 +75,7 @@ pub fn json_name(sharing: NearCacheMode) -> &'static str {
     }
 }
 
+/// Formats a namespace's policy, as JSON and as text. The text omits the settings that are off.
 fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
     let [.., never] = EVICTIONS;
     let eviction = match on_full {

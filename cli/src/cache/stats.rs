@@ -119,23 +119,23 @@ impl Sample {
     /// Returns the per-second rates since `before`: for the whole cache, and for each namespace.
     fn rates_since(&self, before: &Sample) -> (Value, Vec<Value>) {
         let seconds = (self.at - before.at).as_secs_f64();
-        let rate = |more: u64| tenths(more as f64 / seconds);
-        let led = leaders(&self.replicas);
+        let rate = |increase: u64| tenths(increase as f64 / seconds);
+        let current_leaders = leaders(&self.replicas);
 
         let mut all = json!({});
         for column in RATES {
-            let more = self.replicas.iter().filter_map(|(&(shard, node), now)| {
-                let then = number(before.replicas.get(&(shard, node))?, column);
-                let is_counted = is_summed(column) || led.get(&shard) == Some(&node);
-                number(now, column).checked_sub(then).filter(|_| is_counted)
-            });
-            all[column] = rate(more.sum());
+            all[column] = rate(self.increase_since(before, column, &current_leaders));
         }
+        let all = with_hit_percent(all);
 
         // A namespace's counters are summed over the current shard leaders. If a leader has
         // changed, the two samples are not comparable, so omit the namespace rows.
-        let same_leaders = led == leaders(&before.replicas);
-        let rows = self.namespaces.iter().filter(|_| same_leaders).filter_map(|now| {
+        if current_leaders != leaders(&before.replicas) {
+            return (all, Vec::new());
+        }
+
+        // A namespace has no row if it is new, or if its counters have decreased.
+        let rows = self.namespaces.iter().filter_map(|now| {
             let then = before.namespaces.iter().find(|it| it.name == now.name)?;
             Some(with_hit_percent(json!({
                 "namespace": name(&now.name),
@@ -143,8 +143,21 @@ impl Sample {
                 "misses": rate(now.misses.checked_sub(then.misses)?),
             })))
         });
+        (all, rows.collect())
+    }
 
-        (with_hit_percent(all), rows.collect())
+    /// Returns the increase of a column's counter since `before`, over all shards. A replica adds
+    /// nothing if it is new, or if its counter has decreased.
+    fn increase_since(&self, before: &Sample, column: &str, leaders: &BTreeMap<u64, u32>) -> u64 {
+        let mut increase = 0;
+        for (&(shard, node), now) in &self.replicas {
+            let Some(then) = before.replicas.get(&(shard, node)) else { continue };
+            let is_leader = leaders.get(&shard) == Some(&node);
+            if is_leader || is_summed(column) {
+                increase += number(now, column).saturating_sub(number(then, column));
+            }
+        }
+        increase
     }
 }
 

@@ -40,7 +40,7 @@ pub fn follow(
         None => client.cache().watch(prefix.as_bytes()).wait()?,
     };
 
-    let mut complained_at: Option<Instant> = None;
+    let mut warned_at: Option<Instant> = None;
     loop {
         // Save the position only after printing, so that the next run may repeat a change but never
         // skips one.
@@ -51,9 +51,10 @@ pub fn follow(
         match watch.next_within(SAVE_EVERY) {
             Ok(Some(change)) => print(change, &watch)?,
             Ok(None) => {}
+            // The watch continues through an outage.
             Err(error @ (Error::Deadline { .. } | Error::OutcomeUnknown { .. })) => {
-                if complained_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-                    complained_at = Some(Instant::now());
+                if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+                    warned_at = Some(Instant::now());
                     output.note(&format!(
                         "tercet: still watching, retrying after an error: {error}"
                     ))?;

@@ -27,12 +27,13 @@ pub fn explain(key: &[u8], entry: &CacheState, mesi: Option<MesiState>) -> (Valu
     let near_cache = format!("{:016x}", entry.agent);
     let left = Duration::from_millis(left_ms);
 
-    let is = match (version, left_ms) {
+    // `CacheState` uses 0 for no entry, no expiry, no owner and no near cache.
+    let presence = match (version, left_ms) {
         (0, _) => String::from("is not in the cache"),
         (_, 0) => format!("has version {version}"),
         _ => format!("has version {version}, and expires in {left:.0?}"),
     };
-    let (state, who) = match (owned_ms, copies) {
+    let (state, holders) = match (owned_ms, copies) {
         (0, 0) => (
             "invalid",
             String::from("Invalid (not cached): no near cache holds it from this leader"),
@@ -62,7 +63,7 @@ pub fn explain(key: &[u8], entry: &CacheState, mesi: Option<MesiState>) -> (Valu
     let key = key.readable();
     let caching = describe_caching(entry);
     let write = describe_write(entry);
-    (document, format!("\"{key}\" {is}.\n{who}.\n{caching}.\nA write {write}."))
+    (document, format!("\"{key}\" {presence}.\n{holders}.\n{caching}.\nA write {write}."))
 }
 
 fn describe_owner(near_cache: &str, mesi: Option<MesiState>) -> String {

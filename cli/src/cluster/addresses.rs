@@ -1,7 +1,7 @@
 //! `tercet cluster move-node`, and the check that all nodes can reach an address before the cluster
 //! adopts it.
 
-use super::{Candidate, Outcome, Tool, candidate, check_member};
+use super::{Candidate, Outcome, Tool, candidate, check_member, no_quiet_time};
 use crate::output::{Failure, exit};
 use client::admin::{JoinMode, NodeIdentity, Reachability, Topology};
 use client::survey::{self, Group, View};
@@ -43,11 +43,12 @@ impl Tool<'_> {
             ));
         }
 
+        // Adding a member again, with the same data directory, changes only its address.
         self.servers.push(address.to_owned());
         self.join(&candidate, address, JoinMode::New)?;
 
         let what = format!("node {id} is registered at {address}");
-        self.watch(&what, timeout, |_| Duration::ZERO, |view, _| is_reached(view, id, address))?;
+        self.watch(&what, timeout, no_quiet_time, |view, _| is_reached(view, id, address))?;
         Ok(Outcome {
             document: json!({ "node": id, "address": address }),
             text: format!("node {id} is at {address}"),
@@ -94,14 +95,14 @@ impl Tool<'_> {
         others.retain(|node| node.id != candidate.node);
 
         let mut misses = Vec::new();
-        for (node, met) in others.iter().zip(self.transport.reach(&others, address)) {
+        for (node, reached) in others.iter().zip(self.transport.reach(&others, address)) {
             let id = node.id;
-            match met {
-                Ok(Reachability::Node(met)) if candidate.is(&met) => {}
-                Ok(Reachability::Node(met)) => {
+            match reached {
+                Ok(Reachability::Node(found)) if candidate.is(&found) => {}
+                Ok(Reachability::Node(found)) => {
                     misses.push(format!(
                         "node {id} reaches a different node there, with id {}",
-                        met.node
+                        found.node
                     ));
                 }
                 Ok(Reachability::Nobody(why)) => {

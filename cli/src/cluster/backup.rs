@@ -58,6 +58,8 @@ impl Job<'_> {
                 })
                 .map_err(Failure::from),
         };
+
+        // Clear the progress line, even if the backup has failed.
         output.progress("");
 
         Ok(self.outcome(file, &taken?, begun))
@@ -137,10 +139,12 @@ pub fn verify(file: &Path, identities: &[PathBuf]) -> Result<Outcome, Failure> {
     Ok(outcome)
 }
 
+/// Describes a backup. In the text, `verb` joins the file's name to its contents.
 fn outcome(file: &Path, summary: &Summary, verb: &str) -> Outcome {
     let head = &summary.head;
     let bytes = summary.bytes;
     let cluster = hex(&head.cluster);
+    // The meta shard is a Raft group too.
     let groups = head.shards + 1;
 
     let document = json!({

@@ -22,6 +22,7 @@ impl Tool<'_> {
         }
     }
 
+    /// Changes a setting, and returns the values that the cluster then reports.
     fn set(&mut self, setting: Setting, value: &str, dry_run: bool) -> Result<Outcome, Failure> {
         let invalid = |why| Failure::Usage(format!("invalid {}: {why}", kebab_case(setting)));
         let change = parse(setting, value).map_err(invalid)?;
@@ -32,7 +33,7 @@ impl Tool<'_> {
             return self.dry_run(planned);
         }
 
-        // The cluster itself refuses what a node cannot afford.
+        // Only the warnings matter here. The cluster itself refuses what a node cannot afford.
         self.check_cost(planned)?;
         self.explained(
             self.transport.cluster_configure(&self.servers, std::slice::from_ref(&change)),
@@ -41,6 +42,7 @@ impl Tool<'_> {
             self.output.note("warning: with 1 replica, a lost disk loses its shards' data")?;
         }
 
+        // The cache's total size and its size per shard are two forms of one setting.
         let changed = match setting {
             Setting::CacheTotal | Setting::CacheSize => {
                 &[Setting::CacheTotal, Setting::CacheSize][..]

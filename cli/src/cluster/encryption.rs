@@ -43,7 +43,8 @@ impl Encrypted<'_> {
     /// replaced only once the backup is complete.
     pub fn take(&self, path: &Path, progress: &mut dyn FnMut(u64)) -> Result<Summary, Failure> {
         let failed = |why| failed(path, &why);
-        if path.metadata().is_ok_and(|it| !it.is_file()) {
+        let is_special_file = path.metadata().is_ok_and(|it| !it.is_file());
+        if is_special_file {
             let mut out = open_in_place(path, self.timeout).map_err(failed)?;
             return self.write(&mut out, progress);
         }
@@ -124,12 +125,12 @@ pub fn verify(path: &Path, identity_files: &[PathBuf]) -> Result<Summary, Failur
 
     // The file may be a pipe, so put the first bytes back with `chain` instead of seeking.
     let mut file = File::open(path).map_err(|why| failed(path, &why))?;
-    let mut start = Vec::new();
-    let read = (&mut file).take(MAGIC.len() as u64).read_to_end(&mut start);
+    let mut first_bytes = Vec::new();
+    let read = (&mut file).take(MAGIC.len() as u64).read_to_end(&mut first_bytes);
     read.map_err(|why| failed(path, &why))?;
-    let input = BufReader::new(start.as_slice().chain(file));
+    let input = BufReader::new(first_bytes.as_slice().chain(file));
 
-    let is_encrypted = start == MAGIC;
+    let is_encrypted = first_bytes == MAGIC;
     let has_identity = !identity_files.is_empty();
     match (is_encrypted, has_identity) {
         (false, false) => check(input, path),
@@ -140,7 +141,9 @@ pub fn verify(path: &Path, identity_files: &[PathBuf]) -> Result<Summary, Failur
         (true, true) => {
             let identities = identities.iter().map(|it| it.as_ref() as &dyn Identity);
             let plain = Decryptor::new_buffered(input).and_then(|it| it.decrypt(identities));
-            check(plain.map_err(|why| refused(format!("cannot decrypt the backup: {why}")))?, path)
+            let plain =
+                plain.map_err(|why| refused(format!("cannot decrypt the backup: {why}")))?;
+            check(plain, path)
         }
     }
 }

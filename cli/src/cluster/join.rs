@@ -6,6 +6,7 @@ use crate::output::{Failure, exit};
 use client::admin::{Planned, Topology};
 use client::survey::statuses;
 use std::time::{Duration, Instant};
+use wire::cluster::State;
 use wire::topology::{NODE_ID_SPAN, ids_collide};
 
 /// The maximum number of nodes in `--peers`.
@@ -36,24 +37,31 @@ impl Tool<'_> {
     /// Waits until the new node `id` has announced itself. Prints and returns a warning if the
     /// resulting placement gives it no replica of a data shard.
     pub(super) fn warn_if_idle(&mut self, id: u32) -> Result<Option<String>, Failure> {
-        let since = Instant::now();
+        let Some(state) = self.await_announcement(id)? else { return Ok(None) };
+        if !plan::is_idle(&state, id) {
+            return Ok(None);
+        }
 
-        // Skip the check if `state` fails, because older releases do not report their placement.
-        while let Ok(state) = self.state() {
+        let shards = state.target_shards;
+        let nodes = state.nodes.len();
+        let text = format!(
+            "node {id} gets no replica of a data shard, because the cluster has only {shards} shards for {nodes} nodes. See `tercet cluster plan`"
+        );
+        self.output.note(&format!("warning: {text}"))?;
+        Ok(Some(text))
+    }
+
+    /// Waits until the new node `id` has announced itself, and returns the cluster's state at that
+    /// time. Returns `None` if the state cannot be read, because older releases do not report it.
+    fn await_announcement(&mut self, id: u32) -> Result<Option<State>, Failure> {
+        let begun = Instant::now();
+        loop {
+            let Ok(state) = self.state() else { return Ok(None) };
             if state.nodes.iter().any(|node| node.id == id && node.is_announced) {
-                if !plan::is_idle(&state, id) {
-                    return Ok(None);
-                }
-
-                let shards = state.target_shards;
-                let nodes = state.nodes.len();
-                let text = format!(
-                    "node {id} gets no replica of a data shard, because the cluster has only {shards} shards for {nodes} nodes. See `tercet cluster plan`"
-                );
-                self.output.note(&format!("warning: {text}"))?;
-                return Ok(Some(text));
+                return Ok(Some(state));
             }
 
+            // Stop waiting if the cluster has found the node too small for its replicas.
             if let Some(why) = self.check_cost(Planned::Join(id))? {
                 let text = format!(
                     "node {id} is added, but gets no replicas: {why}. Restart it with more room, or run `tercet cluster remove-node {id}`"
@@ -61,7 +69,7 @@ impl Tool<'_> {
                 return Err(Failure::Other(exit::FAILED, text));
             }
 
-            if since.elapsed() >= ANNOUNCED_WITHIN {
+            if begun.elapsed() >= ANNOUNCED_WITHIN {
                 let text = format!(
                     "node {id} is added, but has not announced itself after {ANNOUNCED_WITHIN:?}. Read its log, and run the same again to continue"
                 );
@@ -69,7 +77,6 @@ impl Tool<'_> {
             }
             std::thread::sleep(POLL_EVERY);
         }
-        Ok(None)
     }
 
     /// Prints a recommended `--peers` value for each member whose current value lists no other
@@ -84,7 +91,8 @@ impl Tool<'_> {
         let statuses = statuses(&self.transport.probe_all(&members.nodes));
         for (node, status) in members.nodes.iter().zip(statuses) {
             let peers = status.as_ref().and_then(|status| status["config"]["peers"].as_str());
-            if node.id == joiner || peers.is_none_or(|peers| peers.contains(',')) {
+            let lists_only_itself = peers.is_some_and(|peers| !peers.contains(','));
+            if node.id == joiner || !lists_only_itself {
                 continue;
             }
 

@@ -10,6 +10,7 @@ use wire::limits::NAME_BYTES_MAX;
 use wire::text::Readable;
 
 impl Tool<'_> {
+    /// Describes the shard that serves the name `wanted`, with its leader and its replicas.
     pub(super) fn locate(&mut self, wanted: &[u8]) -> Result<Outcome, Failure> {
         if !wire::name::is_valid(wanted) {
             let text = format!(
@@ -21,6 +22,8 @@ impl Tool<'_> {
 
         let shard = self.state()?.layout.shard(wanted);
         let (view, growth) = self.survey()?;
+
+        // Group 0 is the meta shard, so shard `s` is group `s + 1`.
         let Some(group) = view.groups.get(shard as usize + 1) else {
             let text = format!("shard {shard} is being created by a split. Run the command again");
             return Err(Failure::Other(exit::UNAVAILABLE, text));

@@ -87,6 +87,7 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
             match keep {
                 None if backup::is_standard_output(path) => return job.print(path, output),
                 None => job.take(path, output)?,
+                // With `--keep`, the path is a directory of backups.
                 Some(keep) => {
                     let rotation = Rotation::open(path, *keep)?;
                     let take = || rotation.take(&job, output);
@@ -189,6 +190,7 @@ impl Tool<'_> {
         Ok(ExitCode::from(exit::of_state(view.state())))
     }
 
+    /// Runs `tercet cluster add-node`. For a node that is already a member, it resumes the wait.
     fn add(&mut self, address: &str, wait: Wait) -> Result<Outcome, Failure> {
         let view = self.view()?;
         check_meta_majority(&view)?;
@@ -198,12 +200,13 @@ impl Tool<'_> {
         join::check_id(&candidate, &topology)?;
         self.check_lone_member(&topology, address)?;
 
-        let id = candidate.node;
-        let known = topology.nodes.iter().find(|node| node.id == id);
         // An existing member keeps its registered address.
-        let known = known.filter(|_| candidate.belongs);
-        let address = known.map_or(address, |node| node.address.as_str());
-        if known.is_some() {
+        let id = candidate.node;
+        let mut address = address;
+        if candidate.belongs
+            && let Some(member) = topology.nodes.iter().find(|node| node.id == id)
+        {
+            address = &member.address;
             self.output.note(&format!(
                 "node {id} is already a member of this cluster, at {address}. Use move-node to change its address"
             ))?;
@@ -211,7 +214,11 @@ impl Tool<'_> {
 
         self.join(&candidate, address, JoinMode::New)?;
         self.advise_peers(&topology, id, address)?;
-        let warning = self.warn_if_idle(id)?.or(self.warn_of_overloads()?.pop());
+
+        // All warnings are printed, but the JSON output has room for only one.
+        let idle_warning = self.warn_if_idle(id)?;
+        let overload_warning = self.warn_of_overloads()?.pop();
+        let warning = idle_warning.or(overload_warning);
 
         let mut outcome = self.await_node(id, address, &candidate, &[], wait)?;
         outcome.document["warning"] = json!(warning);
@@ -285,9 +292,10 @@ impl Tool<'_> {
         };
 
         let expected_incarnation = hex(&candidate.incarnation);
-        let quiet = |view: &View| match view.is_exact() || !view.groups_of(id).is_empty() {
-            true => QUIET_FOR,
-            false => QUIET_FOR_EMPTY,
+        let quiet = |view: &View| {
+            let has_replicas = !view.groups_of(id).is_empty();
+            let is_placement_reported = view.is_exact();
+            if has_replicas || is_placement_reported { QUIET_FOR } else { QUIET_FOR_EMPTY }
         };
         let what = format!("node {id} was added");
         let (view, growth) = self.watch(&what, timeout, quiet, |view, _| {
@@ -304,6 +312,7 @@ impl Tool<'_> {
         })
     }
 
+    /// Replaces node `id` with the node at `address`, which may have the same ID or a new one.
     fn replace(&mut self, id: u32, address: &str, timeout: Duration) -> Result<Outcome, Failure> {
         let view = self.view()?;
         check_member(&view, id)?;
@@ -326,38 +335,36 @@ impl Tool<'_> {
             });
         }
 
+        // A node with the same ID takes the old one's place, and must rejoin all of its groups.
         let groups = view.groups_of(id);
         self.join(&candidate, address, JoinMode::InPlace)?;
         self.await_node(id, address, &candidate, &groups, Wait::AtMost(timeout))
     }
 
+    /// Transfers the leadership of `group` to node `id`, and waits until that node leads.
     fn transfer(&mut self, group: u32, id: u32) -> Result<Outcome, Failure> {
         let view = self.view()?;
         check_member(&view, id)?;
-        let last = view.groups.len() - 1;
-        let Some(before) = view.groups.get(group as usize) else {
+        let Some(old_leader) = view.groups.get(group as usize).map(|it| it.leader) else {
+            let last = view.groups.len() - 1;
             return Err(Failure::Usage(format!(
                 "there is no group {group}: this cluster has groups 0 to {last}, and shard s is group s + 1"
             )));
         };
 
-        let from = before.leader;
         self.transport.leader_move(&self.servers, group, id)?;
 
         let what = format!("the transfer of group {group} to node {id} was requested");
-        self.watch(
-            &what,
-            TRANSFER_MAX,
-            |_| Duration::ZERO,
-            |view, _| match view.groups[group as usize].leader {
+        self.watch(&what, TRANSFER_MAX, no_quiet_time, |view, _| {
+            match view.groups[group as usize].leader {
                 Some(leader) if leader == id => Ok(()),
                 Some(leader) => Err(format!("node {leader} leads group {group}")),
                 None => Err(no_leader(&[group])),
-            },
-        )?;
+            }
+        })?;
 
         Ok(Outcome {
-            document: json!({ "group": group, "leader": id, "before": from }),
+            document: json!({ "group": group, "leader": id, "before": old_leader }),
             text: match group.checked_sub(1) {
                 Some(shard) => format!("node {id} leads shard {shard} (group {group})"),
                 None => format!("node {id} leads the meta shard (group 0)"),
@@ -380,33 +387,28 @@ impl Tool<'_> {
     ) -> Result<(View, Growth), Failure> {
         let begun = Instant::now();
         let mut done_since: Option<Instant> = None;
-        let mut said = String::new();
+        let mut last_printed = String::new();
         loop {
-            let looked_at = Instant::now();
-            let survey = self.survey().map_err(|error| error.to_string());
-            let check = |(view, growth): (View, Growth)| match is_done(&view, &growth) {
-                Ok(()) => Ok((view, growth)),
-                Err(left) => Err(left + &remove::blocked_by_dead_nodes(&view, &growth)),
-            };
-
-            match survey.and_then(check) {
+            let polled_at = Instant::now();
+            match self.poll(&is_done) {
                 Ok((view, growth)) => {
-                    let since = *done_since.get_or_insert(looked_at);
-                    if looked_at - since >= quiet(&view) {
+                    let since = *done_since.get_or_insert(polled_at);
+                    if polled_at - since >= quiet(&view) {
                         return Ok((view, growth));
                     }
                 }
-                Err(left) => {
+                Err(remaining) => {
                     done_since = None;
-                    if left != said {
-                        self.output.note(&left)?;
-                        said = left;
+                    if remaining != last_printed {
+                        self.output.note(&remaining)?;
+                        last_printed = remaining;
                     }
                 }
             }
 
             if begun.elapsed() >= timeout {
-                let last = if done_since.is_some() { "a final stability check" } else { &said };
+                let last =
+                    if done_since.is_some() { "a final stability check" } else { &last_printed };
                 let text = format!(
                     "{what}, but the operation is not finished after {timeout:?}; pending: {last}. Check `tercet cluster status`, and {} to continue",
                     self.resume
@@ -416,6 +418,25 @@ impl Tool<'_> {
             std::thread::sleep(POLL_EVERY);
         }
     }
+
+    /// Surveys the cluster once, and returns the survey if `is_done` accepts it. The error
+    /// describes the remaining work, or the reason why the survey failed.
+    fn poll(
+        &mut self,
+        is_done: impl Fn(&View, &Growth) -> Result<(), String>,
+    ) -> Result<(View, Growth), String> {
+        let (view, growth) = self.survey().map_err(|error| error.to_string())?;
+        match is_done(&view, &growth) {
+            Ok(()) => Ok((view, growth)),
+            Err(remaining) => Err(remaining + &remove::blocked_by_dead_nodes(&view, &growth)),
+        }
+    }
+}
+
+/// The `quiet` argument of [`Tool::watch`] for a change that is complete as soon as one poll shows
+/// it.
+fn no_quiet_time(_: &View) -> Duration {
+    Duration::ZERO
 }
 
 /// Succeeds if node `id` responds with the expected incarnation, all shards are healthy, and the
@@ -440,6 +461,7 @@ fn has_joined(
 
     all_healthy(view)?;
 
+    // The group must list the node as a voter, and the node itself must report the replica.
     let votes = |group: u32| {
         let member = view.groups[group as usize].member(id);
         member.is_some_and(|member| member.voter) && node.keeps.contains(&group)
@@ -491,9 +513,11 @@ fn candidate(
         Failure::Other(exit::UNAVAILABLE, text)
     };
 
-    let must_match = view.level < Some(plan::GROWTH_LEVEL.into());
-    let engines = topology.nodes.first().map(|first| first.engines).filter(|_| must_match);
-    let present = await_present(transport, address, engines).map_err(silent)?;
+    // Below the growth level, all nodes must have the same number of engines.
+    let can_grow = view.level.is_some_and(|level| level >= plan::GROWTH_LEVEL.into());
+    let required_engines =
+        if can_grow { None } else { topology.nodes.first().map(|first| first.engines) };
+    let present = await_present(transport, address, required_engines).map_err(silent)?;
     let node = present.node;
 
     if let Some(other) = present.cluster.filter(|cluster| *cluster != topology.cluster) {
@@ -504,7 +528,7 @@ fn candidate(
         ));
     }
 
-    let engines = engines.unwrap_or(present.engines);
+    let engines = required_engines.unwrap_or(present.engines);
     if present.engines != engines {
         let has = present.engines;
         return fail(format!(
@@ -512,6 +536,7 @@ fn candidate(
         ));
     }
 
+    // A node that already belongs to a cluster reports its incarnation only in its status.
     let incarnation = match present.incarnation {
         Some(incarnation) => incarnation,
         None => match reported_incarnation(transport, address)? {
@@ -566,17 +591,18 @@ fn all_healthy(view: &View) -> Result<(), String> {
     }
 
     let moving = view.groups(|group: &Group| !group.is_placed());
-    let learners: usize =
-        view.groups.iter().map(|g| g.member_ids(MemberKind::Learners).len()).sum();
-    match moving.is_empty() {
-        true => Ok(()),
-        false => Err(format!(
-            "{} of {} groups are moving ({learners} learners): {}",
-            moving.len(),
-            view.groups.len(),
-            format_ranges(&moving)
-        )),
+    if moving.is_empty() {
+        return Ok(());
     }
+
+    let learners: usize =
+        view.groups.iter().map(|group| group.member_ids(MemberKind::Learners).len()).sum();
+    Err(format!(
+        "{} of {} groups are moving ({learners} learners): {}",
+        moving.len(),
+        view.groups.len(),
+        format_ranges(&moving)
+    ))
 }
 
 fn no_leader(groups: &[u32]) -> String {

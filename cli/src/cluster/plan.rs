@@ -57,7 +57,7 @@ impl Tool<'_> {
 
         let groups = view.groups.iter().zip(&state.groups);
         let moves: Vec<Move> =
-            groups.filter_map(|(is, wanted)| Move::of(is, &growth, wanted)).collect();
+            groups.filter_map(|(group, wanted)| Move::of(group, &growth, wanted)).collect();
 
         let mut lines =
             vec![format!("{} nodes, {} shards", state.nodes.len(), state.layout.count())];
@@ -164,9 +164,9 @@ fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
         )];
     }
 
-    let nodes = || state.nodes.iter().filter(|node| !node.is_drained);
-    let voting: Vec<&Member> = nodes().filter(|node| node.profile.is_voting).collect();
-    let cores = |node: &Member| cpus.get(&node.id).map_or(0, |it| *it).max(node.profile.engines);
+    let staying: Vec<&Member> = state.nodes.iter().filter(|node| !node.is_drained).collect();
+    let voting: Vec<&Member> =
+        staying.iter().copied().filter(|node| node.profile.is_voting).collect();
 
     let mut steps = Vec::from_iter(overloads(state).map(|text| ("memory", text)));
     if voting.len() < replicas {
@@ -179,39 +179,58 @@ fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
 
     // Double the shard count until there is a shard for each core of the voting nodes, so that
     // every engine can lead one.
-    let engines: u32 = voting.iter().map(|node| cores(node)).sum();
-    let mut enough = shards;
-    while enough < engines && 2 * enough <= SHARDS_MAX {
-        enough *= 2;
+    let voting_cores: u32 = voting.iter().map(|node| cores_of(node, cpus)).sum();
+    let mut advised_shards = shards;
+    while advised_shards < voting_cores && 2 * advised_shards <= SHARDS_MAX {
+        advised_shards *= 2;
     }
-    if enough > shards {
-        let idle: Vec<u32> = nodes().map(|node| node.id).filter(|id| is_idle(state, *id)).collect();
-        let idle = if idle.is_empty() {
-            String::new()
-        } else {
-            format!(", and nodes {} store nothing", format_ranges(&idle))
-        };
+    if advised_shards > shards {
+        let idle = idle_clause(state, &staying);
         let text = format!(
-            "the voting nodes have {engines} cores for {shards} shards{idle}: tercet cluster split --shards {enough}"
+            "the voting nodes have {voting_cores} cores for {shards} shards{idle}: tercet cluster split --shards {advised_shards}"
         );
         steps.push(("split", text));
     }
 
-    for node in nodes().filter(|node| cores(node).min(enough) > node.profile.engines) {
-        let id = node.id;
-        let has = node.profile.engines;
-        let could = cores(node).min(enough);
-        let text = format!(
-            "node {id} runs {has} engines on {} CPUs: restart it with --cores {could}, unless other programs need them",
-            cores(node)
-        );
-        steps.push(("restart", text));
+    for node in &staying {
+        steps.extend(restart_step(node, cores_of(node, cpus), advised_shards));
     }
-
     steps.extend(zone_step(&voting, replicas));
     steps
 }
 
+/// Returns the number of cores that a node could use: its host's CPUs if they are known, and at
+/// least its engines.
+fn cores_of(node: &Member, cpus: &BTreeMap<u32, u32>) -> u32 {
+    cpus.get(&node.id).copied().unwrap_or(0).max(node.profile.engines)
+}
+
+/// Returns a clause that names the idle nodes among `nodes`, or an empty string if there are none.
+fn idle_clause(state: &State, nodes: &[&Member]) -> String {
+    let idle: Vec<u32> = nodes.iter().map(|it| it.id).filter(|id| is_idle(state, *id)).collect();
+    if idle.is_empty() {
+        return String::new();
+    }
+    format!(", and nodes {} store nothing", format_ranges(&idle))
+}
+
+/// Recommends more engines for a node that has unused cores, up to one engine per shard.
+fn restart_step(node: &Member, cores: u32, shards: u32) -> Option<Step> {
+    let engines = node.profile.engines;
+    let advised_engines = cores.min(shards);
+    if advised_engines <= engines {
+        return None;
+    }
+
+    let text = format!(
+        "node {} runs {engines} engines on {cores} CPUs: restart it with --cores {advised_engines}, unless other programs need them",
+        node.id
+    );
+    Some(("restart", text))
+}
+
+/// Recommends zones, if the cluster has enough voting nodes and replicas to survive the loss of a
+/// zone, but its nodes have no zone or too few different ones.
 fn zone_step(voting: &[&Member], replicas: usize) -> Option<Step> {
     if voting.len() < ZONES_MIN || replicas < ZONES_MIN {
         return None;

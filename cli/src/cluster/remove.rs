@@ -44,16 +44,12 @@ impl Tool<'_> {
         }
         self.warn_of_overloads()?;
 
-        let outcome = |is_removed: bool, state: &str| Outcome {
-            document: json!({ "node": ids[0], "nodes": ids, "drained": true, "removed": is_removed }),
-            text: Vec::from_iter(ids.iter().map(|id| format!("node {id} is {state}"))).join("\n"),
-        };
         let Wait::AtMost(timeout) = wait else {
             let state = format!(
                 "draining: its replicas are moving away. Leave it running until `{}`, run again, has finished",
                 command(&ids)
             );
-            return Ok(outcome(false, &state));
+            return Ok(outcome(&ids, false, &state));
         };
 
         let what = match ids[..] {
@@ -65,7 +61,7 @@ impl Tool<'_> {
         for id in &ids {
             self.explained(self.transport.node_forget(&self.servers, *id))?;
         }
-        Ok(outcome(true, "removed: stop it, and do not use its data directory again"))
+        Ok(outcome(&ids, true, "removed: stop it, and do not use its data directory again"))
     }
 
     /// Returns the members among `ids`, sorted and without duplicates.
@@ -88,6 +84,7 @@ impl Tool<'_> {
     }
 
     /// Warns if the removal would leave fewer voting nodes than the number of replicas per shard.
+    /// Fails if the removal of several nodes would leave none.
     fn check_remaining(&self, view: &View, growth: &Growth, gone: &[u32]) -> Result<(), Failure> {
         // Skip the meta shard, which has more replicas than the data shards in a large cluster.
         let voters = view.groups.iter().skip(1).map(|it| it.member_ids(MemberKind::Voters).len());
@@ -104,11 +101,22 @@ impl Tool<'_> {
                 exit::FAILED,
                 "nothing was done: no voting node would remain. Add one first".into(),
             )),
-            left if left == 0 || left >= replicas => Ok(()),
+            // With a single node to remove, the cluster's own refusal comes in time.
+            0 => Ok(()),
+            left if left >= replicas => Ok(()),
             left => self.output.note(&format!(
                 "with {left} nodes, each shard has {left} replicas instead of {replicas} and tolerates fewer failures. Add a node soon"
             )),
         }
+    }
+}
+
+/// Describes drained nodes. `state` completes the sentence "node 4 is".
+fn outcome(ids: &[u32], is_removed: bool, state: &str) -> Outcome {
+    let lines: Vec<String> = ids.iter().map(|id| format!("node {id} is {state}")).collect();
+    Outcome {
+        document: json!({ "node": ids[0], "nodes": ids, "drained": true, "removed": is_removed }),
+        text: lines.join("\n"),
     }
 }
 
@@ -141,17 +149,9 @@ fn are_empty(ids: &[u32], view: &View, growth: &Growth) -> Result<(), String> {
 /// If a replica move or a split is waiting for unresponsive nodes, returns advice to start or
 /// remove them, to be appended to a message. Otherwise returns an empty string.
 pub(super) fn blocked_by_dead_nodes(view: &View, growth: &Growth) -> String {
-    let is_awaited = |id: u32| {
-        let awaits = |group: &Group| {
-            let is_wanted = group.wanted.as_ref().is_some_and(|it| it.contains(&id));
-            is_wanted && !group.member(id).is_some_and(|it| it.voter)
-        };
-        view.groups.iter().any(awaits)
-            || growth.split.as_ref().is_some_and(|it| it.waits_for.contains(&id))
-    };
-
     let dead = view.nodes.iter().filter(|it| it.error.is_some() && !is_drained(it));
-    let blocking = Vec::from_iter(dead.map(|it| it.id).filter(|id| is_awaited(*id)));
+    let blocking: Vec<u32> =
+        dead.map(|it| it.id).filter(|id| is_awaited(*id, view, growth)).collect();
     if blocking.is_empty() {
         return String::new();
     }
@@ -161,6 +161,17 @@ pub(super) fn blocked_by_dead_nodes(view: &View, growth: &Growth) -> String {
         format_ranges(&blocking),
         command(&blocking)
     )
+}
+
+/// True if node `id` has yet to become a voter of a group, or to copy a shard for a split.
+fn is_awaited(id: u32, view: &View, growth: &Growth) -> bool {
+    let awaits_voter = |group: &Group| {
+        let is_wanted = group.wanted.as_ref().is_some_and(|it| it.contains(&id));
+        let is_voter = group.member(id).is_some_and(|it| it.voter);
+        is_wanted && !is_voter
+    };
+    let awaits_copy = growth.split.as_ref().is_some_and(|it| it.waits_for.contains(&id));
+    view.groups.iter().any(awaits_voter) || awaits_copy
 }
 
 fn is_drained(node: &Node) -> bool {

@@ -1,12 +1,11 @@
 //! `tercet cluster resp-layout`: shows the layout of the Redis databases, or asks for a conversion
 //! and follows it.
 
-use super::{Outcome, Tool, check_meta_majority};
+use super::{Outcome, Tool, check_meta_majority, no_quiet_time};
 use crate::args::growth::RespLayout as Command;
 use crate::output::{Failure, exit};
-use client::survey::RespLayout;
+use client::survey::{Growth, RespLayout, View};
 use serde_json::json;
-use std::time::Duration;
 use wire::cluster::Change;
 use wire::text::Readable;
 
@@ -24,7 +23,7 @@ impl Tool<'_> {
         }
 
         // If this layout was requested earlier, only follow that conversion.
-        let mut version = before.version;
+        let mut version_min = before.version;
         if wanted != before.wanted {
             check_meta_majority(&view)?;
             let question = "Redis commands fail until all keys are renamed. Convert now?";
@@ -35,20 +34,22 @@ impl Tool<'_> {
 
             let change = [Change::RespLayout(wanted)];
             self.explained(self.transport.cluster_configure(&self.servers, &change))?;
-            version += 1;
+
+            // The request raises the version of the settings. An older report does not show it.
+            version_min += 1;
         }
 
         let what = format!("the conversion to the {wanted} layout was requested");
-        let (_, growth) = self.watch(
-            &what,
-            command.timeout,
-            |_| Duration::ZERO,
-            |_, growth| match growth.resp_layout.as_ref().filter(|it| it.version >= version) {
-                Some(now) if command.no_wait || now.serving == Some(now.wanted) => Ok(()),
+        let is_done = |_: &View, growth: &Growth| {
+            let report = growth.resp_layout.as_ref().filter(|it| it.version >= version_min);
+            match report {
+                Some(report) if command.no_wait || report.serving == Some(report.wanted) => Ok(()),
                 _ => Err(format!("converting the Redis databases to the {wanted} layout")),
-            },
-        )?;
+            }
+        };
+        let (_, growth) = self.watch(&what, command.timeout, no_quiet_time, is_done)?;
 
+        // The wait also ends if the request was refused or withdrawn.
         let after = growth.resp_layout.expect("the wait ends with a report");
         if after.wanted != wanted {
             let why = after.refusal.as_deref().unwrap_or("another command withdrew the request");

@@ -82,9 +82,9 @@ impl<'a> Rotation<'a> {
         // If the newest backup is less than one period old, delay the first one. Otherwise each
         // restart of this command would take a backup, and frequent restarts would rotate out all
         // older backups within minutes.
-        let whole = self.names()?.into_iter().filter(|name| is_complete(name));
-        let newest = whole.filter_map(|name| self.age(&name)).min();
-        let mut pause = newest.map_or(Duration::ZERO, |age| period.saturating_sub(age));
+        let backups = self.names()?.into_iter().filter(|name| is_complete(name));
+        let newest_age = backups.filter_map(|name| self.age(&name)).min();
+        let mut pause = newest_age.map_or(Duration::ZERO, |age| period.saturating_sub(age));
         if !pause.is_zero() {
             output.note(&format!("the next backup is due in {:.0} s", pause.as_secs_f64()))?;
         }
@@ -119,7 +119,9 @@ impl<'a> Rotation<'a> {
         });
         names.sort_unstable();
 
-        let whole =
+        // All backups of this series have names as long as `new`. A temporary file has such a name
+        // with a suffix.
+        let backups =
             names.iter().filter(|name| is_complete(name) && plain_name(name).len() == new.len());
         let abandoned = names.iter().filter(|name| {
             let is_partial =
@@ -128,7 +130,8 @@ impl<'a> Rotation<'a> {
         });
 
         // The new backup is not in `names`, and counts as one of those to keep.
-        let surplus = whole.rev().skip(self.keep.get() - 1).chain(abandoned);
+        let newest_first = backups.rev();
+        let surplus = newest_first.skip(self.keep.get() - 1).chain(abandoned);
         Ok(surplus.map(|name| self.dir.join(name)).collect())
     }
 

@@ -6,20 +6,23 @@ use crate::args::Common;
 use crate::args::growth::Split;
 use crate::output::{Failure, exit};
 use client::admin::Planned;
-use client::survey::OldClient;
+use client::survey::{OldClient, View};
 use serde_json::{Value, json};
 use wire::cache::redis::{self, KeyLayout};
 use wire::text::Readable;
 
 impl Tool<'_> {
+    /// Starts, pauses or resumes a split, and follows it unless `--no-wait` is given.
     pub(super) fn split(&mut self, common: &Common, command: &Split) -> Result<Outcome, Failure> {
         let (view, growth) = self.survey()?;
         let state = self.state()?;
         let before = state.layout.count();
         let old_clients = growth.old_clients;
         let is_splitting = before < state.target_shards;
-        let target =
-            command.shards.unwrap_or(if is_splitting { state.target_shards } else { 2 * before });
+
+        // Without --shards, continue the split in progress, or else double the number of shards.
+        let default_target = if is_splitting { state.target_shards } else { 2 * before };
+        let target = command.shards.unwrap_or(default_target);
 
         if command.dry_run {
             return self.dry_run(Planned::Split(target));
@@ -31,9 +34,23 @@ impl Tool<'_> {
             self.explained(self.transport.cluster_pause_split(&self.servers, command.pause))?;
         }
 
+        // More shards affect Redis commands only if the databases are spread over the shards.
         let is_spread = growth.resp_layout.is_none_or(|it| it.serving != Some(KeyLayout::Single));
         let adds_shards = target > state.target_shards;
         let warning = if adds_shards && is_spread { redis_warning(common) } else { None };
+
+        // Request the split, unless the cluster already has this target.
+        if target != state.target_shards {
+            check_meta_majority(&view)?;
+            if !command.ignore_old_clients && !is_splitting {
+                check_no_old_clients(&old_clients)?;
+            }
+            if let Some(warning) = &warning {
+                self.confirm_despite(warning, command)?;
+            }
+            self.explained(self.transport.cluster_split(&self.servers, target))?;
+        }
+
         let outcome = |shards: u32, is_settled: bool, text: String| {
             let old_clients: Vec<Value> = old_clients.iter().map(document_of).collect();
             let document = json!({
@@ -46,17 +63,6 @@ impl Tool<'_> {
             });
             Outcome { document, text }
         };
-
-        if target != state.target_shards {
-            check_meta_majority(&view)?;
-            if !command.ignore_old_clients && !is_splitting {
-                check_no_old_clients(&old_clients)?;
-            }
-            if let Some(warning) = &warning {
-                self.confirm_despite(warning, command)?;
-            }
-            self.explained(self.transport.cluster_split(&self.servers, target))?;
-        }
 
         // Include --shards in the advice for resuming. Without it, repeating the command after this
         // split has finished would begin another split.
@@ -107,7 +113,7 @@ impl Tool<'_> {
             |view, growth| match &growth.split {
                 Some(split) if split.is_paused => Ok(()),
                 Some(split) => Err(table::progress(view, split)),
-                None if view.groups.len() <= target as usize => {
+                None if shard_count(view) < target => {
                     Err("the nodes do not know of the split yet".into())
                 }
                 None => all_healthy(view),
@@ -119,7 +125,8 @@ impl Tool<'_> {
                 .note(&format!("restart these clients now: {}", describe(&growth.old_clients)))?;
         }
 
-        let shards = u32::try_from(view.groups.len() - 1).expect("shards are limited");
+        // A split that is still reported is paused. That is a success only with --pause.
+        let shards = shard_count(&view);
         match growth.split.map(|split| table::progress(&view, &split)) {
             Some(text) if command.pause => Ok((shards, text)),
             Some(text) => Err(Failure::Other(exit::UNFINISHED, text)),
@@ -133,6 +140,11 @@ impl Tool<'_> {
     }
 }
 
+/// Returns the number of data shards: all Raft groups except the meta shard.
+fn shard_count(view: &View) -> u32 {
+    u32::try_from(view.groups.len() - 1).expect("shards are limited")
+}
+
 fn check_no_old_clients(clients: &[OldClient]) -> Result<(), Failure> {
     if clients.is_empty() {
         return Ok(());
@@ -144,6 +156,7 @@ fn check_no_old_clients(clients: &[OldClient]) -> Result<(), Failure> {
     );
     Err(Failure::Other(exit::FAILED, text))
 }
+
 /// Returns a warning that multi-key Redis commands can fail after a split, if any Redis database
 /// contains keys. The warning is only advice, so any error, such as a missing permission to list
 /// namespaces, returns `None`.

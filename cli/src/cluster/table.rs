@@ -1,6 +1,7 @@
 //! The output of `tercet cluster status`, and the parts of it that `tercet status` shares.
 
 use crate::output::Output;
+use crate::output::colour::{GREEN, RED, YELLOW};
 use client::survey::{Group, Growth, MemberKind, Node, Revert, Split, State, View, sorted};
 use client::text::format_ranges;
 use serde_json::{Value, json};
@@ -85,9 +86,9 @@ pub fn group(group: &Group, growth: &Growth) -> Value {
 /// Returns one line for each kind of problem, or an empty string if the cluster is healthy.
 pub fn problems(view: &View, output: &Output) -> String {
     let kinds = [
-        (State::NoMajority, "without a majority", 31),
-        (State::NoLeader, "no reachable leader", 31),
-        (State::Degraded, "replicas missing", 33),
+        (State::NoMajority, "without a majority", RED),
+        (State::NoLeader, "no reachable leader", RED),
+        (State::Degraded, "replicas missing", YELLOW),
     ];
 
     let mut out = String::new();
@@ -112,7 +113,7 @@ pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
     for (zone, groups) in growth.critical_zones(view) {
         let text =
             format!("warning: without zone {zone} there is no majority for {}", names(&groups));
-        lines.push(output.paint(&text, 33));
+        lines.push(output.paint(&text, YELLOW));
     }
 
     for (group, nodes) in &growth.diverged {
@@ -121,18 +122,18 @@ pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
         let text = format!(
             "{shard}: the state on nodes {nodes} differs from that of the other replicas. See \"A replica has diverged\" in the troubleshooting guide"
         );
-        lines.push(output.paint(&text, 31));
+        lines.push(output.paint(&text, RED));
     }
     for revert in growth.reverts(view) {
-        lines.push(output.paint(&describe_revert(&revert), 31));
+        lines.push(output.paint(&describe_revert(&revert), RED));
     }
     for (node, why) in &growth.failures {
-        lines.push(output.paint(&format!("node {node}: {}", why.readable()), 31));
+        lines.push(output.paint(&format!("node {node}: {}", why.readable()), RED));
     }
 
     let lost = growth.lost_majorities(view);
     if !lost.is_empty() {
-        lines.push(output.paint(&format!("{}: {LOST}", names(&lost)), 31));
+        lines.push(output.paint(&format!("{}: {LOST}", names(&lost)), RED));
     }
 
     lines.into_iter().map(|line| line + "\n").collect()
@@ -164,6 +165,7 @@ pub fn progress(view: &View, split: &Split) -> String {
     let is_down = |id: &u32| view.node(*id).is_none_or(|node| node.error.is_some());
     let down: Vec<u32> = split.waits_for.iter().copied().filter(is_down).collect();
 
+    // A shard is still in the phase `serving` while its replicas copy its state.
     let step = match split.phase.as_deref() {
         _ if split.is_paused => {
             String::from("is next. Continue with `tercet cluster split --resume`")
@@ -214,16 +216,18 @@ pub fn table(view: &View, growth: &Growth, output: &Output) -> String {
     out
 }
 
+/// Returns a heading, and one line for each node.
 fn node_table(view: &View, growth: &Growth, output: &Output) -> String {
-    let width = view.nodes.iter().map(|n| n.address.len()).max().unwrap_or(0).max(7);
+    let longest_address = view.nodes.iter().map(|it| it.address.len()).max().unwrap_or(0);
+    let width = longest_address.max("address".len());
     let head = "state  phi   membership  replicas  learners  leads";
-    let zone = if growth.zones.is_empty() { "" } else { "  zone" };
-    let mut out = format!("node  {:<width$}  {head}{zone}\n", "address");
+    let zone_head = if growth.zones.is_empty() { "" } else { "  zone" };
+    let mut out = format!("node  {:<width$}  {head}{zone_head}\n", "address");
 
     for node in &view.nodes {
         let state = match node.error {
-            None => output.paint("up   ", 32),
-            Some(_) => output.paint("down ", 31),
+            None => output.paint("up   ", GREEN),
+            Some(_) => output.paint("down ", RED),
         };
         let standing = match node.standing.as_deref() {
             Some("in") if growth.non_voting.contains(&node.id) => "non-voting",
@@ -245,22 +249,25 @@ fn node_table(view: &View, growth: &Growth, output: &Output) -> String {
     out
 }
 
+/// Returns a heading, and one line for each Raft group.
 fn group_table(view: &View, growth: &Growth, output: &Output) -> String {
     let mut out = String::from("\ngroup  shard  leader  voters        learners      state\n");
     for group in &view.groups {
         let missing = format_ranges(&sorted(group.missing.clone()));
         let state = match group.state() {
             State::Settled => String::from(state_name(State::Settled)),
-            State::Moving => output.paint("moving", 33),
+            State::Moving => output.paint("moving", YELLOW),
             State::Degraded if group.lacks_pages() => {
-                output.paint("degraded: the leader can't read a page of messages", 33)
+                output.paint("degraded: the leader can't read a page of messages", YELLOW)
             }
             State::Degraded if group.missing.is_empty() => {
-                output.paint("degraded: replicas are being added", 33)
+                output.paint("degraded: replicas are being added", YELLOW)
             }
-            State::Degraded => output.paint(&format!("degraded: missing nodes {missing}"), 33),
-            State::NoLeader => output.paint("no reachable leader", 31),
-            State::NoMajority => output.paint(&format!("no majority: missing nodes {missing}"), 31),
+            State::Degraded => output.paint(&format!("degraded: missing nodes {missing}"), YELLOW),
+            State::NoLeader => output.paint("no reachable leader", RED),
+            State::NoMajority => {
+                output.paint(&format!("no majority: missing nodes {missing}"), RED)
+            }
         };
 
         let shard = group.group.checked_sub(1).map_or(String::from("meta"), |it| it.to_string());

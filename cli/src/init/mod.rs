@@ -22,6 +22,7 @@ use std::process::ExitCode;
 use tls::NodeSecret;
 use wire::text::shell_word;
 
+/// Creates a node secret and its files, or changes the existing ones if an option asks for that.
 pub fn init(common: &Common, init: &Init, output: &Output) -> Done {
     let is_change = init.reset_admin || init.add_ca || init.promote_ca || init.retire_ca;
     let (dir, secret, text) = if is_change {
@@ -87,6 +88,8 @@ fn reset_admin(
     ))
 }
 
+/// Performs one step of a CA rotation: `--add-ca`, `--promote-ca` or `--retire-ca`. Returns the
+/// instructions to print.
 fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<String, Failure> {
     let admin = dir.read_admin()?;
 
@@ -114,7 +117,10 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
     // Write the node secret last. An interrupted command then leaves it unchanged, so running the
     // command again rewrites all three files consistently.
     files::replace(&dir.ca, &secret.ca_pem(), PUBLIC)?;
-    if let Some(admin) = admin.filter(|it| !it.fingerprints().is_empty()) {
+    if let Some(admin) = admin
+        && !admin.fingerprints().is_empty()
+    {
+        // This connection string pins the CAs by their fingerprints, so it must follow them.
         let admin = admin.with_fingerprints(secret.fingerprints().iter().map(|it| it.0));
         files::replace(&dir.admin, &(admin.reveal() + "\n"), PRIVATE)?;
     }
@@ -205,6 +211,7 @@ impl Directory {
         ];
         for (index, (path, text, mode)) in contents.iter().enumerate() {
             if let Err(failure) = files::create(path, text, *mode) {
+                // Remove the files that were already written.
                 for (written, ..) in &contents[..index] {
                     drop(fs::remove_file(written));
                 }

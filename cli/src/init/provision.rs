@@ -36,6 +36,7 @@ fn nodes(common: &Common, nodes: &Nodes) -> Result<bool, Failure> {
     let path = std::path::absolute(&nodes.dir)?;
     let dir = Directory::create(&path)?;
 
+    // By default a new cluster is secure, and an existing one stays as it is.
     let has_secret = dir.secret.try_exists().map_err(|why| failed(&dir.secret, &why))?;
     let secure = match nodes.security {
         Some(mode) => mode != Mode::Open,
@@ -54,10 +55,14 @@ fn nodes(common: &Common, nodes: &Nodes) -> Result<bool, Failure> {
         files::replace(&ca, &read(&dir.ca)?, PUBLIC)?;
         read(&dir.admin)?
     } else {
-        match fs::remove_file(&ca) {
-            Err(why) if why.kind() != ErrorKind::NotFound => return Err(failed(&ca, &why)),
-            _ => common.servers.join(","),
+        // An earlier run with security may have left a CA for Prometheus.
+        let removed = fs::remove_file(&ca);
+        if let Err(why) = removed
+            && why.kind() != ErrorKind::NotFound
+        {
+            return Err(failed(&ca, &why));
         }
+        common.servers.join(",")
     };
 
     files::replace(&path.join("servers"), &servers, GROUP)?;

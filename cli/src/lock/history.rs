@@ -1,9 +1,10 @@
 //! `tercet lock history` and `tercet lock top`: reports from the recent history that each shard's
 //! leader keeps in memory.
 
-use super::inspect::{GREY, mode};
+use super::inspect::mode;
 use crate::Done;
 use crate::args::Common;
+use crate::output::colour::GREY;
 use crate::output::{Output, document_of, name};
 use client::locks::{Activity, Deadlock, HistoryRecord, Revocation};
 use client::text::{end_reason, format_duration, lock_state};

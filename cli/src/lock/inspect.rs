@@ -3,6 +3,7 @@
 
 use crate::Done;
 use crate::args::Common;
+use crate::output::colour::{GREY, YELLOW};
 use crate::output::{Output, exit, name};
 use client::LockMode;
 use client::locks::{Listed, LockInfo, Party};
@@ -14,11 +15,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::Duration;
 use wire::text::Readable;
-
-/// The ANSI colour codes for errors, warnings and secondary text.
-pub const RED: u8 = 31;
-const YELLOW: u8 = 33;
-pub const GREY: u8 = 90;
 
 /// Lists locks, printing each page as it arrives.
 pub fn list(common: &Common, prefix: Option<&OsStr>, waiters: bool, output: &Output) -> Done {
@@ -122,7 +118,7 @@ fn text(lock: &[u8], seen: &LockInfo, pace: Option<Duration>, output: &Output) -
     for party in &seen.held {
         let _ = write!(text, "\n  {}", holder(party, output));
     }
-    more(&mut text, seen.holders, seen.held.len());
+    note_omitted(&mut text, seen.holders, seen.held.len());
 
     if seen.waiters > 0 {
         let _ = write!(text, "\n{}", output.paint(&count(seen.waiters), YELLOW));
@@ -133,7 +129,7 @@ fn text(lock: &[u8], seen: &LockInfo, pace: Option<Duration>, output: &Output) -
     for (place, party) in (1..).zip(&seen.line) {
         let _ = write!(text, "\n  {place}. {}", waiter(party, output));
     }
-    more(&mut text, seen.waiters, seen.line.len());
+    note_omitted(&mut text, seen.waiters, seen.line.len());
     text
 }
 
@@ -142,7 +138,8 @@ pub fn count(waiters: u32) -> String {
     if waiters == 1 { String::from("1 waiter") } else { format!("{waiters} waiters") }
 }
 
-fn more(text: &mut String, all: u32, shown: usize) {
+/// Appends the number of holders or waiters that the listing omits, if there are any.
+fn note_omitted(text: &mut String, all: u32, shown: usize) {
     let more = (all as usize).saturating_sub(shown);
     if more > 0 {
         let _ = write!(text, "\n  and {more} more");

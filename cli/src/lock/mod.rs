@@ -31,8 +31,11 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
         }
         Lock::Release { name, session, fence } => release(common, &name, session, fence, output),
         Lock::Ls { prefix, namespace, waiters } => {
-            let of_namespace = namespace.map(|name| [name, "/".into()].into_iter().collect());
-            let prefix = prefix.or(of_namespace);
+            let namespace_prefix = namespace.map(|mut name| {
+                name.push("/");
+                name
+            });
+            let prefix = prefix.or(namespace_prefix);
             inspect::list(common, prefix.as_deref(), waiters, output)
         }
         Lock::Show { name } => inspect::show(common, &name, output),
@@ -99,14 +102,15 @@ fn connect_within(
     output: &Output,
 ) -> Result<(Client, Duration), Failure> {
     let begun = Instant::now();
-    let mut has_warned = output.json;
+    let mut has_warned = false;
 
     loop {
         match common.config(ttl).connect() {
             Ok(client) => {
-                // A wait must not become 0, which ends with another error.
+                // A positive wait must not become 0, which ends with another error.
                 let left = wait.saturating_sub(begun.elapsed());
-                return Ok((client, left.max(wait.min(WAIT_MIN))));
+                let left_min = wait.min(WAIT_MIN);
+                return Ok((client, left.max(left_min)));
             }
             Err(error @ Error::Connect { .. }) if begun.elapsed() + CONNECT_PAUSE < wait => {
                 if !has_warned {
@@ -147,6 +151,8 @@ fn acquire(
     done.map(|()| ExitCode::SUCCESS)
 }
 
+/// Acquires the lock, and prints the command that releases it. The lock stays held only if that
+/// was printed.
 fn acquire_and_print(
     client: &Client,
     lock: &OsStr,
@@ -172,6 +178,7 @@ fn acquire_and_print(
 
     let shown = lock.as_bytes().readable();
     let word = shell_word(lock.as_bytes());
+    // A name that starts with a dash must follow `--`, or it would be parsed as an option.
     let release = match lock.as_bytes() {
         [b'-', ..] => format!("--session {session} --fence {fence} -- {word}"),
         _ => format!("{word} --session {session} --fence {fence}"),
@@ -209,6 +216,7 @@ fn explain(client: &Client, lock: &OsStr, failure: Failure, output: &Output) -> 
     }
 }
 
+/// Releases a lock that `tercet lock acquire` left held, by resuming that command's session.
 fn release(common: &Common, lock: &OsStr, session: Session, fence: u64, output: &Output) -> Done {
     let config = common.config(Duration::from_secs(10)).resume(session.0);
     let client = config.connect()?;

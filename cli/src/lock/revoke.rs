@@ -24,15 +24,16 @@ pub fn revoke(common: &Common, args: &Revoke, output: &Output) -> Done {
     let client = common.connect()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
 
-    let asked = |party: &&Party| fence.is_none_or(|fence| party.number == fence);
+    let is_selected = |party: &&Party| fence.is_none_or(|fence| party.number == fence);
     let mut taken = Vec::new();
-    for party in seen.held.iter().filter(asked) {
+    for party in seen.held.iter().filter(is_selected) {
         let is_revoked = revoke_grant(&client, lock, party.number, reason)?;
         if is_revoked {
             taken.push(party);
         }
     }
 
+    // A minimum hold time can keep the lock closed although it has no holder.
     let is_closed = !seen.closed.is_zero();
     let reopened = if is_closed { reopen(&client, lock, *fence, reason)? } else { false };
     client.close();

@@ -130,14 +130,15 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
         return Err(cannot_run(&command[0], rustix::io::Errno::NOENT.raw_os_error()));
     }
 
-    let (client, left) =
-        connect_within(common, options.ttl, options.wait.unwrap_or_default(), output)?;
-    let wait = options.wait.map_or(DEFAULT_WAIT, |_| left);
+    let connect_wait = options.wait.unwrap_or(Duration::ZERO);
+    let (client, left) = connect_within(common, options.ttl, connect_wait, output)?;
+    let wait = if options.wait.is_some() { left } else { DEFAULT_WAIT };
 
     let (events, inbox) = sync_channel(EVENTS_MAX);
     let interrupted = watch_signals(events.clone())?;
     acquire_in_background(client.clone(), options.clone(), wait, events.clone());
 
+    // Wait for the grant. Any signal but SIGCHLD ends the wait, and the command is not run.
     let guard = loop {
         match inbox.recv() {
             Ok(Event::Granted(Ok(guard))) => break guard,
@@ -162,11 +163,7 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     }
 
     let fence = guard.fence();
-    let until_lost = guard.until_lost();
-    std::thread::spawn(move || {
-        let Ok(_why) = until_lost.wait() else { return };
-        let _over = events.send(Event::Lost);
-    });
+    send_loss_in_background(&guard, events);
 
     let outcome = match supervise(options, command, &guard, &inbox, output)? {
         Some(Report::Ran(outcome)) => Some(outcome),
@@ -176,6 +173,7 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
         Some(Report::CannotRun(error)) => {
             return Err(give_up(client, options, cannot_run(&command[0], error), guard));
         }
+        // The supervisor was killed.
         None => None,
     };
 
@@ -183,8 +181,8 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     let status = report_outcome(output, options, fence, outcome, lost.as_deref())?;
 
     // A shell leaves its script or loop at Ctrl-C only if its child has died of the signal.
-    let died_of_it = outcome.is_some_and(|it| it.how == Ended::Signal(SIGINT));
-    if died_of_it && status == status_of(SIGINT) && interrupted.load(Ordering::SeqCst) {
+    let died_of_sigint = outcome.is_some_and(|it| it.how == Ended::Signal(SIGINT));
+    if died_of_sigint && status == status_of(SIGINT) && interrupted.load(Ordering::SeqCst) {
         end_by(SIGINT);
     }
     Ok(ExitCode::from(status))
@@ -198,6 +196,15 @@ fn acquire_in_background(
     events: SyncSender<Event>,
 ) {
     std::thread::spawn(move || events.send(Event::Granted(options.acquire(&client, wait))));
+}
+
+/// Waits for the loss of the lock on a new thread, which then sends an event.
+fn send_loss_in_background(guard: &LockGuard, events: SyncSender<Event>) {
+    let until_lost = guard.until_lost();
+    std::thread::spawn(move || {
+        let Ok(_why) = until_lost.wait() else { return };
+        let _over = events.send(Event::Lost);
+    });
 }
 
 /// Releases the lock after its command has ended. If the lock was lost meanwhile, returns the
@@ -240,7 +247,8 @@ fn not_started(guard: &LockGuard) -> Failure {
     Failure::Other(exit::LOST, format!("the command was not started: {why}"))
 }
 
-/// Reports the outcome as JSON or text, and returns the exit status.
+/// Reports the outcome as JSON or text, and returns the exit status. `outcome` is `None` if the
+/// supervisor was killed, and `lost` is the reason why the lock was lost, if it was.
 fn report_outcome(
     output: &Output,
     options: &RunOptions,
@@ -259,9 +267,9 @@ fn report_outcome(
         ));
     }
 
-    let fails = lost.is_some() && options.on_lost != OnLost::Warn;
+    let is_loss_fatal = lost.is_some() && options.on_lost != OnLost::Warn;
     let status = match how {
-        _ if fails => exit::LOST,
+        _ if is_loss_fatal => exit::LOST,
         None => exit::LOST,
         Some(Ended::Status(status)) => u8::try_from(status & 0xff).unwrap_or(exit::FAILED),
         Some(Ended::Signal(signal)) => status_of(signal),
@@ -283,17 +291,22 @@ fn report_outcome(
             "overran": overran,
             "leftovers_ended": leftovers_ended,
         }));
-    } else if let Some(why) = lost.filter(|_| !fails) {
-        output.note(&format!("tercet: warning: the lock was lost while the command ran: {why}"))?;
-    } else if let Some(why) = lost {
-        let what = match (overran, stopped) {
-            (true, _) => "the command could not be stopped, and ran on without the lock",
-            (false, true) => "the command was stopped",
-            (false, false) => "the lock was lost while the command ran",
-        };
-        return Err(Failure::Other(status, format!("{what}: {why}")));
+        return Ok(status);
     }
-    Ok(status)
+
+    // The text output mentions only the loss of the lock.
+    let Some(why) = lost else { return Ok(status) };
+    if !is_loss_fatal {
+        output.note(&format!("tercet: warning: the lock was lost while the command ran: {why}"))?;
+        return Ok(status);
+    }
+
+    let what = match (overran, stopped) {
+        (true, _) => "the command could not be stopped, and ran on without the lock",
+        (false, true) => "the command was stopped",
+        (false, false) => "the lock was lost while the command ran",
+    };
+    Err(Failure::Other(status, format!("{what}: {why}")))
 }
 
 /// Runs the command under a supervisor, forwarding signals and the lock's deadline. Returns `None`
@@ -311,7 +324,11 @@ fn supervise(
         process.env("TERCET_LOCK_NAME", &options.name);
         process.env("TERCET_LOCK_FENCE", guard.fence().to_string());
         process.env(OUTER_RUNS, runs_around_command(guard));
-        if File::open("/dev/tty").is_err() {
+
+        // Without a terminal the command gets its own process group, so that a signal to the group
+        // of `tercet` does not reach it twice.
+        let has_terminal = File::open("/dev/tty").is_ok();
+        if !has_terminal {
             process.process_group(0);
         }
     })?;
@@ -319,18 +336,8 @@ fn supervise(
     while !supervisor.has_ended()? {
         move_deadline(&mut supervisor, options, guard);
         match inbox.recv_timeout(POLL_EVERY) {
-            Ok(Event::Signal(origin)) => {
-                let is_ending = ENDING.contains(&origin.signal);
-                if is_ending {
-                    supervisor.order(Order::StopLingering);
-                }
-
-                if should_forward(&origin) {
-                    let is_for_all = is_ending && options.forward_to == ForwardTo::All;
-                    let order = if is_for_all { Order::SignalAll } else { Order::Signal };
-                    supervisor.order(order(origin.signal));
-                }
-            }
+            Ok(Event::Signal(origin)) => relay_signal(&mut supervisor, options, &origin),
+            // The loss of the lock only wakes this loop. `move_deadline` acts on it.
             Ok(_) | Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => {
                 unreachable!("the signals' thread keeps its sender")
@@ -339,6 +346,20 @@ fn supervise(
     }
 
     supervisor.finish(&[])
+}
+
+/// Sends the supervisor the orders that follow from a signal to this process.
+fn relay_signal(supervisor: &mut Supervisor, options: &RunOptions, origin: &Origin) {
+    let is_ending = ENDING.contains(&origin.signal);
+    if is_ending {
+        supervisor.order(Order::StopLingering);
+    }
+
+    if should_forward(origin) {
+        let signal = origin.signal;
+        let is_for_all = is_ending && options.forward_to == ForwardTo::All;
+        supervisor.order(if is_for_all { Order::SignalAll(signal) } else { Order::Signal(signal) });
+    }
 }
 
 fn move_deadline(supervisor: &mut Supervisor, options: &RunOptions, guard: &LockGuard) {

@@ -2,9 +2,10 @@
 //! across shards.
 
 use super::history;
-use super::inspect::{RED, count, holder, shown};
+use super::inspect::{count, holder, shown};
 use crate::Done;
 use crate::args::Common;
+use crate::output::colour::RED;
 use crate::output::{Output, exit, name};
 use client::locks::{Cycle, Deadlock, Explanation, Finding, Hop, LockInfo, Party, Step};
 use client::text::{format_duration, lock_state, party_id};
@@ -33,6 +34,7 @@ pub fn why(common: &Common, lock: &OsStr, output: &Output) -> Done {
     Ok(ExitCode::from(if why.is_free() { exit::NOT_THERE } else { 0 }))
 }
 
+/// Formats one step of the explanation, as a line that continues the sentence of the lines above.
 fn describe(found: &Finding, output: &Output) -> String {
     let since = |hop: &Hop| {
         hop.wait.party.since.map_or(String::new(), |it| format!(", for {}", format_duration(it)))

@@ -55,6 +55,19 @@ pub mod exit {
     }
 }
 
+/// The ANSI codes for [`Output::paint`].
+pub mod colour {
+    pub const BOLD: u8 = 1;
+    /// The colour of errors.
+    pub const RED: u8 = 31;
+    /// The colour of a healthy state.
+    pub const GREEN: u8 = 32;
+    /// The colour of warnings.
+    pub const YELLOW: u8 = 33;
+    /// The colour of secondary text.
+    pub const GREY: u8 = 90;
+}
+
 /// The cause of a command's failure.
 #[derive(Debug)]
 pub enum Failure {
@@ -272,16 +285,17 @@ impl Output {
             Failure::Client(error) | Failure::As(_, error) => Some(error),
             Failure::Usage(_) | Failure::Other(..) => None,
         };
-        let code = error.and_then(Error::code);
 
         let text = if self.json {
             let mut document = json!({ "error": message, "exit": status });
-            if let (Some(code), Some(fields)) = (code, document.as_object_mut()) {
-                fields.insert(String::from("code"), json!(code.number()));
-                fields.insert(String::from("slug"), json!(code.slug()));
-                fields.insert(String::from("advice"), json!(code.advice()));
-                if let Some(detail) = error.and_then(Error::detail) {
-                    fields.insert(String::from("detail"), document_of(detail));
+            if let Some(error) = error
+                && let Some(code) = error.code()
+            {
+                document["code"] = json!(code.number());
+                document["slug"] = json!(code.slug());
+                document["advice"] = json!(code.advice());
+                if let Some(detail) = error.detail() {
+                    document["detail"] = document_of(detail);
                 }
             }
             escape::json(&document)

@@ -87,6 +87,8 @@ pub fn policy(policy: &Policy) -> Value {
     })
 }
 
+/// Formats the depth of a queue, partition or subscription. The text is a row under [`HEAD`] that
+/// ends with `label`.
 pub fn standing(it: &QueueState<'_>, label: &str) -> (Value, String) {
     let document = json!({
         "ready": it.ready,
@@ -135,6 +137,7 @@ pub fn message(it: &NewMessage) -> (Value, String) {
     (with_payload(document, &it.payload), message_text(it))
 }
 
+/// Formats a message as one line, with a long payload truncated.
 fn message_text(it: &NewMessage) -> String {
     let mut text = format!("{} {}", it.id, kebab_case(it.stage));
     if !it.due.is_zero() {
@@ -159,6 +162,7 @@ fn message_text(it: &NewMessage) -> String {
     text
 }
 
+/// Formats one recorded event of a message in `partition`.
 pub fn transition(partition: u32, it: &Transition) -> (Value, String) {
     let id = MessageId { partition, id: it.id };
     let event = kebab_case(it.event);
@@ -184,7 +188,7 @@ pub fn transition(partition: u32, it: &Transition) -> (Value, String) {
 pub fn scheduled(it: &Scheduled) -> (Value, String) {
     let Scheduled { label, schedule, next, pushed, skipped } = it;
     let zone = if schedule.zone.is_empty() { "UTC" } else { &schedule.zone };
-    let after = |time| next.map(|next| next.duration_since(time).unwrap_or_default());
+    let next_tick_since = |time| next.map(|next| next.duration_since(time).unwrap_or_default());
 
     let document = json!({
         "label": name(label),
@@ -192,7 +196,7 @@ pub fn scheduled(it: &Scheduled) -> (Value, String) {
         "zone": zone,
         "missed": kebab_case(schedule.missed),
         "priority": schedule.priority,
-        "next_ms": after(UNIX_EPOCH).map(|it| it.as_millis()),
+        "next_ms": next_tick_since(UNIX_EPOCH).map(|it| it.as_millis()),
         "pushed": pushed,
         "skipped": skipped,
     });
@@ -200,7 +204,7 @@ pub fn scheduled(it: &Scheduled) -> (Value, String) {
     let label = label.readable();
     let when = schedule.when.readable();
     let mut text = format!("{label}: {when} ({zone}), {pushed} pushed, {skipped} skipped");
-    if let Some(left) = after(SystemTime::now()) {
+    if let Some(left) = next_tick_since(SystemTime::now()) {
         text += &format!(", next in {}", format_duration(left));
     }
     (with_payload(document, &schedule.payload), text)

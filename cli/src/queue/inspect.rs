@@ -24,7 +24,7 @@ const TAIL_EVERY: Duration = Duration::from_millis(100);
 const SHARES_MAX: usize = 20;
 
 pub fn inspect(client: &Scope<'_>, command: Inspect, output: &Output) -> Result<(), Failure> {
-    let peek = |topic: Topic, which, count| read(topic.peek(which), count, output, |_| Ok(()));
+    // For a mistyped name, these commands would otherwise only show an empty queue.
     if let Inspect::Stats { name, .. }
     | Inspect::Peek { name, .. }
     | Inspect::Dlq { name, .. }
@@ -41,26 +41,21 @@ pub fn inspect(client: &Scope<'_>, command: Inspect, output: &Output) -> Result<
         }
         Inspect::Stats { name, over } => stats(&topic(client, &name), over, output),
         Inspect::Peek { name, filter, sub_queue, count } => {
-            peek(topic(client, &name), filter.of(sub_queue), count)
+            peek(topic(client, &name), filter.of(sub_queue), count, output)
         }
         Inspect::Dlq { name, filter, count } => {
             note_other_dead_letters(&topic(client, &name), output)?;
-            peek(topic(client, &name), filter.of(SubQueue::Dead), count)
+            peek(topic(client, &name), filter.of(SubQueue::Dead), count, output)
         }
-        Inspect::Replay { name, reader, since, from, count } => {
-            let since = since.and_then(|ago| SystemTime::now().checked_sub(ago));
-            let mut replay =
-                topic(client, &name).replay().named(reader.clone().unwrap_or_default());
-            if let Some(since) = since {
-                replay = replay.since(since);
-            }
-            let replay = from.into_iter().fold(replay, Reader::from);
+        Inspect::Replay { name, reader: reader_name, since, from: first_ids, count } => {
+            let reader =
+                replay_reader(topic(client, &name), reader_name.as_deref(), since, first_ids);
 
             // A named reader's position is committed only once the messages are durably printed.
-            read(replay, count.unwrap_or(u32::MAX), output, |replay| {
-                if reader.is_some() {
+            print_messages(reader, count.unwrap_or(u32::MAX), output, |reader| {
+                if reader_name.is_some() {
                     output.sync()?;
-                    replay.commit().wait()?;
+                    reader.commit().wait()?;
                 }
                 Ok(())
             })
@@ -70,11 +65,34 @@ pub fn inspect(client: &Scope<'_>, command: Inspect, output: &Output) -> Result<
     }
 }
 
-fn read(
+fn peek(topic: Topic, which: Selection, count: u32, output: &Output) -> Result<(), Failure> {
+    print_messages(topic.peek(which), count, output, |_| Ok(()))
+}
+
+/// Returns a reader of the topic's retained messages. Each of `first_ids` sets the start in its own
+/// partition.
+fn replay_reader(
+    topic: Topic,
+    reader_name: Option<&str>,
+    age_max: Option<Duration>,
+    first_ids: Vec<MessageId>,
+) -> Reader {
+    let mut reader = topic.replay().named(reader_name.unwrap_or_default());
+    if let Some(since) = age_max.and_then(|age| SystemTime::now().checked_sub(age)) {
+        reader = reader.since(since);
+    }
+    for first_id in first_ids {
+        reader = reader.from(first_id);
+    }
+    reader
+}
+
+/// Prints up to `left` messages, and calls `on_printed` after each batch.
+fn print_messages(
     mut reader: Reader,
     mut left: u32,
     output: &Output,
-    printed: impl Fn(&Reader) -> Result<(), Failure>,
+    on_printed: impl Fn(&Reader) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     while left > 0 {
         let messages = reader.next(left).wait()?;
@@ -83,7 +101,7 @@ fn read(
         }
 
         output.rows(messages.iter().map(format::message))?;
-        printed(&reader)?;
+        on_printed(&reader)?;
         left = left.saturating_sub(messages.len() as u32);
     }
     Ok(())
@@ -105,9 +123,9 @@ fn summed(summary: &Summary) -> (Value, String) {
         label += " (nobody reads the subscription default)";
     }
 
-    let (totals, text) = format::standing(total, &label);
+    let (total_document, text) = format::standing(total, &label);
     let (mut document, _) = format::standing(own, &label);
-    for (key, value) in totals.as_object().into_iter().flatten() {
+    for (key, value) in total_document.as_object().into_iter().flatten() {
         document[format!("{key}_total")] = value.clone();
     }
 
@@ -132,6 +150,7 @@ fn read_stats(topic: &Topic) -> Result<(Stats, Vec<SubscriptionStats>), Failure>
     Ok((stats, subscriptions))
 }
 
+/// Prints a topic's statistics. With `over`, it reads them twice, that far apart, and adds rates.
 fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), Failure> {
     let begun = Instant::now();
     let (mut stats, mut subscriptions) = read_stats(topic)?;
@@ -143,15 +162,17 @@ fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), F
     let seconds = over.map(|_| begun.elapsed().as_secs_f64());
     let summary = Summary::of(&stats, &subscriptions);
 
-    let (mut document, sum) = summed(&summary);
+    let (mut document, total_row) = summed(&summary);
     document["policy"] = format::policy(&stats.total.policy);
     let mut text = depth_tables(&mut document, &stats, &subscriptions);
-    text += &format!("{sum}\n");
+    text += &format!("{total_row}\n");
 
-    // The text has only the counters of all subscriptions together.
-    counters(&mut document, "", [&before.own.totals, &summary.own.totals], seconds);
-    text +=
-        &counters(&mut document, "_total", [&before.total.totals, &summary.total.totals], seconds);
+    // The document has the topic's own counters, and those of all subscriptions together. The text
+    // has only the latter.
+    let own = [&before.own.totals, &summary.own.totals];
+    let total = [&before.total.totals, &summary.total.totals];
+    let _own_text = add_counters(&mut document, "", own, seconds);
+    text += &add_counters(&mut document, "_total", total, seconds);
     if summary.subscriptions > 0 {
         text += "\n\nThe partitions above and the lines below are of the subscription default. See --subscription.";
     }
@@ -200,7 +221,7 @@ fn add_breakdowns(topic: &Topic, document: &mut Value, text: &mut String) -> Res
 
 /// Adds the counters to `document` under keys that end with `suffix`, with their rates over
 /// `seconds`. Returns them as text.
-fn counters(
+fn add_counters(
     document: &mut Value,
     suffix: &str,
     [before, now]: [&Totals; 2],
@@ -237,9 +258,9 @@ fn counts(it: &Totals) -> [(&'static str, u64); 7] {
 
 /// Appends a line for each priority, consumer or group to `text`, and returns the statistics as
 /// JSON.
-fn shares(of: &str, all: Vec<(Value, Breakdown)>, text: &mut String) -> Value {
+fn shares(dimension: &str, all: Vec<(Value, Breakdown)>, text: &mut String) -> Value {
     for (key, Breakdown { messages, oldest, dwell }) in all.iter().take(SHARES_MAX) {
-        *text += &format!("\n{of} {key}: {messages} message(s)");
+        *text += &format!("\n{dimension} {key}: {messages} message(s)");
         if !oldest.is_zero() {
             *text += &format!(", oldest {}", format_duration(*oldest));
         }
@@ -254,17 +275,13 @@ fn shares(of: &str, all: Vec<(Value, Breakdown)>, text: &mut String) -> Value {
     let rows = all.into_iter().map(|(key, share)| {
         let oldest = share.oldest.as_millis();
         let dwell = share.dwell.as_micros();
-        json!({ of: key, "messages": share.messages, "oldest_ms": oldest, "dwell_us": dwell })
+        json!({ dimension: key, "messages": share.messages, "oldest_ms": oldest, "dwell_us": dwell })
     });
     rows.collect()
 }
 
-fn tail(
-    topic: &Topic,
-    mut last: usize,
-    count: Option<usize>,
-    output: &Output,
-) -> Result<(), Failure> {
+/// Prints the `last` most recent events and then new ones, until `count` events are printed.
+fn tail(topic: &Topic, last: usize, count: Option<usize>, output: &Output) -> Result<(), Failure> {
     let policy = topic.policy().wait()?;
     if policy.is_none_or(|policy| policy.trace_one_in == 0) {
         let what = "tracing is off for this queue. Enable it with `tercet queue configure NAME --trace-one-in 1`";
@@ -273,6 +290,7 @@ fn tail(
 
     let mut tail = topic.tail();
     let mut left = count.unwrap_or(usize::MAX);
+    let mut is_first_read = true;
     loop {
         let mut steps = match tail.read().wait() {
             Err(error) if error.is_transient() => {
@@ -282,13 +300,15 @@ fn tail(
             steps => steps?,
         };
 
+        // Print the oldest event first. `--last` limits only the first read.
         steps.sort_by_key(|(_, step)| std::cmp::Reverse(step.ago_us));
-        let steps = &steps[steps.len().saturating_sub(last)..];
+        let skipped = if is_first_read { steps.len().saturating_sub(last) } else { 0 };
+        let steps = &steps[skipped..];
+        is_first_read = false;
+
         let shown = steps.iter().take(left);
         output.rows(shown.map(|(id, step)| format::transition(id.partition, step)))?;
 
-        // `--last` limits only the first read.
-        last = usize::MAX;
         left = left.saturating_sub(steps.len());
         if left == 0 {
             return Ok(());
@@ -297,13 +317,16 @@ fn tail(
     }
 }
 
+/// Prints a message's events and its present state, in each subscription that the command covers.
 fn trace(client: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> Result<(), Failure> {
     let covered = Covered::of(client, queue)?;
     covered.note(output)?;
 
+    // Each named subscription's copy of the message has an id of its own. A failure to read those
+    // ids is ignored, because a caller with rights on only one subscription passes the id of its
+    // own copy.
     let has_named = covered.handles().iter().any(|it| it.subscription_name().is_some());
-    let copies = match has_named {
-        // A caller with rights on only one subscription passes the id of its own copy.
+    let copy_ids = match has_named {
         true => topic(client, queue).copies(id).wait().unwrap_or_default(),
         false => Default::default(),
     };
@@ -313,15 +336,17 @@ fn trace(client: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> R
         let subscription = topic.subscription_name().unwrap_or(DEFAULT);
         let mut found = trace_in(topic, id)?;
         if found.is_empty()
-            && let Some(copy) = copy_in(topic, id, copies.get(subscription))?
+            && let Some(copy_id) = copy_in(topic, id, copy_ids.get(subscription))?
         {
-            found = trace_in(topic, copy)?;
+            found = trace_in(topic, copy_id)?;
         }
 
-        for (mut document, text) in found {
+        for (mut document, mut text) in found {
             document["subscription"] = name(subscription);
-            let prefix = client.covers_all.then(|| format!("{}: ", subscription.readable()));
-            rows.push((document, prefix.unwrap_or_default() + &text));
+            if client.covers_all {
+                text = format!("{}: {text}", subscription.readable());
+            }
+            rows.push((document, text));
         }
     }
 

@@ -15,7 +15,7 @@ use wire::queues::subscription::DEFAULT;
 use wire::text::Readable;
 
 pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<(), Failure> {
-    let tell = |name: &OsStr, policy: Policy, text: &str| {
+    let print_policy = |name: &OsStr, policy: Policy, text: &str| {
         output.result(
             &about(name, format::policy(&policy)),
             &format!("{}{text}", name.as_bytes().readable()),
@@ -23,23 +23,28 @@ pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<()
     };
 
     match command {
-        Manage::Create { name, policy } => {
+        Manage::Create { name, policy: change } => {
+            // The namespace's quota has the default policy of its new topics.
             let quota = client.topics().quota(wire::name::namespace(name.as_bytes())).wait()?;
             let topic = topic(client, &name);
-            let policy = policy.of(quota.policy);
-            topic.create(policy).wait()?;
+            let requested = change.of(quota.policy);
+            topic.create(requested).wait()?;
 
-            let policy = topic.policy().wait()?.unwrap_or(policy);
-            tell(&name, policy, &format!(" is a topic of {} partition(s)", policy.partitions))
+            let policy = topic.policy().wait()?.unwrap_or(requested);
+            print_policy(
+                &name,
+                policy,
+                &format!(" is a topic of {} partition(s)", policy.partitions),
+            )
         }
-        Manage::Configure { name, policy } => {
-            let policy = topic(client, &name).configure(move |it| *it = policy.of(*it)).wait()?;
-            tell(&name, policy, &format!(":\n{}", fields(&format::policy(&policy))))
+        Manage::Configure { name, policy: change } => {
+            let policy = topic(client, &name).configure(move |it| *it = change.of(*it)).wait()?;
+            print_policy(&name, policy, &format!(":\n{}", fields(&format::policy(&policy))))
         }
         Manage::Pause { name } => pause(client, &name, true, output),
         Manage::Resume { name } => pause(client, &name, false, output),
         Manage::Delete { name } => delete(client, &name, output),
-        Manage::Quota { namespace, messages, bytes, auto_create, reset, policy } => {
+        Manage::Quota { namespace, messages, bytes, auto_create, reset, policy: change } => {
             let topics = client.topics();
             let namespace = namespace.as_bytes();
             let before = if reset { Quota::NONE } else { topics.quota(namespace).wait()? };
@@ -47,13 +52,13 @@ pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<()
                 messages_max: messages.unwrap_or(before.messages_max),
                 bytes_max: bytes.unwrap_or(before.bytes_max),
                 creates: auto_create.unwrap_or(before.creates),
-                policy: policy.of(before.policy),
+                policy: change.of(before.policy),
             };
 
             // Write even values that appear unchanged, because an earlier attempt may have reached
             // only some shards.
             let sets_limit = messages.is_some() || bytes.is_some();
-            let sets_default = auto_create.is_some() || policy != Default::default();
+            let sets_default = auto_create.is_some() || change != Default::default();
             if reset || sets_limit || sets_default {
                 topics.set_quota(namespace, quota).wait()?;
             }
@@ -102,8 +107,10 @@ fn pause(client: &Scope<'_>, name: &OsStr, paused: bool, output: &Output) -> Res
     output.result(&document, &format!("{} is {state}{scope}", name.as_bytes().readable()))
 }
 
+/// Deletes a topic, or only the subscription that `--subscription` names, and reports what it
+/// contained.
 fn delete(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failure> {
-    let missing = missing(client, name)?;
+    let missing_hint = missing(client, name)?;
     let topic = topic(client, name);
     let (counts, subscriptions) = match client.subscription {
         Some(_) => (topic.stats().wait()?.total, Vec::new()),
@@ -114,21 +121,21 @@ fn delete(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failu
     let messages = counts.ready + counts.in_flight + counts.delayed;
     let document = json!({
         "deleted": true,
-        "existed": missing.is_none(),
+        "existed": missing_hint.is_none(),
         "messages": messages,
         "dead": counts.dead,
         "kept": counts.kept,
         "subscriptions": subscriptions.iter().map(|it| crate::output::name(it)).collect::<Value>(),
     });
 
-    let of = client.subscription.map(|it| format!("the subscription {it} of ")).unwrap_or_default();
-    let text =
-        missing.clone().unwrap_or_else(|| format!("{of}{} is deleted", name.as_bytes().readable()));
-    output.result(&about(name, document), &text)?;
-
-    if missing.is_some() {
-        return Ok(());
+    let document = about(name, document);
+    if let Some(hint) = missing_hint {
+        return output.result(&document, &hint);
     }
+
+    let of = client.subscription.map(|it| format!("the subscription {it} of ")).unwrap_or_default();
+    output.result(&document, &format!("{of}{} is deleted", name.as_bytes().readable()))?;
+
     let mut removed = format!(
         "it had {messages} message(s), {} dead letter(s) and {} retained",
         counts.dead, counts.kept
@@ -161,20 +168,21 @@ fn change_each(
     Ok(count)
 }
 
+/// Runs a command that changes the selected messages, and prints their number.
 pub fn change(client: &Scope<'_>, command: Change, output: &Output) -> Result<(), Failure> {
     let (Change::Redrive { name, .. }
     | Change::Purge { name, .. }
     | Change::Cancel { name, .. }
     | Change::Reschedule { name, .. }) = &command;
     if let Change::Cancel { filter, .. } | Change::Reschedule { filter, .. } = &command {
-        explicit_selection(filter.clone())?;
+        check_explicit(filter)?;
     } else {
         note_if_missing(client, name, output)?;
     }
 
     let covered = Covered::of(client, name)?;
     covered.note(output)?;
-    let tell = |name: &OsStr, what: &str, count: u64| {
+    let print_count = |name: &OsStr, what: &str, count: u64| {
         let document = covered.add_to(about(name, json!({ what: count })));
         output.result(&document, &format!("{count} {what}"))
     };
@@ -183,20 +191,21 @@ pub fn change(client: &Scope<'_>, command: Change, output: &Output) -> Result<()
         Change::Redrive { name, filter, rate } => {
             let redrive = |topic: &Topic, which| topic.redrive(which, rate);
             let count = change_each(client, &covered, &filter, SubQueue::Dead, redrive)?;
-            tell(&name, "redriven", count)
+            print_count(&name, "redriven", count)
         }
         Change::Purge { name, filter, sub_queue } => {
             let count = change_each(client, &covered, &filter, sub_queue, Topic::purge)?;
-            tell(&name, "purged", count)
+            print_count(&name, "purged", count)
         }
         Change::Cancel { name, filter } => {
             let count = change_each(client, &covered, &filter, SubQueue::Live, Topic::cancel)?;
-            tell(&name, "cancelled", at_least_one(count)?)
+            print_count(&name, "cancelled", at_least_one(count)?)
         }
         Change::Reschedule { name, filter, delay, priority } => {
             let topic = topic(client, &name);
-            let which = explicit_selection(filter)?;
+            let which = filter.of(SubQueue::Live);
 
+            // Both calls select the same messages, so their counts are not added.
             let mut count = 0;
             if let Some(priority) = priority {
                 count = topic.reprioritize(which.clone(), priority).wait()?;
@@ -204,7 +213,7 @@ pub fn change(client: &Scope<'_>, command: Change, output: &Output) -> Result<()
             if let Some(delay) = delay {
                 count = count.max(topic.reschedule(which, delay).wait()?);
             }
-            tell(&name, "changed", at_least_one(count)?)
+            print_count(&name, "changed", at_least_one(count)?)
         }
     }
 }
@@ -262,12 +271,11 @@ pub fn halted(topic: &Topic, sub_queue: SubQueue) -> Option<Failure> {
     Some(Failure::Other(exit::NOT_THERE, format!("the topic has messages, but {why}")))
 }
 
-/// Converts a filter to a selection of live messages. An empty filter is refused, so that a
-/// forgotten option does not select every message.
-fn explicit_selection(filter: Filter) -> Result<Selection, Failure> {
-    let which = filter.of(SubQueue::Live);
-    if which == Selection::of(SubQueue::Live) {
+/// Refuses an empty filter, so that a forgotten option does not select every message.
+fn check_explicit(filter: &Filter) -> Result<(), Failure> {
+    let selects_all = filter.clone().of(SubQueue::Live) == Selection::of(SubQueue::Live);
+    if selects_all {
         return Err(Failure::Usage("select messages with --id, --tag, --group or --state".into()));
     }
-    Ok(which)
+    Ok(())
 }

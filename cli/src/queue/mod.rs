@@ -35,6 +35,8 @@ use wire::text::Readable;
 /// message returns to its queue when the session expires, so the session must outlive the
 /// visibility timeout.
 const SLACK: Duration = Duration::from_secs(5);
+/// The minimum session TTL of a `pop`.
+const POP_TTL_MIN: Duration = Duration::from_secs(10);
 /// The maximum visibility timeout of a `pop` without `--ack`: the maximum session TTL of 10
 /// minutes, minus `SLACK`.
 const DETACHED_VISIBILITY_MAX: Duration = Duration::from_secs(595);
@@ -195,6 +197,7 @@ fn push(
     extras: Extras,
     output: &Output,
 ) -> Result<(), Failure> {
+    // With `--topic`, use a handle that creates the topic on first use.
     let topic = if extras.topic { client.topic(name.as_bytes()) } else { topic(client, name) };
 
     // Prefer the plain queue API, because it works at every cluster feature level. Use the topic
@@ -204,7 +207,7 @@ fn push(
         let id = client.queue(name.as_bytes()).priority(priority).push(payload).wait()?;
         Sent { id: MessageId { partition: 0, id }, fate: SendStatus::Queued }
     } else {
-        topic.send(with(Outgoing::new(payload).priority(priority), extras)).wait()?
+        topic.send(with_extras(Outgoing::new(payload).priority(priority), extras)).wait()?
     };
 
     if send_status != SendStatus::Queued {
@@ -219,7 +222,7 @@ fn push(
     output.result(&about(name, document), &id.to_string())
 }
 
-fn with(message: Outgoing, extras: Extras) -> Outgoing {
+fn with_extras(message: Outgoing, extras: Extras) -> Outgoing {
     let not_before = UNIX_EPOCH + Duration::from_secs(extras.not_before.unwrap_or(0).into());
     let message = extras.header.iter().fold(message, |it, (name, value)| it.header(name, value));
     message
@@ -243,6 +246,7 @@ enum After {
     Leave,
 }
 
+/// Pops a message in a session of its own, which stays open if the message is left unacknowledged.
 fn pop(
     Target { common, subscription, covers_all }: Target<'_>,
     queue: &OsStr,
@@ -253,13 +257,13 @@ fn pop(
 ) -> Done {
     let visibility = how.visibility;
     let ttl = match after {
-        After::Ack => Duration::from_secs(10),
+        After::Ack => POP_TTL_MIN,
         After::Leave if visibility > DETACHED_VISIBILITY_MAX => {
             return Err(Failure::Usage(format!(
                 "--visibility must be at most {DETACHED_VISIBILITY_MAX:?} without --ack; got {visibility:?}"
             )));
         }
-        After::Leave => (visibility + SLACK).max(Duration::from_secs(10)),
+        After::Leave => (visibility + SLACK).max(POP_TTL_MIN),
     };
 
     let client = common.config(ttl).connect()?;
@@ -305,7 +309,7 @@ fn pop_and_print(
     // feature level.
     let may_be_plain = how.side == SubQueue::Live && client.subscription.is_none();
     let is_plain = may_be_plain && topic.policy().wait()?.is_none();
-    let acknowledged = if is_plain {
+    let pending_ack = if is_plain {
         let message =
             client.queue(queue.as_bytes()).pop(how.visibility, wait).wait()?.ok_or_else(empty)?;
 
@@ -316,9 +320,9 @@ fn pop_and_print(
         if after == After::Ack { Some(message.ack()) } else { None }
     } else {
         coverage::warn_of_deleted_default(&topic, output)?;
-        let message = topic.pop(how, wait).wait()?;
-        let message =
-            message.ok_or_else(|| manage::halted(&topic, how.side).unwrap_or_else(empty))?;
+        let Some(message) = topic.pop(how, wait).wait()? else {
+            return Err(manage::halted(&topic, how.side).unwrap_or_else(empty));
+        };
 
         // If printing fails, give the message back to the queue. If that fails too, closing the
         // session returns the message.
@@ -332,7 +336,7 @@ fn pop_and_print(
         if after == After::Ack { Some(message.ack()) } else { None }
     };
 
-    if let Some(ack) = acknowledged {
+    if let Some(ack) = pending_ack {
         ack.wait()?;
     }
     Ok(())

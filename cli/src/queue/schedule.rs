@@ -21,9 +21,9 @@ pub fn set(
     topic.schedule(label, schedule).wait()?;
 
     // Ignore a failure to read the next firing time, because the schedule is already set.
-    let next = topic.wait_for_next_tick(label).ok().flatten();
-    let since = next.and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
-    let next = since.and_then(|it| Timestamp::UNIX_EPOCH.checked_add(it).ok());
+    let next_tick = topic.wait_for_next_tick(label).ok().flatten();
+    let since_epoch = next_tick.and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
+    let next = since_epoch.and_then(|it| Timestamp::UNIX_EPOCH.checked_add(it).ok());
 
     for warning in &warnings {
         output.note(&format!("warning: {warning}"))?;

@@ -26,6 +26,7 @@ pub fn run(client: &Scope<'_>, command: Subscriptions, output: &Output) -> Resul
             if let Some(drop_oldest) = drop_oldest {
                 options = options.drop_oldest(drop_oldest);
             }
+            // `--no-filter` sets the empty filter. Without either option, no filter is set.
             if no_filter || !filter.is_empty() {
                 options = options.filter(filter);
             }

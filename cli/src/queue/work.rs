@@ -85,6 +85,8 @@ struct Worker<'a> {
     ack_error: Option<Error>,
 }
 
+/// Runs the command for each message until the worker must stop, and then waits for the running
+/// jobs.
 pub fn work(client: &Scope<'_>, work: &Work, output: &Output) -> Result<(), Failure> {
     let stops = Stops { signals: Signals::new(not_ignored(&ENDING)?)?, count: 0, first_at: None };
 
@@ -133,27 +135,31 @@ impl Worker<'_> {
     fn receive(&mut self, consumer: &mut Consumer) -> Result<(), Failure> {
         let work = self.work;
         let output = self.output;
-        let note =
+        let note_error =
             |error: &Error| output.note(&format!("tercet: continuing after an error: {error}"));
 
         let mut left = work.count.unwrap_or(u64::MAX);
+        // The last permanent error since a job was started.
         let mut refusal = None;
-        let mut next = None;
+        let mut pending_receive = None;
         while left > 0 && self.stops.count() == 0 {
             self.advance()?;
+
+            // Receive nothing while all slots are busy, or if a signal has just arrived.
             if self.load() >= work.concurrency.get() || self.stops.count() > 0 {
                 self.pause();
                 continue;
             }
 
             // Wait only briefly, so that the jobs are still checked. An unanswered call stays in
-            // `next` for the next iteration.
-            let call = next.get_or_insert_with(|| consumer.next_or_error(POLL_EVERY));
+            // `pending_receive` for the next iteration.
+            let call = pending_receive.get_or_insert_with(|| consumer.next_or_error(POLL_EVERY));
             let Some(received) = client::wait_timeout(call, self.poll_interval()) else { continue };
-            next = None;
+            pending_receive = None;
 
+            // The consumer keeps running after these errors.
             if let Some(error) = consumer.take_error() {
-                note(&error)?;
+                note_error(&error)?;
                 if !error.is_transient() {
                     refusal = Some(error);
                 }
@@ -172,10 +178,10 @@ impl Worker<'_> {
                 // exiting as idle.
                 Ok(None) if is_idle => match refusal.take() {
                     Some(error) => return Err(error.into()),
-                    None => left = 0,
+                    None => return Ok(()),
                 },
                 Ok(None) => {}
-                Err(error) if error.is_transient() && !is_idle => note(&error)?,
+                Err(error) if error.is_transient() && !is_idle => note_error(&error)?,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -201,6 +207,8 @@ impl Worker<'_> {
             self.busy_at = Instant::now();
         }
 
+        // Every job is handled even after an error, and the first error is returned. Both loops run
+        // backwards, so that a removal does not shift the entries that are still to come.
         let must_kill = self.stops.must_kill(self.work.grace);
         let mut result = Ok(());
         for at in (0..self.jobs.len()).rev() {
@@ -222,7 +230,9 @@ impl Worker<'_> {
             }
         }
 
-        if self.reaped_at.elapsed() >= REAP_EVERY && self.busy_at >= self.reaped_at {
+        // Reap the processes that commands have left behind, if a job has run since the last time.
+        let was_busy = self.busy_at >= self.reaped_at;
+        if was_busy && self.reaped_at.elapsed() >= REAP_EVERY {
             self.reaped_at = Instant::now();
             process_tree::reap_others(&self.supervisors(), false)?;
         }
@@ -242,6 +252,7 @@ impl Worker<'_> {
                 // worker. Use `max`, so that a signal that reached both processes counts once.
                 self.stops.count = self.stops.count().max(usize::from(signalled));
                 match how {
+                    // A raw wait status has the exit status in its second byte.
                     Ended::Status(status) => Ok(ExitStatus::from_raw(status << 8)),
                     Ended::Signal(_) if is_overdue => Err("the command exceeded --time-limit"),
                     Ended::Signal(signal) => Ok(ExitStatus::from_raw(signal)),
@@ -334,17 +345,8 @@ impl Job {
         let now = Moment::now();
         let visibility = work.visibility;
 
-        let mut is_lost = false;
-        if now >= self.extended_at.after(visibility / EXTENSIONS) {
-            let (asked_at, mut call) =
-                self.extending.take().unwrap_or_else(|| (now, self.message.extend(visibility)));
-            match client::wait_timeout(&mut call, Duration::ZERO) {
-                None => self.extending = Some((asked_at, call)),
-                Some(Ok(())) => self.extended_at = asked_at,
-                Some(Err(Error::Refused { .. } | Error::SessionLost { .. })) => is_lost = true,
-                Some(Err(_)) => {}
-            }
-        }
+        let is_due = now >= self.extended_at.after(visibility / EXTENSIONS);
+        let is_lost = if is_due { self.poll_extension(now, visibility) } else { false };
 
         self.is_overdue = work.time_limit.is_some_and(|limit| now.since(self.begun) > limit);
         if is_lost || must_kill || self.is_overdue {
@@ -355,6 +357,23 @@ impl Job {
         // delivered again. Allow only 90% of the visibility timeout, because the server's clock may
         // run faster than ours and killing the command takes time.
         let hidden_until = self.extended_at.after(visibility - visibility / 10);
-        self.supervisor.hold_until(hidden_until.min(now.after(self.message.session_remaining())));
+        let session_until = now.after(self.message.session_remaining());
+        self.supervisor.hold_until(hidden_until.min(session_until));
+    }
+
+    /// Requests an extension unless one is in flight, and checks for its answer without blocking.
+    /// Returns true if the answer shows that the delivery is lost.
+    fn poll_extension(&mut self, now: Moment, visibility: Duration) -> bool {
+        let (asked_at, mut call) =
+            self.extending.take().unwrap_or_else(|| (now, self.message.extend(visibility)));
+
+        match client::wait_timeout(&mut call, Duration::ZERO) {
+            None => self.extending = Some((asked_at, call)),
+            Some(Ok(())) => self.extended_at = asked_at,
+            Some(Err(Error::Refused { .. } | Error::SessionLost { .. })) => return true,
+            // The extension is still due, so the next poll requests it again.
+            Some(Err(_)) => {}
+        }
+        false
     }
 }

@@ -50,9 +50,12 @@ impl Supervisor {
         let (child_orders, orders) = pipe()?;
         let (report, child_report) = pipe()?;
 
+        // The supervisor is this same program, with a hidden command.
         let mut process = Command::new("/proc/self/exe");
         process.arg0("tercet").args(["lock", "supervise"]);
-        process.args(output.json.then_some("--json"));
+        if output.json {
+            process.arg("--json");
+        }
         process.args(["--grace-ms", &millis(terms.grace)]);
         if let Some(linger) = terms.linger {
             process.args(["--linger-ms", &millis(linger)]);
@@ -60,6 +63,7 @@ impl Supervisor {
         let on_lost = terms.on_lost.to_possible_value().expect("no value is left out");
         process.args(["--on-lost", on_lost.get_name()]);
 
+        // The supervisor opens its ends of the pipes through this process's entry in `/proc`.
         process.args(["--process", &std::process::id().to_string()]);
         process.args(["--orders", &child_orders.as_raw_fd().to_string()]);
         process.args(["--report", &child_report.as_raw_fd().to_string(), "--"]).args(command);
@@ -113,6 +117,9 @@ impl Supervisor {
     pub fn finish(self, others: &[u32]) -> Result<Option<Report>, Failure> {
         let Supervisor { mut process, mut report, child_ends, .. } = self;
         let status = process.wait()?;
+
+        // Close this process's writing end of the report pipe, or reading a missing report would
+        // block forever.
         drop(child_ends);
 
         // Report `NotStarted` if a termination signal (`ENDING`) killed the supervisor. The
@@ -122,16 +129,21 @@ impl Supervisor {
         let report = Report::read(&mut report).or(was_early.then_some(Report::NotStarted));
 
         if report.is_none() {
-            // Each killed process leaves its children to this one, so repeat until none is left.
-            loop {
-                let had_children = process_tree::reap_others(others, true)?;
-                if !had_children {
-                    break;
-                }
-                std::thread::sleep(Duration::from_millis(5));
-            }
+            kill_descendants(others)?;
         }
         Ok(report)
+    }
+}
+
+/// Kills all descendants of this process, except the children in `spared` and their descendants.
+fn kill_descendants(spared: &[u32]) -> io::Result<()> {
+    // Each killed process leaves its children to this one, so repeat until none is left.
+    loop {
+        let had_children = process_tree::reap_others(spared, true)?;
+        if !had_children {
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(5));
     }
 }
 

@@ -81,8 +81,10 @@ pub struct Pipes {
 pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString], output: &Output) -> Done {
     let path = |fd: i32| format!("/proc/{}/fd/{fd}", pipes.process);
     let mut orders = File::open(path(pipes.orders))?;
-    let mut report = OpenOptions::new().write(true).open(path(pipes.report))?;
+    let mut report_pipe = OpenOptions::new().write(true).open(path(pipes.report))?;
 
+    // Become a subreaper, so that the command's orphaned descendants become children of this
+    // process.
     process_tree::adopt()?;
     let (events, inbox) = sync_channel(EVENTS_MAX);
     let signalled = watch_signals(events.clone())?;
@@ -97,7 +99,7 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString], output: &Outp
     // startup.
     let is_too_late = terms.on_lost != OnLost::Warn && Moment::now() >= until;
     let started = if is_too_late { Err(Report::NotStarted) } else { start(command) };
-    let reported = match started {
+    let report = match started {
         Err(report) => report,
         Ok(child) => {
             let outcome = Supervised::new(child, until, terms).run(&inbox, output)?;
@@ -106,7 +108,7 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString], output: &Outp
     };
 
     // Ignore a write error, because the tool may have exited already.
-    let _unheard = reported.send(&mut report);
+    let _unheard = report.send(&mut report_pipe);
     Ok(ExitCode::SUCCESS)
 }
 

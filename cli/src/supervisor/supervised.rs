@@ -67,9 +67,9 @@ impl Supervised {
     /// Supervises the command until it and its descendants have exited.
     pub fn run(mut self, inbox: &Receiver<Event>, output: &Output) -> Result<Outcome, Failure> {
         loop {
-            let is_empty = self.reap()?;
+            let have_all_exited = self.reap()?;
             let now = Moment::now();
-            if is_empty || self.leaves_the_rest() {
+            if have_all_exited || self.leaves_the_rest() {
                 return Ok(self.outcome(now));
             }
 
@@ -101,17 +101,19 @@ impl Supervised {
         }
     }
 
+    /// Carries out an order from the tool.
     fn obey(&mut self, order: Order) -> Result<(), Failure> {
         match order {
             Order::Held(until) => self.until = until,
-            // The command has not been reaped, so its process ID cannot have been reused.
             Order::Signal(signal) => {
+                // Once the command has been reaped, another process may have its ID.
                 if self.ended.is_none()
                     && let Some(signal) = Signal::from_named_raw(signal)
                 {
                     let _refused = kill_process(self.child, signal);
                 }
             }
+            // The search stops at a nested supervisor, whose own tool passes the signal on.
             Order::SignalAll(signal) => {
                 if let Some(signal) = Signal::from_named_raw(signal) {
                     signal_each(process_tree::descendants(Process::is_supervisor)?, signal);
@@ -153,10 +155,14 @@ impl Supervised {
     fn enforce_deadline(&mut self, now: Moment, output: &Output) -> Result<Duration, Failure> {
         let term_at = self.terms.term_at(self.until);
         if now >= term_at {
-            self.lost |= self.ended.is_none() || self.ending.is_none();
+            // The lock does not count as lost if the command has exited, and the termination of its
+            // descendants had already begun.
+            let is_cleaning_up = self.ended.is_some() && self.ending.is_some();
+            self.lost |= !is_cleaning_up;
             self.begin_end(now)?;
         }
 
+        // After the command has exited, its descendants may run only for the linger time.
         let linger = self.terms.linger.unwrap_or_default();
         let linger_until = self.ended.map_or(Moment::NEVER, |exit| exit.at.after(linger));
         if now >= linger_until && self.ending.is_none() {
@@ -164,8 +170,11 @@ impl Supervised {
             self.begin_end(now)?;
         }
 
-        let Some(since) = self.ending else { return Ok(term_at.min(linger_until).since(now)) };
-        let kill_at = self.terms.kill_at(self.until, since);
+        let Some(ending_since) = self.ending else {
+            let next_due = term_at.min(linger_until);
+            return Ok(next_due.since(now));
+        };
+        let kill_at = self.terms.kill_at(self.until, ending_since);
         if now < kill_at {
             return Ok(kill_at.since(now));
         }
@@ -173,6 +182,8 @@ impl Supervised {
         // The kill is repeated, because a process may have forked just before it was killed.
         let refused = signal_each(all_descendants()?, Signal::KILL);
         let Some(&process) = refused.first() else { return Ok(KILL_EVERY) };
+
+        // A process of another user cannot be killed. Warn once, and wait for it to exit.
         if !self.overran {
             self.overran = true;
             warn(output, process, "and cannot be stopped. It is still running");

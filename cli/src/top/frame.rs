@@ -15,41 +15,46 @@ use std::collections::BTreeMap;
 use wire::Request;
 use wire::request::Family;
 
-/// Computes a display frame from two samples. `names` is the maximum length of each list of the
+/// Computes a display frame from two samples. `rows_max` is the maximum length of each list of the
 /// busiest locks, queues and namespaces.
-pub fn between(before: &Sample, now: &Sample, names: usize) -> Value {
+pub fn between(before: &Sample, now: &Sample, rows_max: usize) -> Value {
     let seconds = (now.at - before.at).as_secs_f64();
 
-    let mut kinds = BTreeMap::<&str, Histogram>::new();
+    // Build each node's row, and sum the latencies of each request kind over all nodes.
+    let mut latencies = BTreeMap::<&str, Histogram>::new();
     let mut nodes = Vec::new();
     for node in &now.view.nodes {
-        let statuses = now.statuses.get(&node.id).zip(before.statuses.get(&node.id));
-        let more = statuses.and_then(|(now, before)| Increase::between(before, now));
-        nodes.push(node_row(node, now, more.as_ref(), seconds));
-        for (kind, took) in more.iter().flat_map(|more| &more.kinds) {
-            kinds.entry(kind).or_default().add(took);
+        let increase = match (before.statuses.get(&node.id), now.statuses.get(&node.id)) {
+            (Some(old_status), Some(new_status)) => Increase::between(old_status, new_status),
+            _ => None,
+        };
+        nodes.push(node_row(node, now, increase.as_ref(), seconds));
+
+        let Some(increase) = increase else { continue };
+        for (kind, took) in &increase.kinds {
+            latencies.entry(kind).or_default().add(took);
         }
     }
-    let requests = kinds.iter().map(|(kind, took)| request_row(kind, took, seconds));
+    let requests = latencies.iter().map(|(kind, took)| request_row(kind, took, seconds));
 
     let locks = now.locks.clone().map(|locks| locks.iter().map(lock_row).collect());
-    let listed = (now.listed_at - before.listed_at).as_secs_f64();
-    let queues = compare(&before.queues, &now.queues, |it| &it.name, queue_row, listed);
+    let listed_seconds = (now.listed_at - before.listed_at).as_secs_f64();
+    let queues = compare(&before.queues, &now.queues, |it| &it.name, queue_row, listed_seconds);
     let namespaces =
-        compare(&before.namespaces, &now.namespaces, |it| &it.name, namespace_row, listed);
+        compare(&before.namespaces, &now.namespaces, |it| &it.name, namespace_row, listed_seconds);
 
     // A listing that is unavailable has no rows, and `unknown` gives the reason.
     let mut unknown = Map::new();
-    let mut known = |what: &str, found: Listed<Row>| match found {
-        Ok(rows) => hottest(rows, names),
+    let mut rows_of = |what: &str, found: Listed<Row>| match found {
+        Ok(rows) => hottest(rows, rows_max),
         Err(why) => {
             unknown.insert(what.into(), json!(why));
             Vec::new()
         }
     };
-    let locks = known("locks", locks);
-    let queues = known("queues", queues);
-    let namespaces = known("namespaces", namespaces);
+    let locks = rows_of("locks", locks);
+    let queues = rows_of("queues", queues);
+    let namespaces = rows_of("namespaces", namespaces);
 
     json!({
         "cluster": now.view.cluster,
@@ -177,8 +182,8 @@ impl Increase {
     /// Computes the increase between two samples. Returns `None` if the node restarted between
     /// them, or its version does not report requests.
     fn between(before: &Value, now: &Value) -> Option<Increase> {
-        let is_older = now["uptime_ms"].as_u64() >= before["uptime_ms"].as_u64();
-        let has_restarted = now["pid"] != before["pid"] || !is_older;
+        let has_less_uptime = now["uptime_ms"].as_u64() < before["uptime_ms"].as_u64();
+        let has_restarted = now["pid"] != before["pid"] || has_less_uptime;
         if has_restarted || !now["requests"].is_array() {
             return None;
         }
@@ -187,18 +192,21 @@ impl Increase {
             let rows = rows(&status["requests"]).iter().filter(|row| row["kind"] == kind);
             Histogram::of(rows.map(|row| &row["duration_us"]))
         };
-        let kinds = shown().map(|kind| Some((kind, took(now, kind).since(&took(before, kind))?)));
+
+        // A counter that has decreased also means a restart, so each subtraction may return `None`.
+        let mut kinds = BTreeMap::new();
+        for kind in shown() {
+            kinds.insert(kind, took(now, kind).since(&took(before, kind))?);
+        }
 
         let cores_before = rows(&before["cores"]);
-        let cores = rows(&now["cores"]);
-        let syncs = |cores: &[Value]| Histogram::of(cores.iter().map(|core| &core["sync_us"]));
+        let cores_now = rows(&now["cores"]);
+        let syncs_of = |cores: &[Value]| Histogram::of(cores.iter().map(|core| &core["sync_us"]));
+        let syncs = syncs_of(cores_now).since(&syncs_of(cores_before))?;
+        let slow_of = |cores: &[Value]| total(cores, "requests_slow");
+        let slow = slow_of(cores_now).checked_sub(slow_of(cores_before))?;
 
-        Some(Increase {
-            kinds: kinds.collect::<Option<_>>()?,
-            syncs: syncs(cores).since(&syncs(cores_before))?,
-            slow: total(cores, "requests_slow")
-                .checked_sub(total(cores_before, "requests_slow"))?,
-        })
+        Some(Increase { kinds, syncs, slow })
     }
 }
 

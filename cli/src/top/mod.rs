@@ -20,6 +20,8 @@ pub fn top(common: &Common, top: Top, output: &Output) -> Done {
 
     let mut sampler = Sampler::connect(common)?;
     let mut before = sampler.take();
+
+    // The frames are computed lazily: each one waits for its round, and takes a sample.
     let frames = rounds.each().map(move |_| {
         let now = sampler.take();
         let frame = frame::between(&before, &now, top.rows);
@@ -27,6 +29,7 @@ pub fn top(common: &Common, top: Top, output: &Output) -> Done {
         frame
     });
 
+    // The full screen is only for an endless run with text output.
     if rounds.count.is_none() && !output.json && screen::is_available() {
         screen::show(frames, output)?;
         return Ok(ExitCode::SUCCESS);

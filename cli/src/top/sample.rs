@@ -56,6 +56,7 @@ impl Sampler {
         Ok(Sampler { topology, client: common.connect()? })
     }
 
+    /// Refreshes the topology, probes every node, and lists the locks, queues and namespaces.
     pub fn take(&mut self) -> Sample {
         let transport = self.client.transport();
         let mut addresses: Vec<_> =
@@ -76,7 +77,7 @@ impl Sampler {
             at,
             listed_at: Instant::now(),
             locks: list(&view, || history::all(client.locks().busiest())),
-            queues: match queues(&statuses) {
+            queues: match queue_count(&statuses) {
                 ..=QUEUES_MAX => list(&view, || client.topics().list("").wait()),
                 _ => Err(format!("there are over {QUEUES_MAX}; see tercet queue ls")),
             },
@@ -101,7 +102,7 @@ fn list<T>(view: &View, ask: impl FnOnce() -> Result<Vec<T>, Error>) -> Listed<T
 }
 
 /// The total number of queues, summed over the shard leaders.
-fn queues(statuses: &BTreeMap<u32, Value>) -> u64 {
+fn queue_count(statuses: &BTreeMap<u32, Value>) -> u64 {
     let groups = statuses.values().flat_map(|status| rows(&status["groups"]));
     let led = groups.filter(|group| group["role"] == "leader");
     led.filter_map(|group| group["machine"]["queues"].as_u64()).sum()

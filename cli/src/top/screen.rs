@@ -40,10 +40,11 @@ pub fn show(
     let mut signals = Signals::new(not_ignored(&[&ENDING[..], &[SIGTSTP, SIGWINCH]].concat())?)?;
     let mut screen = Screen::enter()?;
 
-    let (to, events) = sync_channel(0);
-    forward(&to, frames.map(Event::Frame));
-    forward(&to, std::iter::from_fn(move || signals.forever().next()).map(Event::Signal));
-    forward(&to, std::iter::once_with(await_quit));
+    // Frames, signals and the keyboard each have a thread that sends to this channel.
+    let (sender, events) = sync_channel(0);
+    forward(&sender, frames.map(Event::Frame));
+    forward(&sender, std::iter::from_fn(move || signals.forever().next()).map(Event::Signal));
+    forward(&sender, std::iter::once_with(await_quit));
 
     let mut frame = None;
     loop {
@@ -51,7 +52,9 @@ pub fn show(
         match events.recv().expect("a sender is kept here") {
             Event::Frame(newer) => frame = Some(newer),
             Event::Quit => return Ok(()),
+            // The next iteration draws the frame at the terminal's new size.
             Event::Signal(SIGWINCH) => {}
+            // Restore the terminal, suspend this process, and continue here when it is resumed.
             Event::Signal(SIGTSTP) => {
                 drop(screen);
                 emulate_default_handler(SIGTSTP)?;

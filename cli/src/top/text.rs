@@ -3,12 +3,8 @@
 
 use super::sample::rows;
 use crate::output::Output;
+use crate::output::colour::{BOLD, GREEN, RED, YELLOW};
 use serde_json::Value;
-
-const BOLD: u8 = 1;
-const RED: u8 = 31;
-const GREEN: u8 = 32;
-const YELLOW: u8 = 33;
 
 /// A column of a table.
 struct Column {
@@ -130,6 +126,7 @@ fn title(frame: &Value, output: &Output) -> String {
     format!("cluster {cluster:.8}, {shards} shards: {state}; last {seconds} s")
 }
 
+/// Renders a table's heading and its first `shown` rows, or one line that says why it has no rows.
 fn table_lines(frame: &Value, table: &Table, shown: usize, output: &Output) -> Vec<String> {
     let &Table { field, empty, columns } = table;
     let all = rows(&frame[field]);
@@ -146,6 +143,7 @@ fn table_lines(frame: &Value, table: &Table, shown: usize, output: &Output) -> V
     }
     lines[0] = output.paint(&lines[0], BOLD);
 
+    // Mark a lock whose name is truncated, and a node that is down.
     for (line, row) in lines[1..].iter_mut().zip(all) {
         if row["is_cut"] == true {
             *line += "...";
@@ -181,6 +179,7 @@ fn aligned_lines(columns: &[Column], rows: &[Value]) -> Vec<String> {
     }
     lines
 }
+
 /// Formats a value. Names are untrusted, so their control characters are escaped.
 fn plain(value: &Value) -> String {
     match value {

@@ -119,6 +119,7 @@ impl Auth {
         });
 
         match written {
+            // The conflict may be with this call's own unanswered attempt.
             Err(conflict) if was_unanswered && is_conflict(&conflict) => {
                 self.resolve_conflict(policy, conflict)
             }
@@ -141,6 +142,8 @@ impl Auth {
             let before = self.policy()?;
             let mut after = before.clone();
             let result = change(&mut after)?;
+
+            // The version is the condition of the write, so `change` may not alter it.
             after.version = before.version;
             if after == before {
                 return Ok(result);

@@ -119,6 +119,7 @@ impl Transport {
             return Ok(summary);
         }
 
+        // The target cannot be replaced by a rename, so stream the backup into it.
         let mut opened = open_in_place(file, timeout).map_err(failed)?;
         let put = &mut |bytes: &[u8]| opened.write_all(bytes);
         let summary =
@@ -147,6 +148,7 @@ impl Transport {
 fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
     use rustix::fs::{Mode, OFlags, fcntl_setfl, open};
 
+    // With `NONBLOCK`, opening a pipe that has no reader fails with `NXIO` instead of blocking.
     let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let begun = Instant::now();
     loop {
@@ -216,6 +218,7 @@ pub fn stream(
     Transport::plain().stream_backup(addresses, put, timeout)
 }
 
+/// Writes a whole backup to `out`: the header, the snapshot of each Raft group, and the end.
 fn read_into(
     transport: &Transport,
     out: &mut dyn Sink,
@@ -226,6 +229,7 @@ fn read_into(
     let taken_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
     let taken_us = u64::try_from(taken_us).unwrap_or(u64::MAX);
 
+    // A shard's leader may be on any node, so add the addresses of all of them.
     let topology = transport.topology(addresses)?;
     let mut addresses = addresses.to_vec();
     addresses.extend(topology.nodes.iter().map(|node| node.address.clone()));
@@ -242,6 +246,7 @@ fn read_into(
         head: Head {
             cluster: topology.cluster,
             shards: topology.shards,
+            // The reply with the first snapshot has this value.
             cache_bytes_max: 0,
             taken_us,
         },
@@ -254,15 +259,15 @@ fn read_into(
     // A split can raise the number of shards, and send the backup back to group 0.
     let mut group = 0;
     while group <= backup.head.shards {
-        group = backup.group(group)?;
+        group = backup.copy_group(group)?;
     }
 
     let Backup { head, out, writer, .. } = backup;
     let writer = writer.expect("there is a group, hence a head");
     let mut end = Vec::new();
-    let before = writer.at();
+    let end_offset = writer.at();
     writer.finish(&mut end);
-    let bytes = before + end.len() as u64;
+    let bytes = end_offset + end.len() as u64;
     out.put(&mut end)?;
     Ok(Summary { head, bytes })
 }
@@ -341,14 +346,14 @@ impl<E: Into<Failure>> From<E> for ReadError {
 impl Backup<'_> {
     /// Copies a Raft group's snapshot from its leader to the output, with retries. Returns the
     /// group to read next: `group + 1`, or 0 if the backup must start over.
-    fn group(&mut self, group: u32) -> Result<u32, Failure> {
+    fn copy_group(&mut self, group: u32) -> Result<u32, Failure> {
         let subject = format!("back up group {group}");
         let begun = Instant::now();
         let mut tries = 0;
         let mut progress_at = begun;
 
         loop {
-            let last = match self.try_group(group, &subject, &mut progress_at) {
+            let last_error = match self.try_copy_group(group, &subject, &mut progress_at) {
                 Ok(()) => return Ok(group + 1),
                 Err(ReadError::Moved(shards)) => {
                     self.head.shards = shards;
@@ -362,18 +367,21 @@ impl Backup<'_> {
             tries += 1;
             if tries >= BACKUP_TRIES_MAX || progress_at.elapsed() >= self.timeout {
                 let waited = begun.elapsed();
-                return Err(Error::Deadline { subject, waited, last }.into());
+                return Err(Error::Deadline { subject, waited, last: last_error }.into());
             }
             std::thread::sleep(BACKOFF_MAX);
         }
     }
 
-    fn try_group(
+    /// Makes one attempt to copy a group's snapshot to the output, preceded by the backup's header
+    /// if it is the first. Sets `progress_at` whenever the leader delivers something.
+    fn try_copy_group(
         &mut self,
         group: u32,
         subject: &str,
         progress_at: &mut Instant,
     ) -> Result<(), ReadError> {
+        // The backup starts, or starts over, with group 0. Every shard must then show this epoch.
         if group == 0 {
             self.epoch = self.first_epoch(subject)?;
         }
@@ -384,47 +392,49 @@ impl Backup<'_> {
         self.check_layout(&mut node, group)?;
         self.check_epoch(&mut node, group)?;
 
-        let mut bytes = Vec::new();
+        // The writer encodes into `unwritten`, and `put` moves those bytes to the output. It is a
+        // copy of `self.writer`, so a failed attempt leaves that unchanged.
+        let mut unwritten = Vec::new();
         let mut first_piece = None;
         let mut writer = match self.writer {
             Some(writer) => writer,
             None => {
                 // The header's version depends on the snapshot, so read the first piece early.
                 self.head.cache_bytes_max = cache_bytes_max;
-                let front = first_piece.insert(self.piece(&mut node, group, 0)?);
-                let front = BackupPiece::decode(front).map_err(ReadError::again)?;
-                Writer::begin_version(&self.head, version_of_snapshot(front.bytes), &mut bytes)
+                let body = first_piece.insert(self.piece(&mut node, group, 0)?);
+                let piece = BackupPiece::decode(body).map_err(ReadError::again)?;
+                Writer::begin_version(&self.head, version_of_snapshot(piece.bytes), &mut unwritten)
             }
         };
 
         // Discard whatever an earlier attempt has written from this position on.
-        let at = writer.at() - bytes.len() as u64;
+        let at = writer.at() - unwritten.len() as u64;
         self.out.truncate(at)?;
-        writer.section(&Section { group, index, term, length: total }, &mut bytes);
+        writer.section(&Section { group, index, term, length: total }, &mut unwritten);
 
         let mut offset = 0;
         while offset < total {
-            let piece = match first_piece.take() {
-                Some(piece) => piece,
+            let body = match first_piece.take() {
+                Some(body) => body,
                 None => self.piece(&mut node, group, offset)?,
             };
-            let piece = BackupPiece::decode(&piece).map_err(ReadError::again)?;
-            let count = piece.bytes.len() as u64;
-            if piece.offset != offset || count == 0 || count > total - offset {
+            let piece = BackupPiece::decode(&body).map_err(ReadError::again)?;
+            let length = piece.bytes.len() as u64;
+            if piece.offset != offset || length == 0 || length > total - offset {
                 return Err(ReadError::again("a snapshot piece has the wrong offset or length"));
             }
 
-            offset += count;
-            writer.bytes(piece.bytes, &mut bytes);
-            self.out.put(&mut bytes)?;
+            offset += length;
+            writer.bytes(piece.bytes, &mut unwritten);
+            self.out.put(&mut unwritten)?;
 
             *progress_at = Instant::now();
             let groups = self.head.shards + 1;
             (self.on_progress)(Progress { group, groups, bytes: offset, total });
         }
 
-        writer.end_section(&mut bytes);
-        self.out.put(&mut bytes)?;
+        writer.end_section(&mut unwritten);
+        self.out.put(&mut unwritten)?;
         self.writer = Some(writer);
         Ok(())
     }

@@ -13,6 +13,9 @@ use wire::message::{
     SplitPause,
 };
 
+/// The group number of the meta shard, which stores the cluster's settings.
+const META_GROUP: u32 = 0;
+
 /// A change whose cost [`Transport::cluster_preview`] computes.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
@@ -38,6 +41,7 @@ impl Transport {
         addresses: &[String],
         change: Planned<'_>,
     ) -> Result<Cost, Error> {
+        // The request has a field for each kind of change. The unused ones stay 0 or empty.
         let mut shards = 0;
         let mut joining = 0;
         let mut removed = Vec::new();
@@ -57,7 +61,7 @@ impl Transport {
                 self,
                 address,
                 subject,
-                0,
+                META_GROUP,
                 ClusterPreview::KIND,
                 ClusterCost::KIND,
                 request,
@@ -72,7 +76,7 @@ impl Transport {
     /// [`Error::Refused`] if a node cannot afford to resume.
     pub fn cluster_pause_split(&self, addresses: &[String], pauses: bool) -> Result<(), Error> {
         let subject = if pauses { "pause the split" } else { "resume the split" };
-        self.call(addresses, subject, 0, SplitPause::KIND, |out| {
+        self.call(addresses, subject, META_GROUP, SplitPause::KIND, |out| {
             SplitPause { pauses: pauses.into() }.encode(out)
         })
     }
@@ -82,8 +86,15 @@ impl Transport {
         let subject = "read the cluster's state";
         let read = |address: &str| {
             let request = |out: &mut Vec<u8>| ClusterRead { reserved: 0 }.encode(out);
-            let tried =
-                attempt(self, address, subject, 0, ClusterRead::KIND, ClusterState::KIND, request);
+            let tried = attempt(
+                self,
+                address,
+                subject,
+                META_GROUP,
+                ClusterRead::KIND,
+                ClusterState::KIND,
+                request,
+            );
             decoded(tried, |body| State::decode(ClusterState::decode(body)?.state))
         };
 
@@ -102,16 +113,20 @@ impl Transport {
     pub fn cluster_configure(&self, addresses: &[String], changes: &[Change]) -> Result<(), Error> {
         let subject = changes.iter().map(Change::name).collect::<Vec<_>>().join(", ");
         let changes = &Change::encode_all(changes);
-        self.call(addresses, &format!("set {subject}"), 0, ClusterConfigure::KIND, |out| {
+        self.call(addresses, &format!("set {subject}"), META_GROUP, ClusterConfigure::KIND, |out| {
             ClusterConfigure { changes }.encode(out)
         })
     }
 
     /// Like [`cluster_split`](super::cluster_split), through this transport.
     pub fn cluster_split(&self, addresses: &[String], shards: u32) -> Result<(), Error> {
-        self.call(addresses, &format!("split to {shards} shards"), 0, ClusterSplit::KIND, |out| {
-            ClusterSplit { shards }.encode(out)
-        })
+        self.call(
+            addresses,
+            &format!("split to {shards} shards"),
+            META_GROUP,
+            ClusterSplit::KIND,
+            |out| ClusterSplit { shards }.encode(out),
+        )
     }
 }
 

@@ -93,15 +93,15 @@ pub(super) fn with_retries<T>(
     }
 
     let begun = Instant::now();
-    let mut leader: Option<String> = None;
-    let mut unanswered = false;
-    let mut first_denied = None;
+    let mut redirected_to: Option<String> = None;
+    let mut may_be_applied = false;
+    let mut first_denied_at = None;
     let mut pause = BACKOFF_MIN;
     let mut rotation = 0;
     let mut redirects = 0;
 
     loop {
-        let address = match leader.take() {
+        let address = match redirected_to.take() {
             Some(leader) => leader,
             None => {
                 let next = addresses[rotation % addresses.len()].clone();
@@ -111,30 +111,32 @@ pub(super) fn with_retries<T>(
         };
 
         let tried = attempt(&address);
+
+        // A denial is retried briefly, because a new token may not have reached the node yet.
+        let mut retries_denial = false;
         if matches!(tried, Tried::Denied(_)) {
-            first_denied.get_or_insert_with(Instant::now);
+            let denied_for = first_denied_at.get_or_insert_with(Instant::now).elapsed();
+            retries_denial = denied_for < CREDENTIAL_GRACE && begun.elapsed() + pause < within;
         }
 
-        let last = match tried {
+        // Return a final result, or else keep the reason for the retry.
+        let last_error = match tried {
             Tried::Done(done) => return Ok(done),
-            Tried::Denied(error)
-                if first_denied.is_some_and(|at| at.elapsed() < CREDENTIAL_GRACE)
-                    && begun.elapsed() + pause < within =>
-            {
-                error.to_string()
-            }
+            Tried::Denied(error) if retries_denial => error.to_string(),
             // Report an unknown outcome instead of the denial, because an earlier, unanswered
             // attempt may have been applied.
             Tried::Denied(error) | Tried::Refused(error)
-                if unanswered && error.code().is_some_and(is_denial) =>
+                if may_be_applied && error.code().is_some_and(is_denial) =>
             {
                 return Err(Error::OutcomeUnknown { subject, why: error.to_string() });
             }
             Tried::Denied(error) | Tried::Refused(error) => return Err(error),
             Tried::Redirect(at) => {
                 let why = format!("{address} redirects to the leader at {at}");
-                leader = Some(at);
+                redirected_to = Some(at);
                 redirects += 1;
+
+                // The first few redirects are followed without a pause.
                 if redirects <= REDIRECTS_AT_ONCE {
                     continue;
                 }
@@ -142,16 +144,16 @@ pub(super) fn with_retries<T>(
             }
             Tried::NotYet(why) => format!("{address}: {why}"),
             Tried::Unanswered(why) => {
-                unanswered = true;
+                may_be_applied = true;
                 format!("{address}: {why}")
             }
         };
 
         let waited = begun.elapsed();
         if waited + pause >= within {
-            return Err(match unanswered {
-                true => Error::OutcomeUnknown { subject, why: last },
-                false => Error::Deadline { subject, waited, last },
+            return Err(match may_be_applied {
+                true => Error::OutcomeUnknown { subject, why: last_error },
+                false => Error::Deadline { subject, waited, last: last_error },
             });
         }
         std::thread::sleep(pause);
@@ -179,19 +181,24 @@ pub(super) fn attempt(
     };
 
     let reply = node.channel.ask(kind, ADMIN_ANSWER_MAX, body);
-    let body = match reply {
-        Ok((kind, body)) if kind == answer => return Tried::Done((node, body)),
-        Ok((Refusal::KIND, body)) => body,
-        Ok((kind, _)) => return Tried::Unanswered(format!("unexpected reply kind {:#x}", kind.0)),
-        Err(why) => return Tried::Unanswered(why.to_string()),
-    };
-    let refusal = match Refusal::decode(&body) {
+    match reply {
+        Ok((kind, reply)) if kind == answer => Tried::Done((node, reply)),
+        Ok((Refusal::KIND, reply)) => classify_refusal(&mut node, address, subject, &reply),
+        Ok((kind, _)) => Tried::Unanswered(format!("unexpected reply kind {:#x}", kind.0)),
+        Err(why) => Tried::Unanswered(why.to_string()),
+    }
+}
+
+/// Decides whether and where to retry a request that `node` has refused with the reply `body`.
+fn classify_refusal<T>(node: &mut Open, address: &str, subject: &str, body: &[u8]) -> Tried<T> {
+    let refusal = match Refusal::decode(body) {
         Ok(refusal) => refusal,
         Err(error) => return Tried::Unanswered(error.to_string()),
     };
 
     let text = text_of(&refusal);
     match Code::from_number(refusal.code) {
+        // The refusal names the leader by its id, so look up its address in the node's map.
         Some(Code::NotLeader) => {
             match node.map().map(|map| map.nodes.get(&refusal.node).cloned()) {
                 Ok(Some(leader)) => Tried::Redirect(leader.address),

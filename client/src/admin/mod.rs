@@ -215,6 +215,8 @@ impl Transport {
         self.call(addresses, &subject, group, LeaderMove::KIND, |out| ask.encode(out))
     }
 
+    /// Asks a node for its identity: first with a peer handshake that names no cluster, and then as
+    /// a client.
     fn read_identity(&self, address: &str) -> Result<NodeIdentity, ConnectionError> {
         let hello = PeerHello {
             cluster: [0; 16],
@@ -227,7 +229,7 @@ impl Transport {
         let header = Header::new(PeerHello::KIND, 0);
         let reply =
             Channel::ask_as_peer(self, address, header, CONNECT_MAX, |out| hello.encode(out));
-        let refused = match reply {
+        let peer_error = match reply {
             Ok((PeerHello::KIND, body)) => {
                 return Ok(PeerHello::decode(&body).map_err(failed)?.into());
             }
@@ -241,9 +243,10 @@ impl Transport {
             Ok(Open { welcome: Welcome { node, cluster, engines, .. }, .. }) => {
                 Ok(NodeIdentity { node, incarnation: None, engines, cluster: Some(cluster) })
             }
+            // If either attempt had its credential refused, report that alone.
             Err(why) if why.denial().is_some() => Err(why),
-            Err(_) if refused.denial().is_some() => Err(refused),
-            Err(why) => Err(failed(format!("{why}; the peer handshake also failed: {refused}"))),
+            Err(_) if peer_error.denial().is_some() => Err(peer_error),
+            Err(why) => Err(failed(format!("{why}; the peer handshake also failed: {peer_error}"))),
         }
     }
 

@@ -47,6 +47,7 @@ fn query(transport: &Transport, address: &str) -> Result<Probe, ConnectionError>
     let (mut channel, welcome) = Channel::visit(transport, address, 0, "probe")?;
     let Welcome { node, cluster, engines, shards, .. } = welcome;
 
+    // Time three heartbeats without a session, and keep the fastest.
     let heartbeat = |out: &mut Vec<u8>| Heartbeat { session: [0; 16] }.encode(out);
     let mut round_trip = Duration::MAX;
     for _ in 0..3 {
@@ -61,10 +62,12 @@ fn query(transport: &Transport, address: &str) -> Result<Probe, ConnectionError>
         let reply = StatusReply::decode(&body).map_err(failed)?;
         Some(String::from_utf8_lossy(reply.json).into_owned())
     } else {
-        match unexpected("status", kind, &body) {
-            why if why.denial().is_some() => return Err(why),
-            _ => None,
+        // A denial fails the probe. After any other reply, the probe only lacks the status.
+        let why = unexpected("status", kind, &body);
+        if why.denial().is_some() {
+            return Err(why);
         }
+        None
     };
 
     Ok(Probe { node, cluster, engines, shards, round_trip, status })

@@ -110,6 +110,8 @@ impl Watch {
     pub fn next(&mut self, within: Duration) -> Result<Vec<Change>, Error> {
         let until = Instant::now() + within;
         let mut changes = Vec::new();
+
+        // A notification may change nothing, so keep reading until one does.
         while changes.is_empty() {
             let feed = match &mut self.feed {
                 Some(feed) => feed,
@@ -122,6 +124,7 @@ impl Watch {
                     changes.push(Change::Told { node, address: String::from(&*address) });
                 }
                 Ok(FeedEvent::Notification { cursor, body }) => {
+                    // The acknowledgement lets the node send further notifications.
                     let id = feed.id;
                     let shared = feed.handle.shared();
                     shared.with(|inner, now| inner.core.ack_notifications(now, id, cursor));

@@ -182,10 +182,12 @@ impl Batch {
         self.call().await
     }
 
+    /// Encodes the writes, with the guard attached to the first that can carry it, and sends them
+    /// as one request.
     fn call(&self) -> Pending<()> {
         let mut name = None;
         let mut writes = Vec::new();
-        let mut guard = self.guard.as_ref();
+        let mut unattached_guard = self.guard.as_ref();
         for write in &self.writes {
             let op = match write {
                 Write::Ready(op) => op,
@@ -197,8 +199,8 @@ impl Batch {
             name.get_or_insert_with(|| op.name().to_vec());
 
             // The batch is atomic, so guarding one write guards them all.
-            if guard.is_some() && GUARDABLE.contains(&op.facts().kind()) {
-                op.clone().guarded(guard.take()).put_into(&mut writes);
+            if unattached_guard.is_some() && GUARDABLE.contains(&op.facts().kind()) {
+                op.clone().guarded(unattached_guard.take()).put_into(&mut writes);
             } else {
                 op.put_into(&mut writes);
             }
@@ -208,7 +210,7 @@ impl Batch {
             Pending::failed(Error::Invalid { subject: "write batch".into(), what: what.into() })
         };
         let Some(name) = name else { return refuse("the batch is empty. Add at least one write") };
-        if guard.is_some() {
+        if unattached_guard.is_some() {
             return refuse("the batch has no write that a lock can guard. Add a put or a delete");
         }
 

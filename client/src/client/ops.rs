@@ -141,9 +141,14 @@ impl Delegate {
             };
             let found = cache::read_changes(&changes).map_err(|_| unreadable("watch keys"))?;
 
-            // Also return true if the cursor did not advance. This shard's history then ends before
-            // `to`, so `to` must be a position in another shard, and a change cannot be ruled out.
-            if found.iter().any(|change| change.key == key) || next_cursor <= cursor {
+            // The read matches by prefix, so it can also return changes of longer keys.
+            if found.iter().any(|change| change.key == key) {
+                return Ok(true);
+            }
+
+            // If the cursor did not advance, this shard's history ends before `to`. So `to` must be
+            // a position in another shard, and a change cannot be ruled out.
+            if next_cursor <= cursor {
                 return Ok(true);
             }
             cursor = next_cursor;

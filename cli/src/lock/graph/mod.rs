@@ -2,9 +2,10 @@
 
 mod svg;
 
-use super::inspect::{GREY, RED, document, holder, waiter};
+use super::inspect::{document, holder, waiter};
 use crate::Done;
 use crate::args::Common;
+use crate::output::colour::{GREY, RED};
 use crate::output::{Failure, Output, name};
 use client::locks::{Graph, Party};
 use client::text::{format_duration, lock_state, party_id};
@@ -50,6 +51,7 @@ pub fn graph(common: &Common, form: Form, output: &Output) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Lists each lock with its holders and its waiters, and marks the waiters that are deadlocked.
 fn text(graph: &Graph, output: &Output) -> String {
     if graph.locks.is_empty() {
         return String::from("no lock has waiters");
@@ -63,16 +65,19 @@ fn text(graph: &Graph, output: &Output) -> String {
         }
 
         for waits in &lock.line {
-            let caught = lock.held.iter().any(|holds| graph.is_in_cycle(waits, holds));
-            let mark =
-                if caught { output.paint("  in a deadlock cycle", RED) } else { String::new() };
+            let is_deadlocked = lock.held.iter().any(|holds| graph.is_in_cycle(waits, holds));
+            let mark = if is_deadlocked {
+                output.paint("  in a deadlock cycle", RED)
+            } else {
+                String::new()
+            };
             let _ = writeln!(text, "  <- {}{mark}", waiter(waits, output));
         }
     }
 
-    let all: usize = graph.locks.values().map(|lock| lock.line.len()).sum();
-    let sum = format!("{all} waiter(s) on {} lock(s)", graph.locks.len());
-    text + &output.paint(&sum, GREY)
+    let waiters: usize = graph.locks.values().map(|lock| lock.line.len()).sum();
+    let summary = format!("{waiters} waiter(s) on {} lock(s)", graph.locks.len());
+    text + &output.paint(&summary, GREY)
 }
 
 /// Renders the graph in Graphviz DOT format.

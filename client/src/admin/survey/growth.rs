@@ -126,28 +126,19 @@ impl Growth {
             return growth;
         };
 
+        // The members come from the node that has seen the newest topology.
         for member in newest["members"].as_array().into_iter().flatten() {
             let Some(node) = number(member, "node") else { continue };
-            growth.zones.extend(text(Some(member), "zone").map(|zone| (node, zone)));
-            growth.non_voting.extend((member["voting"] == false).then_some(node));
-        }
-
-        let mut leaders = BTreeMap::<u32, &Value>::new();
-        for row in statuses.iter().flatten().flat_map(groups) {
-            let Some(group) = number(row, "group") else { continue };
-            for node in ids(&row["diverged"]) {
-                let nodes = growth.diverged.entry(group).or_default();
-                if let Err(at) = nodes.binary_search(&node) {
-                    nodes.insert(at, node);
-                }
+            if let Some(zone) = text(Some(member), "zone") {
+                growth.zones.insert(node, zone);
             }
-
-            let is_newer = |other: &&Value| other["term"].as_u64() < row["term"].as_u64();
-            if row["role"] == "leader" && leaders.get(&group).is_none_or(is_newer) {
-                leaders.insert(group, row);
+            if member["voting"] == false {
+                growth.non_voting.insert(node);
             }
         }
 
+        let leaders = leader_rows(statuses);
+        growth.diverged = diverged(statuses);
         growth.observers = leaders.iter().map(|(group, row)| (*group, observers(row))).collect();
         growth.ahead = ahead(statuses);
         growth.failures = failures(statuses);
@@ -227,6 +218,36 @@ pub(super) fn ids(list: &Value) -> Vec<u32> {
 pub(super) fn failures(statuses: &[Option<Value>]) -> BTreeMap<u32, String> {
     let failure = |status| number(status, "node").zip(text(Some(status), "fatal"));
     statuses.iter().flatten().filter_map(failure).collect()
+}
+
+/// Maps each group to its leader's row. If several replicas claim to lead, the one with the highest
+/// term wins.
+fn leader_rows(statuses: &[Option<Value>]) -> BTreeMap<u32, &Value> {
+    let mut leaders = BTreeMap::<u32, &Value>::new();
+    for row in statuses.iter().flatten().flat_map(groups) {
+        let Some(group) = number(row, "group") else { continue };
+        let is_outdated = |known: &&Value| known["term"].as_u64() < row["term"].as_u64();
+        if row["role"] == "leader" && leaders.get(&group).is_none_or(is_outdated) {
+            leaders.insert(group, row);
+        }
+    }
+    leaders
+}
+
+/// Maps a group to the nodes that any of its replicas reports as diverged, sorted and without
+/// duplicates.
+fn diverged(statuses: &[Option<Value>]) -> BTreeMap<u32, Vec<u32>> {
+    let mut diverged = BTreeMap::<u32, Vec<u32>>::new();
+    for row in statuses.iter().flatten().flat_map(groups) {
+        let Some(group) = number(row, "group") else { continue };
+        for node in ids(&row["diverged"]) {
+            let nodes = diverged.entry(group).or_default();
+            if let Err(at) = nodes.binary_search(&node) {
+                nodes.insert(at, node);
+            }
+        }
+    }
+    diverged
 }
 
 fn ahead(statuses: &[Option<Value>]) -> BTreeMap<u32, Vec<u32>> {

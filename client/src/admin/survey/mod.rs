@@ -101,20 +101,21 @@ pub struct Member {
 impl View {
     /// Builds a view from `probes`, which must be in the order of the topology's nodes.
     pub fn new(topology: &Topology, probes: &[Result<Probe, crate::Error>]) -> View {
-        let own = |probe: &Result<Probe, crate::Error>| match probe {
+        // A node of another cluster counts as no answer.
+        let reject_foreign = |probe: &Result<Probe, crate::Error>| match probe {
             Ok(probe) if probe.cluster != topology.cluster => {
                 Err(crate::Error::Connect { tried: "a node of another cluster answers".to_owned() })
             }
             probe => probe.clone(),
         };
-        let probes = &Vec::from_iter(probes.iter().map(own));
+        let probes = &Vec::from_iter(probes.iter().map(reject_foreign));
         let statuses = statuses(probes);
 
         let nodes = topology.nodes.iter().zip(probes.iter().zip(&statuses));
         let nodes = nodes.map(|(node, (probe, status))| Node {
             id: node.id,
             address: node.address.clone(),
-            error: probe.as_ref().err().map(why),
+            error: probe.as_ref().err().map(describe_error),
             incarnation: text(status.as_ref(), "incarnation"),
             phi: phi(&statuses, node.id),
             round_trip_us: round_trip_us(&statuses, node.id),
@@ -125,11 +126,15 @@ impl View {
         });
         let nodes: Vec<Node> = nodes.collect();
 
-        let rows: Vec<(u32, &Value)> = (topology.nodes.iter().zip(&statuses))
-            .flat_map(|(node, status)| status.iter().flat_map(groups).map(|row| (node.id, row)))
-            .collect();
+        // A status has one row for each replica on its node. Each group is built from all its rows.
+        let mut rows: Vec<(u32, &Value)> = Vec::new();
+        for (node, status) in topology.nodes.iter().zip(&statuses) {
+            rows.extend(status.iter().flat_map(groups).map(|row| (node.id, row)));
+        }
         let mut groups =
             Vec::from_iter((0..=topology.shards).map(|id| Group::new(id, &rows, &nodes)));
+
+        // A node that answers, but acknowledges no writes, counts as unavailable.
         for failed in growth::failures(&statuses).into_keys() {
             for group in &mut groups {
                 group.exclude(failed);
@@ -211,29 +216,22 @@ impl View {
 }
 
 impl Group {
+    /// Builds group `id` from the row of its leader, or else of its most up-to-date replica. `rows`
+    /// has the status rows of all groups, each with the id of the node that reported it.
     fn new(id: u32, rows: &[(u32, &Value)], nodes: &[Node]) -> Group {
         let rows = rows.iter().filter(|(_, row)| number(row, "group") == Some(id));
-        let hears = |row: &Value| row["role"] == "follower" && row["leader"].is_u64();
-        let hears_of_leader = rows.clone().any(|(_, row)| hears(row));
+        let hears_of_leader =
+            rows.clone().any(|(_, row)| row["role"] == "follower" && row["leader"].is_u64());
 
         // Count a replica as the leader unless it reports `serves: false`; older releases omit that
         // field. If several replicas claim to lead, use the one with the highest term, because only
         // it can commit.
         let leads = |row: &Value| row["role"] == "leader" && row["serves"] != false;
         let order = |row: &Value| (leads(row), row["term"].as_u64(), row["commit"].as_u64());
-        let Some((node, row)) = rows.max_by_key(|(_, row)| order(row)) else {
-            return Group {
-                group: id,
-                leader: None,
-                members: Vec::new(),
-                missing: Vec::new(),
-                hears_of_leader: false,
-                wanted: None,
-                preferred: None,
-                changing: false,
-            };
+        let Some((reporter, row)) = rows.max_by_key(|(_, row)| order(row)) else {
+            return Group::unreported(id);
         };
-        let leader = leads(row).then_some(*node);
+        let leader = leads(row).then_some(*reporter);
 
         let member = |member: &Value| {
             Some(Member { node: number(member, "node")?, voter: member["standing"] == "voter" })
@@ -243,22 +241,14 @@ impl Group {
         let members: Vec<Member> =
             members.filter(|member| !observers.contains(&member.node)).collect();
 
-        let reported = |node: u32| {
-            let peers = row["peers"].as_array()?;
-            peers.iter().find(|peer| number(peer, "node") == Some(node))?["there"].as_bool()
-        };
-        let keeps =
-            |node: u32| nodes.iter().any(|known| known.id == node && known.keeps.contains(&id));
-        let is_there = |node: u32| match leader {
-            Some(leader) if leader == node => row["pages"]["lacking"].as_u64().unwrap_or(0) == 0,
-            Some(_) => reported(node).unwrap_or_else(|| keeps(node)),
-            None => keeps(node),
-        };
         let voters = members.iter().filter(|member| member.voter).map(|member| member.node);
-        let missing = voters.filter(|node| !is_there(*node)).collect();
+        let missing =
+            voters.filter(|voter| !is_available(*voter, id, leader, row, nodes)).collect();
 
         let wanted = row["wanted"].as_array();
         let wanted = wanted.map(|ids| ids.iter().filter_map(as_number).collect());
+
+        // The row's "observers" lists the intended ones, which may not all be members yet.
         let lacks_observers = observers.len() < growth::ids(&row["observers"]).len();
         Group {
             group: id,
@@ -272,9 +262,25 @@ impl Group {
         }
     }
 
+    /// Returns a group of which no node reports a replica.
+    fn unreported(id: u32) -> Group {
+        Group {
+            group: id,
+            leader: None,
+            members: Vec::new(),
+            missing: Vec::new(),
+            hears_of_leader: false,
+            wanted: None,
+            preferred: None,
+            changing: false,
+        }
+    }
+
     /// Counts a node as unavailable, because it acknowledges no writes.
     fn exclude(&mut self, node: u32) {
-        self.leader.take_if(|leader| *leader == node);
+        if self.leader == Some(node) {
+            self.leader = None;
+        }
         if self.member(node).is_some_and(|it| it.voter) && !self.missing.contains(&node) {
             self.missing.push(node);
         }
@@ -407,6 +413,22 @@ pub fn messages_lost(statuses: &[Option<Value>]) -> BTreeMap<u32, u64> {
         *most = count.max(*most);
     }
     lost
+}
+
+/// Returns whether a voter of `group` is available, as [`Group::missing`] defines it. `row` is the
+/// leader's row, if there is a leader.
+fn is_available(voter: u32, group: u32, leader: Option<u32>, row: &Value, nodes: &[Node]) -> bool {
+    let has_replica = || nodes.iter().any(|node| node.id == voter && node.keeps.contains(&group));
+    let leaders_report = || {
+        let peers = row["peers"].as_array()?;
+        peers.iter().find(|peer| number(peer, "node") == Some(voter))?["there"].as_bool()
+    };
+
+    match leader {
+        Some(leader) if leader == voter => row["pages"]["lacking"].as_u64().unwrap_or(0) == 0,
+        Some(_) => leaders_report().unwrap_or_else(has_replica),
+        None => has_replica(),
+    }
 }
 
 /// Returns the failure detector's highest suspicion level (phi) that any peer reports for a node.
