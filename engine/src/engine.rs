@@ -288,6 +288,8 @@ impl Engine {
         Engine::open_from(config, now, disk, None, effects)
     }
 
+    /// Like [`Engine::open`]. With `salvage`, it loads those files instead, and reads past any
+    /// damage in the WAL.
     fn open_from(
         config: EngineConfig,
         now: Time,
@@ -305,7 +307,7 @@ impl Engine {
         let initial_placement = initial_placement(&config);
         let placement = placements(&config, &nodes);
         let places = Placements { initial: &initial_placement, wanted: &placement };
-        let pages = disk.pages;
+        let page_files = disk.pages;
         let opened = open::open(&config, &places, now, disk, salvage)?;
 
         let notifications = Notifications::new(config.seed);
@@ -344,7 +346,7 @@ impl Engine {
 
         engine.learn_groups(effects);
         engine.divide_queue_budget();
-        engine.remove_stray_pages(pages, effects);
+        engine.remove_stray_pages(page_files, effects);
         engine.end_turn(now, effects);
         Ok(engine)
     }
@@ -480,6 +482,7 @@ impl Engine {
             self.plan_budgets(now, effects);
         }
 
+        // Only one learner catches up at a time, so no shard may add another meanwhile.
         self.shared.may_add = !self.shards.has_catch_up();
         for at in 0..self.shards.len() {
             if self.shards.is_due(at, now) {
@@ -487,13 +490,17 @@ impl Engine {
             }
         }
 
+        // The entries that the shards have applied may have brought the access policy up to date,
+        // or completed a split. The last shard's group id equals the number of shards.
         if self.shared.conns.access.policy_wait > 0 {
             self.review_policy_wait();
         }
-        if self.shared.layout.count() as usize >= self.known.len() {
-            self.add_groups_up_to(GroupId(self.shared.layout.count()));
+        let last_group = GroupId(self.shared.layout.count());
+        if last_group.0 as usize >= self.known.len() {
+            self.add_groups_up_to(last_group);
         }
 
+        // The shards have appended this iteration's proposals to the WAL, which now counts them.
         self.shared.proposed = 0;
         self.shared.conns.end_turn();
         self.shared.conns.timings.drain_into(&mut effects.timings);
@@ -508,17 +515,24 @@ impl Engine {
         self.notify_subscribers(now, effects);
         self.shared.peers.pulse(now, effects);
 
-        let for_shards = self.shards.wake_at();
-        let for_peers = self.broadcast_at.min(self.shared.peers.wake_at());
-        let for_clients = self.notifications.wake_at();
-        self.wake_at =
-            for_shards.min(for_peers).min(for_clients).min(self.split_at).min(self.plan_at);
+        self.wake_at = self.next_timer();
         self.late_at = self.wake_at.max(now) + PAUSE_MIN;
 
+        // The WAL comes last, so that one write has all records of this iteration. These steps may
+        // move `wake_at` to an earlier time.
         self.reclaim(now, effects);
         self.write_batch(now, effects);
         self.mark_idle_wal(now, effects);
         self.shared.wal.take_wanted_segments(&mut |slot| effects.segments.push(slot));
+    }
+
+    /// The time at which the next timer expires, apart from those of the WAL.
+    #[inline]
+    fn next_timer(&self) -> Time {
+        let for_shards = self.shards.wake_at();
+        let for_peers = self.broadcast_at.min(self.shared.peers.wake_at());
+        let for_clients = self.notifications.wake_at();
+        for_shards.min(for_peers).min(for_clients).min(self.split_at).min(self.plan_at)
     }
 
     /// Ends the iteration of the shard at `at`, and records its leader and its commit index.
@@ -655,6 +669,7 @@ impl Engine {
         }
     }
 
+    /// Passes a peer's frame to its group's replica, or to the handler of control messages.
     fn on_peer(
         &mut self,
         now: Time,
@@ -663,6 +678,7 @@ impl Engine {
         body: &[u8],
         effects: &mut Effects,
     ) {
+        // The kinds of Raft's messages are numbered from `Vote` to just below `Join`.
         let is_raft = header.kind.0 >= Vote::KIND.0 && header.kind.0 < Join::KIND.0;
         if !is_raft {
             // A malformed message is treated as lost.
@@ -676,15 +692,17 @@ impl Engine {
             return;
         };
 
-        // Drop a malformed message. Also drop an append if the WAL has no room for it or too many
-        // queue pages are unsaved; Raft sends it again. Heartbeats are never dropped for lack of
-        // room, or this follower would think that its leader is dead.
+        // A malformed message is treated as lost.
         let Ok(Some(message)) = codec::decode(header, body) else { return };
+
         let is_dropped = match &message {
+            // Raft sends a dropped append again. Heartbeats are never dropped for lack of room, or
+            // this follower would think that its leader is dead.
             Message::Append(append) => {
                 !self.has_room(append.entries) || self.has_page_backlog(at, append.entries)
             }
             Message::Snapshot(snapshot) => self.must_defer_snapshot(now, at, snapshot.total),
+            // An engine that has lost its files resigns as leader, so it accepts no transfer.
             Message::TimeoutNow(_) => self.shared.wal.has_lost_files(),
             _ => false,
         };

@@ -34,6 +34,8 @@ use wire::peer::{ClientsFull, Pulse};
 
 /// The interval between `Pulse` messages (heartbeats between engines), in nanoseconds.
 const PULSE_EVERY_NS: u64 = 100_000_000;
+/// The `echo` of a pulse whose sender has no timestamp of the receiver to echo.
+const NO_ECHO: u64 = 0;
 /// The time for which a `ClientsFull` report stays valid, in milliseconds. The report is repeated
 /// with each pulse, so this spans several pulse intervals in case some arrive late.
 const FULL_VALID_MS: u32 = 500;
@@ -183,22 +185,27 @@ impl Peers {
         timeout_min: Duration,
         effects: &mut Effects,
     ) {
-        let Some(peer) = self.by_node.get_mut(&node).filter(|_| self.linked.contains(&node)) else {
+        if !self.linked.contains(&node) {
             return;
-        };
+        }
+        let Some(peer) = self.by_node.get_mut(&node) else { return };
 
         // All engines of a peer send their pulses at the same moments. Measure an interval only for
         // the first pulse of each period. Otherwise the short gaps between simultaneous pulses
         // would lower the failure detector's mean interval.
-        if peer.heard.is_some_and(|(last, _)| period_of(last) >= period_of(pulse.sent_at)) {
-            peer.suspicion.begin(now);
-        } else {
+        let is_first_of_period =
+            peer.heard.is_none_or(|(last, _)| period_of(last) < period_of(pulse.sent_at));
+        if is_first_of_period {
             peer.suspicion.heard(now);
+        } else {
+            peer.suspicion.begin(now);
         }
+
+        // Keep the peer's newest timestamp, which this engine's next pulse echoes.
         peer.heard = peer.heard.max(Some((pulse.sent_at, now)));
 
         // Only an echo of one of this node's timestamps measures a round trip.
-        if pulse.echo == 0 || pulse.echo > now.0 {
+        if pulse.echo == NO_ECHO || pulse.echo > now.0 {
             return;
         }
         let round_trip = (now.0 - pulse.echo).saturating_sub(pulse.held);
@@ -212,6 +219,7 @@ impl Peers {
             effects.notes.push(Note::SlowLink { node, round_trip, timeout_min });
         }
 
+        // Too much drift starts or extends the distrust of leases. Only its start is reported.
         peer.drift.sample(now, pulse.sent_at, round_trip, pulse.held);
         let Some(rate) = peer.drift.exceeds(DRIFT_PPM_MAX) else { return };
         if self.distrust_until.is_none_or(|until| until < now) {
@@ -225,6 +233,8 @@ impl Peers {
         if self.pulse_at.is_none_or(|at| now < at) {
             return;
         }
+
+        // The engine counts as out of client slots until it is no longer almost full.
         self.is_exhausted &= self.is_full;
 
         // Schedule the next pulse at a multiple of the pulse interval. Raft heartbeats are aligned
@@ -233,8 +243,9 @@ impl Peers {
         self.pulse_at = if self.by_node.is_empty() { None } else { Some(next) };
 
         for node in &self.linked {
+            // Echo the peer's newest timestamp, with the time for which it was held here.
             let (echo, heard_at) =
-                self.by_node.get(node).and_then(|peer| peer.heard).unwrap_or((0, now));
+                self.by_node.get(node).and_then(|peer| peer.heard).unwrap_or((NO_ECHO, now));
             let held = now.0 - heard_at.0;
             let pulse = Pulse { sent_at: now.0, echo, held };
             let header = Header::new(Pulse::KIND, 0);
@@ -247,8 +258,8 @@ impl Peers {
             }
         }
 
-        let dead = self.by_node.iter().filter(|(_, peer)| peer.suspicion.phi(now) >= SUSPECTED);
-        self.suspected = dead.map(|(node, _)| *node).collect();
+        let silent = self.by_node.iter().filter(|(_, peer)| peer.suspicion.phi(now) >= SUSPECTED);
+        self.suspected = silent.map(|(node, _)| *node).collect();
     }
 
     /// The time of the next pulse.

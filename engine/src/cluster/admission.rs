@@ -159,7 +159,8 @@ impl Identity {
             return Admission::Twin;
         }
 
-        let known = self.nodes.node(node).filter(|_| node != self.node);
+        // A node of another cluster that uses this node's id is no peer, although the id is listed.
+        let known = if node == self.node { None } else { self.nodes.node(node) };
         let Some(incarnation) = known.map(|known| known.incarnation) else {
             let text = format!(
                 "node {node} is no peer of node {} in cluster {}. `tercet cluster add-node` adds one",

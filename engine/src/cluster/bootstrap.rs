@@ -323,9 +323,12 @@ impl Bootstrap {
     fn succeed(&mut self) {
         assert!(self.record.has_cluster(), "engines need a cluster");
 
+        // Check the nodes in `--peers` that are not members.
         let members = self.record.members();
         let unknown = self.config.peers.keys().filter(|node| members.node(**node).is_none());
         for node in Vec::from_iter(unknown.copied()) {
+            // Without a saved member list, this node knows only the initial members, and `--peers`
+            // may name no others.
             if self.record.nodes.is_empty() {
                 let cluster = self.record.cluster;
                 self.finish(Err(BootstrapError::UnknownPeer { node, cluster }));

@@ -67,6 +67,7 @@ impl Engine {
             return self.welcome(hello, version, effects);
         };
 
+        // The hello takes flow-control credit like any request, because its reply gives it back.
         conns.admit(hello, None);
         let mut responder = self.shared.responder(effects);
         match (rejection, credential) {

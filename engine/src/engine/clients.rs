@@ -4,6 +4,7 @@ mod connected;
 
 use super::Engine;
 use super::audited::{target_of, target_of_write};
+use super::layouts::NO_EPOCH;
 use crate::effects::{Effects, ReportWanted};
 use crate::ids::{ConnId, GroupId, NodeId, SessionId};
 use crate::level::Level;
@@ -97,6 +98,8 @@ impl Engine {
         self.shards.touch_all().for_each(|shard| shard.on_congestion_eased(step));
     }
 
+    /// Checks a client's frame against the connection's credit and its principal's rights, and
+    /// passes it to its handler. The request's deadline counts from `since`.
     pub(super) fn on_frame(
         &mut self,
         now: Time,
@@ -106,26 +109,28 @@ impl Engine {
         body: &[u8],
         effects: &mut Effects,
     ) {
-        let bytes = HEADER_BYTES + body.len();
-        let bytes = u32::try_from(bytes).expect("a client's frame is far below 4 GiB");
+        let frame_bytes = HEADER_BYTES + body.len();
+        let bytes = u32::try_from(frame_bytes).expect("a client's frame is far below 4 GiB");
         let Header { request, kind, .. } = *header;
         let facts = wire::Request::facts_of(kind);
-        let apart = facts.is_some_and(|facts| facts.apart);
-        let flags = if apart { CallerFlags::LONG_WAIT } else { CallerFlags::NONE };
+        let may_wait_long = facts.is_some_and(|facts| facts.apart);
+        let flags = if may_wait_long { CallerFlags::LONG_WAIT } else { CallerFlags::NONE };
         let mut caller =
             Caller { conn, request, bytes, flags, kind, since, timing_state: TimingState::Arrived };
         caller.timing_state = self.shared.conns.timings.on_frame(now, caller, &header.trace);
 
         // Refuse a request that exceeds the connection's flow-control credit. Heartbeats are
         // exempt, so that a client that sends too much still keeps its session and locks.
-        let (admitted, tenant) = self.shared.conns.admit_for(caller, facts);
-        if !admitted && (kind != Heartbeat::KIND || !self.shared.conns.is_open(conn)) {
+        let (has_credit, tenant) = self.shared.conns.admit_for(caller, facts);
+        let is_exempt = || kind == Heartbeat::KIND && self.shared.conns.is_open(conn);
+        if !has_credit && !is_exempt() {
             return self.shared.responder(effects).error(caller, Code::Busy, Hint::retry(1));
         }
 
+        // Decode the request, and find the feature level that introduced its kind.
         let mut responder = self.shared.responder(effects);
         let known = facts.and_then(|facts| Some((facts, self.config.kinds.since_of(facts)?)));
-        let Some((facts, from_level)) = known else {
+        let Some((facts, kind_level)) = known else {
             return responder.error(caller, Code::UnknownKind, Hint::NONE);
         };
         let viewed = Command::view(kind, body);
@@ -134,6 +139,8 @@ impl Engine {
             Err(code) => return responder.error(caller, *code, Hint::NONE),
         };
 
+        // Only an authenticated connection has rate limits and rights to check. `guard` itself
+        // answers a request that it refuses.
         let mut sender = Sender::ANONYMOUS;
         if tenant != TenantId::ANONYMOUS {
             let guarded = self.guard(now, &mut caller, tenant, command, facts, effects);
@@ -141,7 +148,8 @@ impl Engine {
             sender = authenticated;
         }
 
-        let level = from_level.max(Level(command.level));
+        // An option in the request's fields may need a higher level than its kind.
+        let level = kind_level.max(Level(command.level));
         let deadline = deadline(since, header.deadline_ms);
         let frame = Frame { caller, sender, kind, level, deadline, body };
         match &command.op {
@@ -202,6 +210,9 @@ impl Engine {
         let Some(at) = self.serving_position_of(group) else {
             return self.redirect(caller, group, effects);
         };
+
+        // A client that does not follow splits may use an old layout. For a request with a name,
+        // the routing check above has covered that.
         let is_outdated =
             command.name.is_none() && self.is_outdated(caller.conn, header, at, command);
         if is_outdated {
@@ -212,6 +223,8 @@ impl Engine {
             return responder.error(caller, Code::DeadlineExceeded, Hint::NONE);
         }
 
+        // A command without a call id is a read, or opens or closes a session. All others are
+        // writes, which continue below.
         let shard = self.shards.touch(at);
         let step = &mut Step { now, shared: &mut self.shared, effects };
         let call = match (&command.call, &command.op) {
@@ -224,6 +237,7 @@ impl Engine {
             (None, _) => return on_session(shard, step, *frame, command),
         };
 
+        // Only the leader audits a write, because a follower does not execute the request.
         if command.op.footprint().is_audited
             && shard.raft().is_leader()
             && let Some(target) = target_of_write(&command.op)
@@ -249,7 +263,10 @@ impl Engine {
             return self.shared.responder(effects).deny(frame.caller, &denial);
         }
 
-        if let Some((_, target)) = target_of(request).filter(|(group, _)| self.leads_here(*group)) {
+        // Only the leader of the group that executes the request audits it.
+        if let Some((group, target)) = target_of(request)
+            && self.leads_here(group)
+        {
             frame.caller = self.shared.responder(effects).audited(frame.caller, target);
         }
 
@@ -314,6 +331,7 @@ impl Engine {
         engine_of_group(group.0, engines)
     }
 
+    /// Renews a session in this engine's shards, and replies with the shards that confirm it.
     fn on_heartbeat(
         &mut self,
         now: Time,
@@ -322,22 +340,24 @@ impl Engine {
         session: SessionId,
         effects: &mut Effects,
     ) {
+        // `scratch` collects the numbers of the confirming shards.
         self.shared.scratch.clear();
-        let mut is_own = false;
-        let mut is_foreign = false;
+        let mut is_own_somewhere = false;
+        let mut is_foreign_somewhere = false;
         for at in 0..self.shards.len() {
             let state = self.shards[at].state();
-            if state.session_ttl(session).is_none() {
+            let has_session = state.session_ttl(session).is_some();
+            if !has_session {
                 continue;
             }
 
             // Do not renew a session that belongs to a different principal than the heartbeat's
             // sender.
             if principal != PrincipalId::ANONYMOUS && state.is_foreign(session, principal) {
-                is_foreign = true;
+                is_foreign_somewhere = true;
                 continue;
             }
-            is_own = true;
+            is_own_somewhere = true;
 
             if !self.may_confirm(caller.conn, at, session) {
                 continue;
@@ -353,12 +373,12 @@ impl Engine {
         // Deny the heartbeat only if the session belongs to another principal in some shard, and to
         // the caller in none. If one such shard were enough, another principal could block the
         // caller's renewals by opening the same session id there.
-        if is_foreign && !is_own {
+        if is_foreign_somewhere && !is_own_somewhere {
             return self.shared.responder(effects).deny_foreign(caller);
         }
 
         let Shared { conns, scratch, .. } = &mut self.shared;
-        if is_own {
+        if is_own_somewhere {
             conns.on_heartbeat(caller.conn, session);
         }
         Responder::new(conns, &mut effects.clients).alive(caller, scratch);
@@ -373,6 +393,7 @@ impl Engine {
             return;
         }
 
+        // All principals share the table of waiting requests, in which each request is one row.
         let rows = self.status_waiters.iter().map(|waiter| (waiter.conn, 1));
         let fill = Fill::of(rows.len(), STATUS_WAITERS_MAX);
         if !self.shared.conns.is_within_share(caller.conn, fill, rows) {
@@ -383,6 +404,7 @@ impl Engine {
             return responder.error(caller, Code::Busy, Hint::retry(20));
         }
 
+        // The first waiter asks for the report, and later ones share it.
         if self.status_waiters.is_empty() {
             effects.report = Some(ReportWanted);
         }
@@ -452,8 +474,9 @@ impl Engine {
             return self.shared.responder(effects).error(caller, Code::WrongShard, Hint::NONE);
         }
 
-        let led = self.position_of(group).filter(|at| self.shards[*at].raft().is_leader());
-        let Some(at) = led else { return self.redirect(caller, group, effects) };
+        let Some(at) = self.led_position_of(group) else {
+            return self.redirect(caller, group, effects);
+        };
 
         let step = &mut Step { now, shared: &mut self.shared, effects };
         let moved = self.shards.touch(at).on_leader_move(step, NodeId(node));
@@ -475,29 +498,23 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let group = GroupId(group);
-        if group.shard().is_some_and(|shard| self.misses_split(caller.conn, 0, shard)) {
+        if group.shard().is_some_and(|shard| self.misses_split(caller.conn, NO_EPOCH, shard)) {
             return self.shared.responder(effects).shard_was_split(caller);
         }
 
-        let has_other_backup = |shard: &Shard| shard.replica.has_backup() && shard.group() != group;
-        // A backup reads one group at a time, so drop the snapshots that this backup made of other
-        // groups.
-        let step = &mut Step { now, shared: &mut self.shared, effects };
-        for at in 0..self.shards.len() {
-            if has_other_backup(&self.shards[at]) {
-                self.shards.touch(at).replica.forget_backup(step, backup);
-            }
+        // A backup reads one group at a time, so this request shows that it is done with all other
+        // groups. That is true even if the request is refused below, so drop those snapshots first.
+        self.drop_backup_snapshots_except(now, backup, group, effects);
+
+        if !self.is_ours(group) {
+            return self.shared.responder(effects).error(caller, Code::WrongShard, Hint::NONE);
         }
 
-        let full =
-            self.shards.iter().filter(|shard| has_other_backup(shard)).count() >= BACKUPS_MAX;
-        let ours = self.is_ours(group);
-        let mut responder = self.shared.responder(effects);
-        if !ours {
-            return responder.error(caller, Code::WrongShard, Hint::NONE);
-        }
-        if full {
-            return responder.error(caller, Code::Busy, Hint::retry(500));
+        // The snapshots that remain in other groups belong to other backups.
+        let other_shards = self.shards.iter().filter(|shard| shard.group() != group);
+        let other_backups = other_shards.filter(|shard| shard.replica.has_backup()).count();
+        if other_backups >= BACKUPS_MAX {
+            return self.shared.responder(effects).error(caller, Code::Busy, Hint::retry(500));
         }
 
         let Some(at) = self.serving_position_of(group) else {
@@ -508,6 +525,23 @@ impl Engine {
             caller,
             backup,
         );
+    }
+
+    /// Drops the snapshots that `backup` has made of any group but `kept`.
+    fn drop_backup_snapshots_except(
+        &mut self,
+        now: Time,
+        backup: [u8; 16],
+        kept: GroupId,
+        effects: &mut Effects,
+    ) {
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        for at in 0..self.shards.len() {
+            let shard = &self.shards[at];
+            if shard.replica.has_backup() && shard.group() != kept {
+                self.shards.touch(at).replica.forget_backup(step, backup);
+            }
+        }
     }
 
     /// Replies with a piece of a backup's snapshot.
@@ -534,6 +568,7 @@ impl Engine {
         }
     }
 
+    /// Replies with the cluster's nodes and the placement of each shard.
     fn on_topology(&mut self, caller: Caller, effects: &mut Effects) {
         let layout = self.shared.layout;
         let has_room = self.check_reply_room(caller, layout.count() as usize * ROW_BYTES, effects);
@@ -571,6 +606,7 @@ fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, command:
     let call = CallId { session: SessionId(session), sequence: 0 };
     let proposal = Proposal { caller, sender, kind, level, call, deadline, body };
 
+    // For an authenticated client, the leader proposes a request that also names the principal.
     if let Op::Session(SessionOp::Open { ttl_ms, .. }) = command.op
         && sender.is_authenticated()
         && shard.raft().is_leader()

@@ -36,8 +36,10 @@ impl Engine {
         }
     }
 
+    /// Passes each queued frame to the engine on this node that hosts its destination group.
     #[cold]
     fn route_envelopes(&mut self, now: Time, effects: &mut Effects) {
+        // The frames for the leaders of groups are queued back to back in one buffer.
         let frames = self.shared.envelopes.take();
         let mut left = &frames[..];
         while let Ok(Some(frame)) = wire::split(left, PEER_FRAME_BYTES_MAX) {
@@ -51,6 +53,7 @@ impl Engine {
         }
         assert!(left.is_empty(), "shards send whole frames");
 
+        // The frames for replicas on this node have a buffer each.
         for (group, bytes) in self.shared.envelopes.take_local() {
             let engine = engine_of_group(group.0, self.config.engines);
             if engine != self.config.engine {
@@ -77,22 +80,23 @@ impl Engine {
             return;
         }
 
+        // A split's feed goes to the local replica in any role, and an envelope only to a leader.
+        // A malformed message is treated as lost.
         if is_feed(header.kind) {
             let _ = self.on_feed(now, header, body, effects);
             return;
         }
         if self.leads_group(group) {
-            // A malformed message is treated as lost.
             let _ = self.on_envelope(now, header, body, effects);
             return;
         }
 
         // Forward the envelope only from `Level::OUTBOX` on. The cluster reaches that level only
         // once all nodes support it, so an older build never gets an envelope.
-        let is_supported = self.nodes.level().rules().outbox;
-        let leader =
-            self.known[group.0 as usize].route().filter(|leader| *leader != self.config.node);
-        if let Some(leader) = leader.filter(|_| is_supported) {
+        if self.nodes.level().rules().outbox
+            && let Some(leader) = self.known[group.0 as usize].route()
+            && leader != self.config.node
+        {
             let out = effects.peers.to(leader.0);
             wire::frame(out, header, |b| b.extend_from_slice(body));
         }
@@ -110,9 +114,7 @@ impl Engine {
         effects: &mut Effects,
     ) -> Result<(), WireError> {
         let group = GroupId(header.shard);
-        let Some(at) = self.position_of(group).filter(|_| self.leads_group(group)) else {
-            return Ok(());
-        };
+        let Some(at) = self.led_position_of(group) else { return Ok(()) };
 
         if Engine::is_settings_message(header.kind) {
             return self.on_settings_message(now, self.config.node, header, body, effects);
@@ -126,7 +128,9 @@ impl Engine {
                 // Ignore cross-shard messages from an unknown shard. The receiving state machine
                 // keeps a row for each sender, so accepting any sender id would let its table grow
                 // without limit.
-                if (1..self.known.len()).contains(&(mail.from as usize)) {
+                let is_from_known_shard =
+                    GroupId(mail.from) != GroupId::META && (mail.from as usize) < self.known.len();
+                if is_from_known_shard {
                     shard.on_outbox_batch(step, &mail);
                 }
             }

@@ -28,6 +28,9 @@ use wire::layout::EPOCH_STRIDE;
 use wire::message::ShardLayout;
 use wire::{Code, Header};
 
+/// The placement epoch of a request that names none.
+pub(super) const NO_EPOCH: u64 = 0;
+
 impl Engine {
     /// Returns the placement epoch, a version number of the topology that clients repeat in their
     /// requests. It rises whenever the cluster's nodes change. It also rises by `EPOCH_STRIDE` each
@@ -91,7 +94,7 @@ impl Engine {
     }
 
     /// True if a client still assumes that `shard` owns names that a split has moved away. `epoch`
-    /// is the placement epoch in the client's request, or 0 if it has none.
+    /// is the placement epoch in the client's request, or [`NO_EPOCH`].
     pub(super) fn misses_split(&self, conn: ConnId, epoch: u64, shard: u32) -> bool {
         let layout = self.shared.layout;
         let initial_shards = self.shared.bootstrap_shards;
@@ -101,7 +104,7 @@ impl Engine {
 
         let modulus = layout.range(shard).modulus;
         self.shared.conns.followers.fixed_count(conn).is_some_and(|welcomed| match epoch {
-            0 => welcomed < modulus,
+            NO_EPOCH => welcomed < modulus,
             _ => epoch / EPOCH_STRIDE < u64::from((modulus / initial_shards).ilog2()),
         })
     }

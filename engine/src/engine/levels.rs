@@ -47,13 +47,14 @@ impl Engine {
                 continue;
             }
 
+            // Come back soon, until the group has reached the target.
             self.broadcast_at = self.broadcast_at.min(now + RAISE_RETRY);
 
             // Raise the meta group's level only once its whole log is applied, because an unapplied
             // entry may add a node that does not support the new level.
-            let is_applied =
+            let may_raise =
                 group != GroupId::META || raft.last_index() == self.shards[at].applied();
-            if is_applied {
+            if may_raise {
                 let step = &mut Step { now, shared: &mut self.shared, effects };
                 self.shards.touch(at).raise_level(step, target);
             }

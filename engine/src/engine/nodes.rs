@@ -218,9 +218,10 @@ impl Engine {
 
     /// Adopts a newer meta state: updates each replica's target placement, and passes the state on.
     fn adopt(&mut self, nodes: Meta, effects: &mut Effects) {
-        let is_ours = nodes.cluster() == self.config.cluster;
+        let is_same_cluster = nodes.cluster() == self.config.cluster;
         let is_newer = nodes.epoch() > self.nodes.epoch();
-        if !is_ours || !is_newer || nodes.members().next().is_none() {
+        let has_members = nodes.members().next().is_some();
+        if !is_same_cluster || !is_newer || !has_members {
             return;
         }
 
@@ -248,8 +249,11 @@ impl Engine {
             self.liveness.is_balanced = false;
         }
 
+        // The new state makes two timers due at once: that for resending the state, and that for
+        // advancing a split.
         self.nodes = nodes;
         self.nodes_at = Time::ZERO;
+        self.split_at = Time::ZERO;
         if has_new_policy {
             self.on_policy(effects);
         }
@@ -260,7 +264,6 @@ impl Engine {
         }
 
         self.learn_groups(effects);
-        self.split_at = Time::ZERO;
         for shard in self.shards.touch_all() {
             shard.replica.set_placement(&self.placement[shard.group().0 as usize]);
         }
@@ -383,6 +386,7 @@ impl Engine {
     ///
     /// It then proposes any pending feature level or settings in the groups that this engine leads.
     pub(super) fn broadcast(&mut self, now: Time, effects: &mut Effects) {
+        // A leader that has just begun to serve must report its expiry clock before the timer.
         if now < self.broadcast_at && !self.shared.readings.is_report_due {
             return;
         }
@@ -390,30 +394,21 @@ impl Engine {
         self.shared.readings.is_report_due = false;
         self.send_expiry_clocks(now, effects);
 
-        if self.nodes.epoch() > 0 && self.leads_group(GroupId::META) && now >= self.nodes_at {
+        let has_applied_state = self.nodes.epoch() > 0;
+        if has_applied_state && self.leads_group(GroupId::META) && now >= self.nodes_at {
             self.repeat_nodes(now, effects);
         }
 
         for peer in &self.shared.peers.linked {
             self.ask_about_damaged(*peer, effects);
-
-            self.shared.scratch.clear();
-            for shard in self.shards.iter().filter(|shard| shard.raft().is_leader()) {
-                if needs_announcement(shard, *peer) {
-                    put_leads_row(shard, &mut self.shared.scratch);
-                }
-            }
-            if !self.shared.scratch.is_empty() {
-                let rows = &self.shared.scratch;
-                let header = Header::new(Leads::KIND, 0);
-                wire::frame(effects.peers.to(peer.0), &header, |b| Leads { rows }.encode(b));
-            }
+            announce_leaderships(self.shards.as_slice(), *peer, &mut self.shared.scratch, effects);
         }
 
         if self.nodes.level() < self.config.level_max {
             self.broadcast_level(effects);
         }
 
+        // An engine that has lost its files keeps trying to hand its leaderships to peers.
         if self.shared.wal.has_lost_files() {
             for shard in self.shards.touch_all() {
                 shard.replica.resign_again();
@@ -427,6 +422,7 @@ impl Engine {
             }
         }
 
+        // Set the timer first, because the two calls below may move it to an earlier time.
         self.broadcast_at = now + LEADS_EVERY;
         self.raise_levels(now, effects);
         self.propagate_settings(now, effects);
@@ -445,6 +441,7 @@ impl Engine {
         }
     }
 
+    /// Records the groups that `peer` announces as led by itself.
     fn on_leads(&mut self, now: Time, peer: NodeId, mut rows: &[u8], effects: &mut Effects) {
         while let Some((LeadsRow { group, term, members }, rest)) = parse_leads_row(rows) {
             rows = rest;
@@ -455,14 +452,18 @@ impl Engine {
                 continue;
             }
 
-            // A local replica learns the leader through Raft. The announcement then only shows
-            // whether that replica has been removed.
             let has_replica = self.has_informed_replica(group);
             let Some(known) = self.known.get_mut(group.0 as usize) else { continue };
-            if has_replica && term >= known.term && !members.contains(&self.config.node) {
-                known.removed_by = Some((peer, term));
+            if term < known.term {
+                continue;
             }
-            if has_replica || term < known.term {
+
+            // A local replica learns the leader through Raft. The announcement then only shows
+            // whether that replica has been removed.
+            if has_replica {
+                if !members.contains(&self.config.node) {
+                    known.removed_by = Some((peer, term));
+                }
                 continue;
             }
 
@@ -514,6 +515,9 @@ impl Engine {
         if let Ok(sent_at) = sent_at {
             send_frame(effects, peer, group, Absent::KIND, |b| Absent { sent_at }.encode(b));
         }
+
+        // A replica that could not be opened stays on disk until it is no longer a member. The
+        // sender leads the group, so it can say whether that is the case.
         if self.is_damaged(group) {
             self.ask_about_damaged(peer, effects);
         }
@@ -558,7 +562,12 @@ impl Engine {
     }
 
     pub(super) fn leads_group(&self, group: GroupId) -> bool {
-        self.position_of(group).is_some_and(|at| self.shards[at].raft().is_leader())
+        self.led_position_of(group).is_some()
+    }
+
+    /// The position of a group's shard, if this engine leads the group.
+    pub(super) fn led_position_of(&self, group: GroupId) -> Option<usize> {
+        self.position_of(group).filter(|at| self.shards[*at].raft().is_leader())
     }
 }
 
@@ -575,6 +584,22 @@ pub(super) fn send_frame(
 
 fn write_nodes(nodes: &[u8], out: &mut Vec<u8>) {
     wire::frame(out, &Header::new(Nodes::KIND, 0), |b| Nodes { nodes }.encode(b));
+}
+
+/// Sends `peer` a [`Leads`] message with the led shards that it cannot know about, if there are
+/// any. `rows` is a scratch buffer.
+fn announce_leaderships(shards: &[Shard], peer: NodeId, rows: &mut Vec<u8>, effects: &mut Effects) {
+    rows.clear();
+    for shard in shards {
+        if shard.raft().is_leader() && needs_announcement(shard, peer) {
+            put_leads_row(shard, rows);
+        }
+    }
+
+    if !rows.is_empty() {
+        let header = Header::new(Leads::KIND, 0);
+        wire::frame(effects.peers.to(peer.0), &header, |b| Leads { rows }.encode(b));
+    }
 }
 
 /// True if `peer` has no replica from which to learn that this node leads `shard`.

@@ -200,6 +200,7 @@ impl Engine {
         watch: Watch,
         effects: &mut Effects,
     ) {
+        // All principals share the table of subscriptions, in which each subscription is one row.
         let rows =
             self.notifications.subscriptions.iter().map(|subscriber| (subscriber.caller.conn, 1));
         let fill = Fill::of(rows.len(), SUBSCRIPTIONS_MAX);
@@ -213,7 +214,8 @@ impl Engine {
             responder.error(caller, Code::Busy, Hint::retry(1_000));
             return;
         }
-        if self.notifications.subscriber(caller.conn, caller.request).is_some() {
+        let is_duplicate = self.notifications.subscriber(caller.conn, caller.request).is_some();
+        if is_duplicate {
             responder.error(caller, Code::BadMessage, Hint::NONE);
             return;
         }
@@ -224,14 +226,16 @@ impl Engine {
             return;
         }
 
-        let known = self.notifications.change(watch.cursor);
-        let cursor = known.map_or(0, |_| watch.cursor);
+        // Resume from the client's cursor if this run of the engine has issued it. Otherwise the
+        // reply has cursor 0, and the first notification has the whole topology.
+        let resumed_change = self.notifications.change(watch.cursor);
+        let cursor = if resumed_change.is_some() { watch.cursor } else { 0 };
         responder.reply(caller, Watching::KIND, |b| Watching { cursor }.encode(b));
 
         self.notifications.subscriptions.push(Subscription {
             caller,
-            last_sent: known.unwrap_or(0),
-            needs_all: known.is_none(),
+            last_sent: resumed_change.unwrap_or(0),
+            needs_all: resumed_change.is_none(),
             credit: watch.credit as usize,
             unread: VecDeque::new(),
             stuck_since: None,
@@ -279,6 +283,7 @@ impl Engine {
         let epoch = self.epoch();
         let shards = self.shared.layout.base();
 
+        // Take the list out, because `notify` borrows the rest of `notifications`.
         let mut subscriptions = core::mem::take(&mut self.notifications.subscriptions);
         for subscriber in &mut subscriptions {
             let responder = &mut self.shared.responder(effects);
@@ -344,6 +349,7 @@ impl Notifications {
             self.placement.iter().filter(is_new).map(|row| &row.bytes[..]).collect();
         let placement = rows.concat();
 
+        // If the output buffer has no room, the subscription stays due for the next poll.
         let is_admitted = responder.admits_reply(subscriber.caller, nodes.len() + placement.len());
         if !is_admitted {
             return;

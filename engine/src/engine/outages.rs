@@ -65,6 +65,7 @@ impl Engine {
             OutageAsk::KIND => {
                 let term = OutageAsk::view(body)?.term;
                 let replica = self.position_of(group).map(|at| &self.shards[at].replica);
+                // A node without a replica has measured nothing, which it reports as zero.
                 let time =
                     replica.map_or(0, |replica| replica.measurement(&self.shared.readings, now).0);
 

@@ -112,6 +112,7 @@ impl Engine {
             return;
         }
 
+        // Report a full WAL once, at the moment when it becomes full.
         let is_full = !self.shared.wal.has_room(0);
         if is_full && !self.pacing.is_full {
             let segments = self.shared.wal.status().segments_live;
@@ -119,6 +120,7 @@ impl Engine {
         }
         self.pacing.is_full = is_full;
 
+        // Collect the entries that keep the oldest segment from being freed.
         self.pacing.pins.clear();
         let pins = &mut self.pacing.pins;
         self.shared.wal.reclaim(&mut |pin| pins.push(pin));
@@ -127,6 +129,7 @@ impl Engine {
             return;
         }
 
+        // Note when freeing began for this segment, because `next_write_at` paces writes by that.
         let oldest = self.shared.wal.oldest_needed();
         if self.pacing.reclaiming.is_none_or(|it| it.segment != oldest) {
             self.pacing.reclaiming = Some(Reclaiming { segment: oldest, since: now });
@@ -139,21 +142,23 @@ impl Engine {
 
     /// Asks the groups that pin the oldest segment to release it, until one starts a snapshot.
     fn release_pins(&mut self, now: Time, effects: &mut Effects) {
-        for at in 0..self.pacing.pins.len() {
-            let pin = self.pacing.pins[at];
-            let Some(place) = self.position_of(pin.group) else {
+        for pin_number in 0..self.pacing.pins.len() {
+            let pin = self.pacing.pins[pin_number];
+            let Some(at) = self.position_of(pin.group) else {
+                // The entries belong to a replica that could not be opened, and so has no shard.
                 self.unpin_damaged(pin);
                 continue;
             };
 
-            let disk_bytes = self.shards[place].replica.footprint().disk;
+            // Make room on the disk for the snapshot that `unpin` may start.
+            let disk_bytes = self.shards[at].replica.footprint().disk;
             if !self.shared.rooms.fits_on_disk(disk_bytes) {
                 self.give_up_installs(now, effects);
             }
 
             let step = &mut Step { now, shared: &mut self.shared, effects };
             let has_started_snapshot =
-                self.shards.touch(place).replica.unpin(step, pin.first, pin.last);
+                self.shards.touch(at).replica.unpin(step, pin.first, pin.last);
             if has_started_snapshot {
                 return;
             }
@@ -229,23 +234,28 @@ impl Engine {
     /// disk space or memory.
     #[cold]
     pub(super) fn must_defer_snapshot(&mut self, now: Time, at: usize, bytes: u64) -> bool {
-        let receives = |shard: &Shard| shard.raft().receiving().is_some();
-        let count = |is: &dyn Fn(&Shard) -> bool| self.shards.iter().filter(|it| is(it)).count();
-        let incoming = count(&receives) as u64;
-        let busy = count(&|it| receives(it) || it.replica.is_snapshotting());
-
-        let lacks_disk = self.is_disk_tight() && !self.has_disk_for(bytes, busy);
-        // A decoded state is up to twice as large as its snapshot.
-        let lacks_memory =
-            incoming > 0 && bytes > self.shared.rooms.own.host.memory_free / 2 / (incoming + 1);
-
         if self.shared.wal.has_lost_files() {
             return true;
         }
-        if receives(&self.shards[at]) {
+
+        // A transfer that has begun may continue.
+        let is_receiving = |shard: &Shard| shard.raft().receiving().is_some();
+        if is_receiving(&self.shards[at]) {
             return false;
         }
-        if lacks_disk || lacks_memory {
+
+        // The disk must also have room for the snapshots that are being received or written.
+        let uses_disk = |shard: &&Shard| is_receiving(shard) || shard.replica.is_snapshotting();
+        let running = self.shards.iter().filter(uses_disk).count();
+        if self.is_disk_tight() && !self.has_disk_for(bytes, running) {
+            return true;
+        }
+
+        // The incoming snapshots, with this one, share the free memory equally. A decoded state is
+        // up to twice as large as its snapshot. A single snapshot never waits for memory.
+        let incoming = self.shards.iter().filter(|shard| is_receiving(shard)).count() as u64;
+        let bytes_max = self.shared.rooms.own.host.memory_free / 2 / (incoming + 1);
+        if incoming > 0 && bytes > bytes_max {
             return true;
         }
 
@@ -259,6 +269,7 @@ impl Engine {
             return;
         }
 
+        // A batch that frees no space is paced, so that the snapshots can keep up.
         if self.shared.wal.only_grows() {
             let due = self.pacing.next_write_at(self.shared.wal.room_left());
             if now < due {
@@ -272,6 +283,8 @@ impl Engine {
         self.pacing.written_at = now;
         self.pacing.written_bytes = write.length;
 
+        // Ask for a new measurement of the node's state once this engine has logged more than its
+        // share of what the last one allows.
         let rooms = &mut self.shared.rooms;
         rooms.logged_bytes += write.length as u64;
         if rooms.logged_bytes * u64::from(self.config.engines) > rooms.own.log_allowance() {

@@ -43,8 +43,7 @@ impl Engine {
         write: AuthWrite<'_>,
         effects: &mut Effects,
     ) {
-        let Some(at) = self.position_of(GroupId::META).filter(|_| self.leads_group(GroupId::META))
-        else {
+        let Some(at) = self.led_position_of(GroupId::META) else {
             self.redirect(frame.caller, GroupId::META, effects);
             return;
         };
@@ -54,22 +53,25 @@ impl Engine {
         // entry could change.
         let shard = &self.shards[at];
         let is_applied = shard.raft().last_index() == shard.applied();
-        let Some(meta) = shard.state().meta().filter(|_| is_applied) else {
-            self.shared.responder(effects).error(frame.caller, Code::Busy, Hint::retry(5));
-            return;
+        let meta = match shard.state().meta() {
+            Some(meta) if is_applied => meta,
+            _ => {
+                self.shared.responder(effects).error(frame.caller, Code::Busy, Hint::retry(5));
+                return;
+            }
         };
 
-        let (target, problem) = match review(meta.policy(), write.policy, shard.state().level()) {
-            Ok(changes) => (changes, None),
-            Err(problem) => (format!("an invalid policy: {problem}"), Some(problem)),
-        };
-        let caller = self.shared.responder(effects).audited(frame.caller, target);
-
-        match problem {
-            Some(text) => self.shared.responder(effects).explain(caller, Code::BadMessage, &text),
-            None => {
+        // The audit log records the request, whether or not the policy is valid.
+        match review(meta.policy(), write.policy, shard.state().level()) {
+            Ok(changes) => {
+                let caller = self.shared.responder(effects).audited(frame.caller, changes);
                 let request = AdminRequest::AuthWrite(write);
                 self.propose_to_meta(now, &Frame { caller, ..*frame }, request, effects);
+            }
+            Err(problem) => {
+                let target = format!("an invalid policy: {problem}");
+                let caller = self.shared.responder(effects).audited(frame.caller, target);
+                self.shared.responder(effects).explain(caller, Code::BadMessage, &problem);
             }
         }
     }
@@ -124,9 +126,11 @@ fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String>
 
     let mut changes = role_changes(old, &new);
     changes.extend(principal_changes(old, &new));
-    for (verb, from, to) in [("revoke", old, &new), ("reinstate", &new, old)] {
-        let hashes = to.revoked_initial.iter().filter(|it| !from.revoked_initial.contains(it));
-        changes.extend(hashes.map(|hash| format!("{verb} initial admin token {hash}")));
+    for hash in new.revoked_initial.iter().filter(|it| !old.revoked_initial.contains(it)) {
+        changes.push(format!("revoke initial admin token {hash}"));
+    }
+    for hash in old.revoked_initial.iter().filter(|it| !new.revoked_initial.contains(it)) {
+        changes.push(format!("reinstate initial admin token {hash}"));
     }
 
     let changes = if changes.is_empty() { "no change".into() } else { changes.join("; ") };
@@ -167,22 +171,27 @@ fn principal_changes(old: &Policy, new: &Policy) -> Vec<String> {
     changes
 }
 
+/// Appends to `changes` how a principal's roles, tokens and quota differ from `old`, which is
+/// `None` for a new principal.
 fn describe_principal(old: Option<&Principal>, new: &Principal, changes: &mut Vec<String>) {
     let name = &new.name;
-    if old.map_or(&[][..], |it| &it.roles) != new.roles {
+    let old_roles = old.map_or(&[][..], |it| &it.roles);
+    if old_roles != new.roles {
         changes.push(format!("set the roles of {name} to [{}]", new.roles.join(", ")));
     }
 
-    let tokens = old.iter().flat_map(|it| &it.tokens);
-    let mut before: BTreeMap<_, _> = tokens.map(|it| (it.hash, it.expires_unix_ms)).collect();
+    // Match each new token with an old one. The old tokens that remain unmatched were revoked.
+    let old_tokens = old.iter().flat_map(|it| &it.tokens);
+    let mut unmatched: BTreeMap<_, _> =
+        old_tokens.map(|it| (it.hash, it.expires_unix_ms)).collect();
     for Token { hash, expires_unix_ms } in &new.tokens {
-        match before.remove(hash) {
+        match unmatched.remove(hash) {
             None => changes.push(format!("add token {hash} of {name}")),
             Some(expiry) if expiry == *expires_unix_ms => {}
             Some(_) => changes.push(format!("change the expiry of token {hash} of {name}")),
         }
     }
-    changes.extend(before.keys().map(|hash| format!("revoke token {hash} of {name}")));
+    changes.extend(unmatched.keys().map(|hash| format!("revoke token {hash} of {name}")));
 
     if old.map(|it| it.quota).unwrap_or_default() != new.quota {
         let Quota { connections, requests_per_second, bytes_per_second, locks, waiters } =

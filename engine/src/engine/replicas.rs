@@ -25,7 +25,7 @@ pub(super) struct Removal {
     group: GroupId,
     incarnation: Incarnation,
     /// The record that marks the replica as removed. `None` until it is appended.
-    gone: Option<RemovalRecord>,
+    record: Option<RemovalRecord>,
     /// The page files to delete.
     pages: Vec<u64>,
     /// True if the replica has diverged, so that its files are set aside instead of deleted.
@@ -41,6 +41,7 @@ struct RemovalRecord {
 }
 
 impl Engine {
+    /// Creates an empty replica that joins `group`. Does nothing if that is not possible now.
     pub(super) fn create_replica(
         &mut self,
         now: Time,
@@ -48,11 +49,15 @@ impl Engine {
         incarnation: Incarnation,
         effects: &mut Effects,
     ) {
-        let founds = self.config.bootstrap_incarnation() == Some(incarnation);
-        if !self.is_ours(group) || founds || incarnation == Incarnation::NONE {
+        // The bootstrap incarnation identifies the replicas that founded their groups. A new, empty
+        // replica must not be mistaken for one of them.
+        let is_reserved = self.config.bootstrap_incarnation() == Some(incarnation)
+            || incarnation == Incarnation::NONE;
+        if !self.is_ours(group) || is_reserved {
             return;
         }
 
+        // The group has a replica here already. If this request is a repetition, report it again.
         if let Some(at) = self.position_of(group) {
             if self.shards[at].raft().incarnation() == incarnation {
                 effects.notes.push(Note::ReplicaMade { group });
@@ -60,6 +65,7 @@ impl Engine {
             return;
         }
 
+        // An earlier replica of the group must be completely deleted first.
         let has_remains = self.is_being_removed(group) || self.is_damaged(group);
         if has_remains || !self.shared.wal.can_add_group(group) {
             return;
@@ -91,7 +97,13 @@ impl Engine {
             Some(at) if self.shards[at].raft().incarnation() == incarnation => {
                 let keeps_files = self.shards[at].replica.has_diverged();
                 let pages = Vec::new();
-                self.removals.push(Removal { group, incarnation, gone: None, pages, keeps_files });
+                self.removals.push(Removal {
+                    group,
+                    incarnation,
+                    record: None,
+                    pages,
+                    keeps_files,
+                });
             }
             Some(_) => {}
         }
@@ -101,8 +113,8 @@ impl Engine {
     pub(super) fn remove_damaged(&mut self, replica: DamagedReplica) {
         let DamagedReplica { group, incarnation, snapshot, pages, .. } = replica;
         let position = self.shared.wal.append(Record::Replica { group, replica: None });
-        let gone = Some(RemovalRecord { position, snapshot: Some(snapshot) });
-        self.removals.push(Removal { group, incarnation, gone, pages, keeps_files: false });
+        let record = Some(RemovalRecord { position, snapshot: Some(snapshot) });
+        self.removals.push(Removal { group, incarnation, record, pages, keeps_files: false });
     }
 
     /// Restores a conflict between a replica and a leader that an earlier run has stored.
@@ -163,25 +175,28 @@ impl Engine {
     /// Appends a removal record to the WAL for each replica that is being deleted. Skips replicas
     /// that are still writing a file.
     pub(super) fn log_removals(&mut self, now: Time, effects: &mut Effects) {
-        for removal in 0..self.removals.len() {
-            let Removal { group, incarnation, gone, .. } = self.removals[removal];
-            if gone.is_some() {
+        for number in 0..self.removals.len() {
+            let Removal { group, incarnation, record, .. } = self.removals[number];
+            let is_logged = record.is_some();
+            if is_logged {
                 continue;
             }
             let Some(at) = self.position_of(group) else { continue };
 
+            // Wait for the replica's files, but not for the pages of a snapshot that it installs.
             if !self.shards[at].replica.is_disk_idle() {
                 let step = &mut Step { now, shared: &mut self.shared, effects };
                 self.shards.touch(at).replica.give_up_install(step);
                 continue;
             }
 
+            // `Shard::end` appends the removal record, and returns the files to delete after it.
             let shard = self.shards.remove(at);
             assert_eq!(shard.raft().incarnation(), incarnation, "the replica is unchanged");
             let (snapshot, pages) = shard.end(&mut Step { now, shared: &mut self.shared, effects });
             let position = self.shared.wal.appended();
-            self.removals[removal].gone = Some(RemovalRecord { position, snapshot });
-            self.removals[removal].pages = pages;
+            self.removals[number].record = Some(RemovalRecord { position, snapshot });
+            self.removals[number].pages = pages;
 
             self.divide_queue_budget();
             self.forget_leader(group, self.config.node, effects);
@@ -192,10 +207,10 @@ impl Engine {
     pub(super) fn finish_removals(&mut self, effects: &mut Effects) {
         let synced = self.shared.wal.synced();
         let is_durable =
-            |removal: &mut Removal| removal.gone.is_some_and(|it| it.position <= synced);
+            |removal: &mut Removal| removal.record.is_some_and(|it| it.position <= synced);
 
         for removal in self.removals.extract_if(.., is_durable) {
-            let snapshot = removal.gone.and_then(|it| it.snapshot);
+            let snapshot = removal.record.and_then(|it| it.snapshot);
             let group = removal.group;
             let pages = removal.pages.iter().copied();
 

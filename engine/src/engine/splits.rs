@@ -45,7 +45,7 @@ impl Engine {
 
         self.with_shard(now, parent, effects, |it, _| it.replica.prepare_split(now, range));
 
-        let led = self.position_of(child).filter(|_| self.leads_group(child));
+        let led = self.led_position_of(child);
         if led.is_some_and(|at| self.shards[at].has_ended_split(range)) {
             let done = SplitDone { shard: range.shard, modulus: range.modulus };
             self.shared.envelopes.put(GroupId::META, SplitDone::KIND, |b| done.encode(b));
@@ -67,6 +67,7 @@ impl Engine {
         let group = GroupId(header.shard);
         let node = self.config.node;
         let Some(at) = self.position_of(group) else {
+            // The parent's offer creates the child's replica. Any other frame needs a replica.
             if header.kind == FeedOffer::KIND {
                 self.create_child(now, group, GroupId(FeedOffer::view(body)?.parent), effects);
             }

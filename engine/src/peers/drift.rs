@@ -56,6 +56,8 @@ impl Drift {
     /// nanoseconds. `round_trip` excludes `held`, the nanoseconds between the peer's receiving our
     /// timestamp and echoing it.
     pub fn sample(&mut self, now: Time, theirs: u64, round_trip: u64, held: u64) {
+        // Assume that the peer read its clock in the middle of the round trip. The error bound has
+        // 1 ns more, because the divisions round down.
         let error = (round_trip / 2).saturating_add(held / HELD_ERROR_DIVISOR).saturating_add(1);
         let lead = i128::from(theirs) - i128::from(now.0 - round_trip / 2);
         let sample = Sample { at: now, lead, error };

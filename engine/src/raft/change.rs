@@ -151,6 +151,8 @@ impl Raft {
         }
 
         let next = self.changed(change)?;
+
+        // A change without a majority of reachable voters could be neither committed nor undone.
         if self.heard(&next) < next.majority() {
             return Err(ChangeError::Silent);
         }
@@ -207,6 +209,7 @@ impl Raft {
         Ok(index)
     }
 
+    /// Returns the configuration after `change`, or the reason why the change is invalid.
     fn changed(&self, change: MemberChange) -> Result<Configuration, ChangeError> {
         let (MemberChange::AddLearner { node, incarnation }
         | MemberChange::Promote { node, incarnation }
@@ -216,6 +219,7 @@ impl Raft {
 
         match (change, listed) {
             (MemberChange::AddLearner { .. }, _) => {
+                // A node has at most one replica, so any incarnation on it is an obstacle.
                 if current.member(node).is_some() {
                     return Err(ChangeError::Known { node });
                 }

@@ -8,6 +8,15 @@ use crate::time::Duration;
 use wire::peer;
 use wire::random::Random;
 
+/// The value of the `pre` field in the messages of a pre-vote.
+const PRE_VOTE: u8 = 1;
+/// The value of the `pre` field in the messages of a real election.
+const REAL_VOTE: u8 = 0;
+/// The value of the `granted` field in a reply that grants the vote.
+const GRANTED: u8 = 1;
+/// The value of the `granted` field in a refusal.
+const REFUSED: u8 = 0;
+
 /// The initiator of an election: the leader, in a leadership transfer, or the candidate itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Asked {
@@ -24,7 +33,8 @@ impl Raft {
         assert!(self.may_campaign() || self.is_learner(), "only an electable replica campaigns");
         assert!(!self.is_leader(), "a leader does not campaign");
 
-        // The group may have been unable to serve since the election timer was last restarted.
+        // The group may have been unable to serve since the election timer was last restarted,
+        // which was `campaign_delay` before it expired.
         let silence = self.now.since(self.campaign_at) + self.campaign_delay();
         self.suspect_pause(self.now.saturating_sub(silence));
 
@@ -41,7 +51,7 @@ impl Raft {
             self.campaign(Asked::No, out);
             return;
         }
-        self.ask_for_votes(self.term.next(), 1, Asked::No, out);
+        self.ask_for_votes(self.term.next(), PRE_VOTE, Asked::No, out);
     }
 
     /// Starts an election without a pre-vote, because the leader gave up its lease to transfer
@@ -58,11 +68,11 @@ impl Raft {
         // durable.
         self.role = Role::Candidate(Candidate { tally: Tally::default() });
         out.events.push(Event::Campaign { term: self.term });
-        self.ask_for_votes(self.term, 0, asked, out);
+        self.ask_for_votes(self.term, REAL_VOTE, asked, out);
     }
 
     fn ask_for_votes(&self, term: Term, pre: u8, asked: Asked, out: &mut Output) {
-        let hold = if pre == 1 { Hold::Now } else { Hold::AfterSync };
+        let hold = if pre == PRE_VOTE { Hold::Now } else { Hold::AfterSync };
         let vote = peer::Vote {
             term: term.0,
             last_index: self.log.last_index().0,
@@ -77,6 +87,7 @@ impl Raft {
         }
     }
 
+    /// Grants, refuses or ignores a candidate's request for a vote or a pre-vote.
     pub(super) fn on_vote(&mut self, from: NodeId, m: &peer::Vote, out: &mut Output) {
         // `known` is `None` for a candidate outside this replica's configuration, which may still
         // get a vote. It may have been added while this replica lagged, and may be the only
@@ -106,35 +117,41 @@ impl Raft {
         // Ignore the request if a leader was active recently, because its read lease relies on this
         // node not voting. A request caused by a leadership transfer is exempt: that leader has
         // given up its lease for the rest of its term.
-        if m.transfer == 0 && self.is_sticky() {
+        let is_transfer = m.transfer != 0;
+        if !is_transfer && self.is_sticky() {
             return;
         }
 
-        if m.pre == 1 {
+        if m.pre == PRE_VOTE {
             self.on_pre_vote(from, m, out);
             return;
         }
 
-        let up_to_date = self.is_up_to_date(m);
+        let is_up_to_date = self.is_up_to_date(m);
         if term > self.term {
-            let vote = up_to_date.then_some(from);
+            // A higher term is adopted even if the candidate gets no vote.
+            let vote = is_up_to_date.then_some(from);
             self.become_follower(term, None);
             self.set_vote(term, vote, out);
-        } else if !(up_to_date && self.may_vote_for(from)) {
-            self.refuse_vote(from, 0, out);
+        } else if is_up_to_date && self.may_vote_for(from) {
+            // For a repeated request, the vote is stored already.
+            if self.vote.is_none() {
+                self.set_vote(term, Some(from), out);
+            }
+        } else {
+            self.refuse_vote(from, REAL_VOTE, out);
             return;
-        } else if self.vote.is_none() {
-            self.set_vote(term, Some(from), out);
         }
 
+        // This replica may have adopted a higher term above without voting.
         if !self.has_vote(from) {
-            self.refuse_vote(from, 0, out);
+            self.refuse_vote(from, REAL_VOTE, out);
             return;
         }
 
         // Restart the election timer, to give the candidate time to win.
         self.campaign_at = self.now + self.timeout;
-        let body = self.vote_reply(term, 0, 1);
+        let body = self.vote_reply(term, REAL_VOTE, GRANTED);
         out.send(from, Hold::AfterSync, Body::VoteReply(body));
     }
 
@@ -145,10 +162,10 @@ impl Raft {
         let up_to_date = self.is_up_to_date(m);
         let is_vote_free = term > self.term || self.may_vote_for(from);
         if up_to_date && is_vote_free {
-            let body = self.vote_reply(term, 1, 1);
+            let body = self.vote_reply(term, PRE_VOTE, GRANTED);
             out.send(from, Hold::Now, Body::VoteReply(body));
         } else {
-            self.refuse_vote(from, 1, out);
+            self.refuse_vote(from, PRE_VOTE, out);
         }
 
         if !up_to_date && self.must_campaign_as_learner(m) {
@@ -233,7 +250,7 @@ impl Raft {
     }
 
     fn refuse_vote(&self, to: NodeId, pre: u8, out: &mut Output) {
-        let body = self.vote_reply(self.term, pre, 0);
+        let body = self.vote_reply(self.term, pre, REFUSED);
         out.send(to, Hold::Now, Body::VoteReply(body));
     }
 
@@ -241,6 +258,7 @@ impl Raft {
         peer::VoteReply { term: term.0, incarnation: self.incarnation.0, pre, granted }
     }
 
+    /// Counts a granted vote or pre-vote, or learns a higher term from a refusal.
     pub(super) fn on_vote_reply(&mut self, from: NodeId, m: &peer::VoteReply, out: &mut Output) {
         // Count only the incarnation in the configuration. Otherwise one node could vote once per
         // incarnation.
@@ -248,22 +266,23 @@ impl Raft {
         let Some(slot) = self.configuration().slot_of(from, incarnation) else { return };
 
         let term = Term(m.term);
-        if m.granted == 0 {
+        if m.granted == REFUSED {
             if term > self.term {
                 self.adopt_term(term, out);
             }
             return;
         }
 
+        // Only a reply to the current round counts. A pre-vote asks about the next term.
         let majority = self.configuration().majority();
         match &mut self.role {
-            Role::PreCandidate(tally) if m.pre == 1 && term == self.term.next() => {
+            Role::PreCandidate(tally) if m.pre == PRE_VOTE && term == self.term.next() => {
                 tally.granted.insert(slot);
                 if tally.granted.count() >= majority {
                     self.campaign(Asked::No, out);
                 }
             }
-            Role::Candidate(candidate) if m.pre == 0 && term == self.term => {
+            Role::Candidate(candidate) if m.pre == REAL_VOTE && term == self.term => {
                 candidate.tally.granted.insert(slot);
                 self.count_votes(out);
             }

@@ -9,6 +9,8 @@ use crate::level::Level;
 use wire::peer;
 
 impl Raft {
+    /// Handles a leader's entries or heartbeat. The reply is noted in `Follower::due`, and the next
+    /// flush sends it.
     pub(super) fn on_append(&mut self, from: NodeId, m: &peer::Append<'_>, out: &mut Output) {
         if Term(m.term) < self.term {
             self.send_term(from, out);
@@ -44,9 +46,9 @@ impl Raft {
         }
 
         let appended = self.take_entries(m.entries, out);
-        let agreed = Index(m.prev_index + u64::from(m.count));
+        let last_in_message = Index(m.prev_index + u64::from(m.count));
         let follower = self.follower();
-        follower.agreed = follower.agreed.max(agreed);
+        follower.agreed = follower.agreed.max(last_in_message);
 
         // Heartbeats and duplicates are acknowledged immediately, and new entries once they are
         // durable.
@@ -88,8 +90,8 @@ impl Raft {
     }
 
     /// Becomes a follower of `from`, after a message shows that `from` leads the current term or a
-    /// higher one. Returns false if the term has another leader, which takes a node that has
-    /// forgotten its vote.
+    /// higher one. Returns false if the term has another leader, which can happen only if a node
+    /// has forgotten its vote. `stamp` is the message's timestamp, which the reply echoes.
     pub(super) fn follow_leader(
         &mut self,
         from: NodeId,
@@ -153,12 +155,15 @@ impl Raft {
     /// The log is truncated only at a conflicting entry. For example, a delayed message with
     /// entries 5 and 6 must not remove entry 7, which a later message has already delivered.
     fn take_entries(&mut self, mut run: &[u8], out: &mut Output) -> bool {
-        // Skip the entries that the log already has.
+        // Skip the entries that the log already has. A committed entry counts as present, even if
+        // it is no longer in memory.
         while !run.is_empty() {
             let e = entry::read_unchecked(run).expect("the run was verified");
             let index = e.header.index;
             let length = e.bytes.len();
-            if index > self.commit && self.log.term_at(index) != Some(e.header.term) {
+            let is_present = index <= self.commit || self.log.term_at(index) == Some(e.header.term);
+            if !is_present {
+                // If the log has a different entry at this index, remove it and all later ones.
                 if index <= self.log.last_index() {
                     self.truncate(index, out);
                 }
@@ -207,6 +212,8 @@ impl Raft {
         }
     }
 
+    /// Sends the leader the replies that are due: a rejection, an acknowledgement, and the progress
+    /// of a snapshot.
     pub(super) fn flush_follower(&mut self, out: &mut Output) {
         let durable = self.durability.durable();
         let hold = self.reply_hold();
@@ -214,7 +221,7 @@ impl Raft {
         let Some(leader) = follower.leader else { return };
         let due = core::mem::take(&mut follower.due);
 
-        let reply = peer::AppendReply {
+        let template = peer::AppendReply {
             term: self.term.0,
             index: 0,
             index_term: 0,
@@ -224,15 +231,16 @@ impl Raft {
         };
         if let Some((index, term)) = due.reject {
             let rejection =
-                peer::AppendReply { index: index.0, index_term: term.0, reject: 1, ..reply };
+                peer::AppendReply { index: index.0, index_term: term.0, reject: 1, ..template };
             out.send(leader, hold, Body::AppendReply(rejection));
         }
 
         if due.acknowledge {
+            // Acknowledge only entries that are both durable and known to match the leader's log.
             let index = durable.min(follower.agreed);
             follower.acknowledged = follower.acknowledged.max(index);
             assert!(index <= self.log.last_index(), "acknowledged entries are in the log");
-            let acknowledgement = peer::AppendReply { index: index.0, ..reply };
+            let acknowledgement = peer::AppendReply { index: index.0, ..template };
             out.send(leader, hold, Body::AppendReply(acknowledgement));
         }
 

@@ -143,6 +143,7 @@ impl Raft {
         self.append(kind, 0, self.clock.read(self.now), payload)
     }
 
+    /// Takes the leader's role after a won election, and appends the term's first entry.
     pub(super) fn become_leader(&mut self) {
         assert_eq!(self.vote, Some(self.node), "a leader voted for itself");
         assert!(self.durability.vote_is_durable(), "a leader's vote is durable");
@@ -191,6 +192,8 @@ impl Raft {
         next_beat(self.now, self.heartbeat)
     }
 
+    /// Handles a leader's timers: for its quorum, heartbeats, a leadership transfer, and stalled
+    /// snapshot transfers.
     pub(super) fn tick_leader(&mut self, out: &mut Output) {
         let now = self.now;
         let next_beat = self.next_beat();
@@ -215,9 +218,9 @@ impl Raft {
             leader.transfer = None;
         }
 
-        let total = leader.offer.map_or(0, |o| o.total);
+        let snapshot_bytes = leader.offer.map_or(0, |offer| offer.total);
         for follower in &mut leader.followers {
-            follower.retry_snapshot(now, self.election_timeout_max, total);
+            follower.retry_snapshot(now, self.election_timeout_max, snapshot_bytes);
         }
     }
 
@@ -229,6 +232,7 @@ impl Raft {
         leader.transfer.map_or(at, |t| at.min(t.until))
     }
 
+    /// Updates a follower's progress from its acknowledgement or rejection.
     pub(super) fn on_append_reply(
         &mut self,
         from: NodeId,
@@ -266,16 +270,20 @@ impl Raft {
             return;
         }
 
-        // Even a rejection that changes nothing else confirms the leadership.
+        // A rejection changes no progress if it answers an outdated message, or if the follower is
+        // getting a snapshot anyway. It still confirms the leadership.
         let is_stale = Time(m.sent_at) < follower.floor;
         if is_stale || matches!(follower.state, ProgressState::Snapshot(_)) {
             self.confirm();
             return;
         }
 
-        // The messages in flight will be rejected too, and must not restart the probing.
+        // The messages in flight will be rejected too, and must not restart the probing. So move
+        // the floor just past the newest timestamp that was sent.
         follower.floor = stamp + Duration::from_nanos(1);
 
+        // Find the last index at which the logs can still match. A rejection below `promised`
+        // proves that the follower has lost entries that it had acknowledged.
         let agreed = self.log.last_with_term_at_most(index, Term(m.index_term));
         if index < follower.promised {
             self.on_reverted(from, agreed.unwrap_or(index), out);
@@ -339,29 +347,37 @@ impl Raft {
         self.applied = index;
 
         // Trimming causes CPU cache misses, so wait until it frees a worthwhile amount.
-        let held = self.log.bytes_after(self.log.first_index().prev());
-        if held <= (self.limits.log_kept + self.limits.log_kept / LOG_SLACK_DIVISOR) as u64 {
+        let held_bytes = self.log.bytes_after(self.log.first_index().prev());
+        let slack_bytes = self.limits.log_kept / LOG_SLACK_DIVISOR;
+        if held_bytes <= (self.limits.log_kept + slack_bytes) as u64 {
             return;
         }
 
+        // Keep the newest `log_kept` bytes, and all entries that are not yet applied or not yet
+        // handed to the WAL. Each step below can only keep more.
         let emitted = self.durability.emitted();
-        let mut upto = self.log.kept_from(self.limits.log_kept).min(index).min(emitted);
+        let mut drop_to = self.log.kept_from(self.limits.log_kept).min(index).min(emitted);
 
-        // A long log keeps a tail, unless the tail has only small requests.
+        // A long log keeps a tail, which is limited in bytes and in entries, unless the tail has
+        // only small requests.
         let before_tail = Index(index.0.saturating_sub(TAIL_ENTRIES_MAX));
-        if let Some(tail) = self.limits.log_tail.filter(|_| self.log.has_large_after(before_tail)) {
-            upto = upto.min(self.log.kept_from(tail).max(before_tail));
+        if let Some(tail_bytes) = self.limits.log_tail
+            && self.log.has_large_after(before_tail)
+        {
+            drop_to = drop_to.min(self.log.kept_from(tail_bytes).max(before_tail));
         }
 
         // Lagging followers and a shard split each pin the log, up to a limit of their own.
-        if held <= self.limits.log_pinned as u64 {
-            upto = upto.min(self.pinned_from());
+        if held_bytes <= self.limits.log_pinned as u64 {
+            drop_to = drop_to.min(self.pinned_from());
         }
-        if let Some(pinned) = self.pinned.filter(|_| held <= LOG_FORKED_BYTES_MAX as u64) {
-            upto = upto.min(pinned);
+        if let Some(pinned_by_split) = self.pinned
+            && held_bytes <= LOG_FORKED_BYTES_MAX as u64
+        {
+            drop_to = drop_to.min(pinned_by_split);
         }
 
-        self.log.drop_to(upto);
+        self.log.drop_to(drop_to);
     }
 
     /// Returns the index after which the log must stay in memory, so that responsive followers can

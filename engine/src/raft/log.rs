@@ -360,17 +360,18 @@ impl Log {
         while !entries.is_empty() {
             let mut next = entry::read_unchecked(entries).expect("the entries were verified");
             self.make_room(next.bytes.len());
-            let number = self.chunk_last();
+            let chunk_number = self.chunk_last();
             let chunk = self.chunks.back().expect("room was made");
             let start = chunk.bytes.len();
             let room = chunk.limit - start;
 
+            // Index the entries at the offsets that they will have after the copy below.
             let mut taken = 0;
             loop {
                 assert_eq!(next.header.index, self.last.index.next(), "the log has no gap");
                 assert!(next.header.term >= self.last.term, "terms never fall");
                 let length = next.bytes.len();
-                self.index_entry(number, start + taken, &next.header, next.payload, length);
+                self.index_entry(chunk_number, start + taken, &next.header, next.payload, length);
                 taken += length;
 
                 if taken == entries.len() {
@@ -414,16 +415,18 @@ impl Log {
             return;
         }
 
-        let mark = self.mark(upto);
+        // The entry at `upto` becomes the base. Change `base` last, because entries are found by
+        // their distance from it.
+        let new_base = self.mark(upto);
         self.base_end = self.end(upto);
         self.places.drain(..=self.slot(upto));
-        self.base = mark;
+        self.base = new_base;
         self.configurations.drop_to(upto);
 
-        // Recycle the chunks before the one with the first remaining entry.
-        let live = self.places.front().map(|p| p.chunk);
-        while !self.chunks.is_empty() && live != Some(self.chunk_first) {
-            if live.is_none() && self.chunks.len() == 1 {
+        // Recycle the chunks before the one with the first remaining entry, if an entry remains.
+        let first_needed = self.places.front().map(|place| place.chunk);
+        while !self.chunks.is_empty() && first_needed != Some(self.chunk_first) {
+            if first_needed.is_none() && self.chunks.len() == 1 {
                 // No entry is left in the last chunk, so reuse it in place.
                 self.chunks[0].bytes.clear();
                 break;

@@ -381,18 +381,19 @@ impl Raft {
         let PersistentState { vote, commit, applied, snapshot, .. } = restored;
         let log = restored_log(restored, config.initial_members);
         let configuration = log.configuration();
-        let unknown = *configuration == Configuration::UNKNOWN;
-        assert!(!unknown || snapshot == Index::ZERO, "a snapshot names the members");
-        let is_sole_voter = configuration.voters().all(|m| m.node == config.node) && !unknown;
+        let knows_members = *configuration != Configuration::UNKNOWN;
+        assert!(knows_members || snapshot == Index::ZERO, "a snapshot names the members");
+        let is_sole_voter = knows_members && configuration.voters().all(|m| m.node == config.node);
 
         // If a log entry has a later term than the stored one, the stored vote does not apply to
         // that term.
         let term = restored_term.max(log.last_term());
-        let vote = vote.filter(|_| term == restored_term);
+        let vote = if term == restored_term { vote } else { None };
 
         let last = log.last_index();
         let stickiness = stickiness(config.election_timeout_min, configuration);
-        let silence = if may_vote_at_once(term, last) { Duration::ZERO } else { stickiness };
+        let sticky_for = if may_vote_at_once(term, last) { Duration::ZERO } else { stickiness };
+        // A stickiness period above this node's own setting delays its campaign by the difference.
         let campaign_delay = timeout + (stickiness - config.election_timeout_min);
 
         Raft {
@@ -415,11 +416,11 @@ impl Raft {
             snapshot,
             durability: Durability::new(last),
             role: Role::Follower(Follower::new(None, commit)),
-            sticky_until: now + silence,
+            sticky_until: now + sticky_for,
             timeout,
-            // Even a sole voter waits for `silence` before it campaigns. The previous leader may
+            // Even a sole voter waits for `sticky_for` before it campaigns. The previous leader may
             // have just removed itself from the group, and may still serve reads under its lease.
-            campaign_at: now + if is_sole_voter { silence } else { campaign_delay },
+            campaign_at: now + if is_sole_voter { sticky_for } else { campaign_delay },
             installing: None,
             pinned: None,
             may_have_lost: false,
@@ -469,25 +470,32 @@ impl Raft {
     pub fn on_tick(&mut self, now: Time, out: &mut Output) {
         self.advance(now);
 
-        match &self.role {
-            Role::Leader(_) => self.tick_leader(out),
-            _ if now < self.campaigns_at() => {}
-            _ if !self.may_campaign() => {
-                self.campaign_at = now + self.timeout;
-                match &mut self.role {
-                    Role::Follower(follower) => follower.leader = None,
-                    // This is a learner whose campaign (see `must_campaign_as_learner`) has timed
-                    // out. A learner does not retry by itself, so become a follower again.
-                    _ => self.become_follower(self.term, None),
-                }
-            }
-            // A replica must not become leader while it installs a snapshot.
-            _ if self.installing.is_some() => self.campaign_at = now + self.timeout,
-            _ => self.start_pre_vote(out),
+        if self.is_leader() {
+            self.tick_leader(out);
+        } else if now >= self.campaigns_at() {
+            self.on_election_timeout(now, out);
         }
 
         self.report_leader(out);
         self.check();
+    }
+
+    /// Starts a pre-vote. If this replica cannot become leader now, only restarts the timer.
+    fn on_election_timeout(&mut self, now: Time, out: &mut Output) {
+        if !self.may_campaign() {
+            self.campaign_at = now + self.timeout;
+            match &mut self.role {
+                Role::Follower(follower) => follower.leader = None,
+                // This is a learner whose campaign (see `must_campaign_as_learner`) has timed out.
+                // A learner does not retry by itself, so become a follower again.
+                _ => self.become_follower(self.term, None),
+            }
+        } else if self.installing.is_some() {
+            // A replica must not become leader while it installs a snapshot.
+            self.campaign_at = now + self.timeout;
+        } else {
+            self.start_pre_vote(out);
+        }
     }
 
     /// The time by which [`Raft::on_tick`] must be called.

@@ -172,11 +172,12 @@ impl QuietLeader {
             return true;
         }
 
-        // Find the newest timestamp that a majority has echoed.
+        // Find the newest timestamp that a majority has echoed. With the leader's own vote, that
+        // takes `needed` followers.
         let mut echoes = [0; VOTERS_MAX];
         let voters = self.followers.iter().filter(|it| it.counts);
-        for (echo, follower) in echoes.iter_mut().zip(voters) {
-            *echo = follower.echoed;
+        for (echo, voter) in echoes.iter_mut().zip(voters) {
+            *echo = voter.echoed;
         }
         echoes.sort_unstable_by_key(|echo| Reverse(*echo));
         assert!(self.needed > 0, "a sole voter gets no voter's reply");
@@ -234,6 +235,8 @@ impl Raft {
         })
     }
 
+    /// Returns the stand-in for a leader that has nothing to do but send heartbeats, and `None` for
+    /// any other leader.
     fn quiet_leader(&self, leader: &Leader, log: End) -> Option<QuietLeader> {
         let is_idle = self.is_voter()
             && leader.opened <= log.index
@@ -257,6 +260,9 @@ impl Raft {
             echoed: follower.echoed.map_or(0, |at| at.0),
             heard_at: None,
         });
+
+        // The leader is part of each majority. A sole voter needs no follower, and so never loses
+        // its quorum.
         let needed = self.configuration().majority() - 1;
         Some(QuietLeader {
             log,

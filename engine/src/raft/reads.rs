@@ -161,8 +161,10 @@ impl Raft {
             return;
         }
 
-        // A leader that is a voter confirms every timestamp itself.
-        let own = self.is_voter().then_some(Some(Time::MAX));
+        // A leader that is a voter confirms every timestamp itself. One that is no voter adds no
+        // echo to those of its followers.
+        let echo_of_everything = Some(Time::MAX);
+        let own = self.is_voter().then_some(echo_of_everything);
         let Role::Leader(leader) = &mut self.role else { return };
 
         let voters = leader.followers.iter().filter(|f| f.counts());
@@ -173,7 +175,7 @@ impl Raft {
         // Only a follower that has the stickiness entry counts towards the lease.
         let voters = leader.followers.iter().filter(|f| f.counts());
         let agreed = leader.agreed;
-        let echoes = voters.map(|f| f.echoed.filter(|_| f.matched >= agreed)).chain(own);
+        let echoes = voters.map(|f| if f.matched >= agreed { f.echoed } else { None }).chain(own);
         leader.leased = leader.leased.max(self.log.configuration().majority_reaches(echoes));
         assert!(leader.leased <= leader.confirmed, "a lease implies confirmation");
     }

@@ -24,6 +24,8 @@ struct Round<'a> {
 }
 
 impl Raft {
+    /// Hands the new entries to the WAL, sends each follower what it needs, and asks the caller for
+    /// a snapshot if a follower waits for one.
     pub(super) fn flush_leader(&mut self, out: &mut Output) {
         self.emit_entries(out);
 
@@ -40,31 +42,31 @@ impl Raft {
             limits: self.limits,
         };
 
-        let mut wanted = None;
+        // This becomes the first follower that needs a snapshot which does not exist yet.
+        let mut snapshot_wanted_by = None;
         for follower in &mut leader.followers {
             round.send(follower, out);
 
             // A snapshot costs CPU and memory, so none is created for an unresponsive follower.
-            if matches!(follower.state, ProgressState::Snapshot(_))
-                && follower.is_heard(now, timeout)
-            {
-                let offered = round.offer.is_some_and(|o| round.continues(o.index));
-                if !offered {
-                    wanted = wanted.or(Some(follower.node));
+            let needs_snapshot = matches!(follower.state, ProgressState::Snapshot(_));
+            if needs_snapshot && follower.is_heard(now, timeout) {
+                if round.usable_offer().is_none() {
+                    snapshot_wanted_by.get_or_insert(follower.node);
                 }
 
-                let begun = round.pieces(follower, now, out);
-                if begun == Begun::Now {
+                let has_begun = round.begin_snapshot(follower, now);
+                round.send_pieces(follower, out);
+                if has_begun {
                     out.events.push(Event::SnapshotSent { to: follower.node });
                 }
             }
         }
 
         // A request for a snapshot is repeated only after a timeout.
-        let asked = leader.asked_at.is_some_and(|at| now.since(at) < timeout);
-        if wanted.is_some() && !asked {
+        let has_just_asked = leader.asked_at.is_some_and(|at| now.since(at) < timeout);
+        if snapshot_wanted_by.is_some() && !has_just_asked {
             leader.asked_at = Some(now);
-            out.snapshot_wanted = wanted;
+            out.snapshot_wanted = snapshot_wanted_by;
         }
 
         self.send_timeout_now(out);
@@ -90,23 +92,21 @@ impl Raft {
     }
 }
 
-/// Indicates whether a snapshot transfer has just started or was already in progress.
-#[derive(PartialEq, Eq)]
-enum Begun {
-    Now,
-    Before,
-}
-
 impl Round<'_> {
+    /// Sends a follower the probe, entries or heartbeat that its state calls for.
     fn send(&self, follower: &mut Progress, out: &mut Output) {
-        let gone = self.log.term_at(follower.next.prev()).is_none();
-        if gone && !matches!(follower.state, ProgressState::Snapshot(_)) {
+        // An append names the term of the entry before it. If that entry is no longer in memory,
+        // only a snapshot can bring the follower up to date.
+        let is_prev_gone = self.log.term_at(follower.next.prev()).is_none();
+        if is_prev_gone && !matches!(follower.state, ProgressState::Snapshot(_)) {
             follower.state = ProgressState::Snapshot(Sending::Wanted);
             self.heartbeat(follower, out);
             return;
         }
 
         match follower.state {
+            // Repeat the entry at which the logs seem to match, so that the follower can compare
+            // it. If that entry is no longer in memory, the next arm sends an empty probe.
             ProgressState::Probe(Due::NowWithEntry) if follower.next > self.log.first_index() => {
                 follower.state = ProgressState::Probe(Due::Later);
                 let last = follower.next.prev();
@@ -116,13 +116,13 @@ impl Round<'_> {
             ProgressState::Probe(due) => {
                 if self.beat || due != Due::Later {
                     follower.state = ProgressState::Probe(Due::Later);
-                    self.append(follower, follower.next.prev(), out);
+                    self.empty_append(follower, out);
                 }
             }
             ProgressState::Replicate => {
                 self.entries(follower, out);
                 if self.beat {
-                    self.append(follower, follower.next.prev(), out);
+                    self.empty_append(follower, out);
                 }
             }
             ProgressState::Snapshot(_) => {
@@ -157,6 +157,12 @@ impl Round<'_> {
         self.range(follower, prev_index, prev_term, last, out);
     }
 
+    /// Sends an append without entries, which the follower rejects unless it has the entry before
+    /// `follower.next`.
+    fn empty_append(&self, follower: &Progress, out: &mut Output) {
+        self.append(follower, follower.next.prev(), out);
+    }
+
     /// Sends a heartbeat: an empty append whose previous index is zero, so that it matches any
     /// follower's log.
     fn heartbeat(&self, follower: &Progress, out: &mut Output) {
@@ -182,32 +188,35 @@ impl Round<'_> {
         out.send(to.node, Hold::Now, Body::Append(range));
     }
 
-    /// True if all log entries after `index` are still in memory, so that replication can continue
-    /// from a snapshot at that index.
-    fn continues(&self, index: Index) -> bool {
-        index >= self.log.first_index().prev()
+    /// The offered snapshot, if all log entries after it are still in memory, so that replication
+    /// can continue from it.
+    fn usable_offer(&self) -> Option<Offer> {
+        self.offer.filter(|offer| offer.index >= self.log.first_index().prev())
     }
 
-    /// Sends the next pieces of the snapshot, up to the limit on bytes in flight.
-    fn pieces(&self, follower: &mut Progress, now: Time, out: &mut Output) -> Begun {
-        let Some(offer) = self.offer else { return Begun::Before };
-
-        let mut begun = Begun::Before;
-        if follower.state == ProgressState::Snapshot(Sending::Wanted) {
-            if !self.continues(offer.index) {
-                return begun;
-            }
-
-            begun = Begun::Now;
-            let begin = Sending::Pieces { index: offer.index, received: 0, sent: 0, moved_at: now };
-            follower.state = ProgressState::Snapshot(begin);
-            follower.floor = self.stamp;
+    /// Starts the transfer to a follower that waits for a snapshot, if a usable one is offered.
+    /// Returns true if it has started one.
+    fn begin_snapshot(&self, follower: &mut Progress, now: Time) -> bool {
+        if follower.state != ProgressState::Snapshot(Sending::Wanted) {
+            return false;
         }
+        let Some(offer) = self.usable_offer() else { return false };
 
+        let sending = Sending::Pieces { index: offer.index, received: 0, sent: 0, moved_at: now };
+        follower.state = ProgressState::Snapshot(sending);
+        follower.floor = self.stamp;
+        true
+    }
+
+    /// Sends the next pieces of a snapshot transfer that has begun, up to the limit on bytes in
+    /// flight.
+    fn send_pieces(&self, follower: &mut Progress, out: &mut Output) {
+        let Some(offer) = self.offer else { return };
         let ProgressState::Snapshot(Sending::Pieces { received, sent, .. }) = &mut follower.state
         else {
-            return begun;
+            return;
         };
+
         while *sent < offer.total
             && sent.saturating_sub(*received) < self.limits.pieces_in_flight as u64
         {
@@ -226,6 +235,5 @@ impl Round<'_> {
             *sent += length;
             assert!(*sent <= offer.total, "a snapshot's last piece ends it");
         }
-        begun
     }
 }

@@ -100,6 +100,7 @@ impl Raft {
         }
     }
 
+    /// Advances or rewinds a snapshot transfer to the offset that the follower reports.
     pub(super) fn on_snapshot_reply(
         &mut self,
         from: NodeId,
@@ -144,6 +145,7 @@ impl Raft {
         }
     }
 
+    /// Handles a piece of the leader's snapshot, and passes it to the caller if it is the next one.
     pub(super) fn on_snapshot(&mut self, from: NodeId, m: &peer::Snapshot<'_>, out: &mut Output) {
         if Term(m.term) < self.term {
             self.send_term(from, out);
@@ -159,7 +161,8 @@ impl Raft {
             return;
         }
 
-        // No piece is accepted while a snapshot is being installed.
+        // No piece is accepted while a snapshot is being installed. A piece of that snapshot is
+        // answered with "all received", and any other one like a heartbeat.
         let index = Index(m.index);
         let term = Term(m.index_term);
         if let Some(installing) = self.installing {
@@ -185,7 +188,8 @@ impl Raft {
 
         let now = self.now;
         let Some(install) = self.follower().take_piece(now, m) else { return };
-        if install.offset + m.bytes.len() as u64 == install.total {
+        let is_last_piece = install.offset + m.bytes.len() as u64 == install.total;
+        if is_last_piece {
             self.installing = Some((index, term));
         }
         if !m.bytes.is_empty() {
@@ -255,7 +259,8 @@ impl Follower {
         let index = Index(m.index);
         let term = Term(m.index_term);
         let length = m.bytes.len() as u64;
-        if m.total == 0 || m.offset.checked_add(length).is_none_or(|end| end > m.total) {
+        let is_within_total = m.offset.checked_add(length).is_some_and(|end| end <= m.total);
+        if m.total == 0 || !is_within_total {
             return None;
         }
 
@@ -267,6 +272,7 @@ impl Follower {
         };
         receiving.at = now;
 
+        // A piece that is out of order is answered too, so that the leader learns where to resume.
         let is_next = m.offset == receiving.received && length > 0;
         if is_next {
             receiving.received += length;

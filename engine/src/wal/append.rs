@@ -9,6 +9,8 @@ use super::{Flight, GroupRow, PENDING, Record, Wal, Write, batch};
 use crate::entry;
 use crate::ids::{GroupId, Index, Position};
 
+/// Adds a record to the pending batch and applies it to its group's row. Returns the position that
+/// must be synced for the record to be durable.
 pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
     let (header, body) = lay_out(record);
     let at = match wal.groups.find(header.group) {
@@ -16,22 +18,26 @@ pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
         None => admit(wal, &header),
     };
 
+    // A snapshot that is no newer than the recorded one needs no record.
     let row = wal.groups.rows[at];
     if header.kind == RecordKind::Snapshot && Index(header.first) <= row.snapshot_index {
         return wal.appended();
     }
 
-    let most = match header.kind {
+    let batch_bytes_max = match header.kind {
         RecordKind::Carry => wal.room.carry,
         _ => wal.room.all,
     };
     let batch_bytes = wal.pending.len() + RECORD_HEADER_BYTES + body.len();
-    assert!(batch_bytes <= most, "the caller has checked for room");
+    assert!(batch_bytes <= batch_bytes_max, "the caller has checked for room");
 
     if let Err(what) = wal.groups.apply(at, &header, PENDING) {
         panic!("a record of group {} contradicts the WAL: {what}", header.group);
     }
 
+    // `touched` lists the groups whose entries get their segment when the batch is sealed.
+    // `freeing` makes `seal` look for segments to free, and `reclaims` lets it write the batch even
+    // to an almost full WAL.
     match header.kind {
         RecordKind::Entries | RecordKind::Carry => {
             assert!(opens_with(body, header.group, Index(header.first)), "entries are verbatim");
@@ -91,6 +97,7 @@ fn opens_with(entries: &[u8], group: GroupId, index: Index) -> bool {
     entry::read_unchecked(entries).is_ok_and(|e| e.header.group == group && e.header.index == index)
 }
 
+/// Splits a record into its stored header and its body. `push` fills in the header's length.
 fn lay_out(record: Record<'_>) -> (RecordHeader, &[u8]) {
     match record {
         Record::Entries { group, first, last, last_term, commit, bytes } => {
@@ -125,26 +132,32 @@ fn push(wal: &mut Wal, header: &RecordHeader, body: &[u8]) {
     wal.records += 1;
 }
 
+/// Completes the pending batch, places it in a segment, and returns the write to carry out. Returns
+/// `None` if there is nothing to write, or the batch must wait for the previous write or for space.
 pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
-    if wal.in_flight.is_some() || (wal.records == 0 && !wal.mark) {
+    let has_nothing_to_write = wal.records == 0 && !wal.mark;
+    if wal.in_flight.is_some() || has_nothing_to_write {
         return None;
     }
 
     // `free` and `open` may add records, so note first whether the batch has any of its own.
-    let marked = wal.records == 0;
+    let is_only_mark = wal.records == 0;
     free(wal);
+
+    // The last of the reserved space is only for batches that help to free a segment.
     if wal.segments.is_in_last_reserve() && !wal.reclaims {
         return None;
     }
 
-    let stays = wal.segments.fits(wal.pending.len()) && !wal.segments.should_leave();
-    if !stays {
+    let stays_in_segment = wal.segments.fits(wal.pending.len()) && !wal.segments.should_leave();
+    if !stays_in_segment {
         let is_open = open(wal);
         if !is_open {
             return None;
         }
     }
 
+    // Pad the batch to whole pages, and fill in its header.
     let current = *wal.segments.live.back().expect("a segment is open");
     let length = wal.pending.len();
     let padded = pages(length) * PAGE_BYTES;
@@ -169,15 +182,18 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     let position = wal.next;
     assert!(position > wal.synced, "positions only grow");
     start_flight(wal, current.number);
-    wal.marked = marked;
-    if !marked || offset == 0 {
+    wal.marked = is_only_mark;
+
+    // Recovery must find this batch, unless it is empty and opens no segment.
+    let opens_segment = offset == 0;
+    if !is_only_mark || opens_segment {
         wal.needed = position;
     }
 
     // Opening a segment raises the high-water mark, so that recovery detects the loss of that
     // segment.
     let is_requested = core::mem::take(&mut wal.raises_high_water);
-    let high_water_mark = if is_requested || offset == 0 {
+    let high_water_mark = if is_requested || opens_segment {
         wal.high_water = wal.needed;
         Some(HighWaterMark { position: wal.needed, ..wal.high_water_mark() })
     } else {
@@ -263,19 +279,21 @@ fn open(wal: &mut Wal) -> bool {
     wal.freeing = true;
 
     // Shift the pending records, to make room for the checkpoint before them.
-    let groups = wal.base.len();
-    let bytes = record::checkpoint_bytes(groups);
-    let length = wal.pending.len();
-    wal.pending.resize(length + bytes, 0);
-    let behind = BATCH_HEADER_BYTES + bytes;
-    wal.pending.copy_within(BATCH_HEADER_BYTES..length, behind);
+    let checkpoint_bytes = record::checkpoint_bytes(wal.base.len());
+    let checkpoint_end = BATCH_HEADER_BYTES + checkpoint_bytes;
+    let old_length = wal.pending.len();
+    wal.pending.resize(old_length + checkpoint_bytes, 0);
+    wal.pending.copy_within(BATCH_HEADER_BYTES..old_length, checkpoint_end);
 
+    // The checkpoint has a header, and a row with each group's state before this batch.
+    let rows_bytes = checkpoint_bytes - RECORD_HEADER_BYTES;
     let header = RecordHeader {
-        length: u32::try_from(bytes - RECORD_HEADER_BYTES).expect("an engine keeps few groups"),
+        length: u32::try_from(rows_bytes).expect("an engine keeps few groups"),
         first: wal.base_first_live,
         ..RecordHeader::new(RecordKind::Checkpoint, GroupId(0))
     };
-    let (head, rows) = wal.pending[BATCH_HEADER_BYTES..behind].split_at_mut(RECORD_HEADER_BYTES);
+    let checkpoint = &mut wal.pending[BATCH_HEADER_BYTES..checkpoint_end];
+    let (head, rows) = checkpoint.split_at_mut(RECORD_HEADER_BYTES);
     head.copy_from_slice(&header.to_bytes());
 
     for (at, to) in rows.chunks_exact_mut(record::ROW_BYTES).enumerate() {

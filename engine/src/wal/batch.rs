@@ -140,21 +140,22 @@ pub(super) fn seal_verified(batch: &mut [u8], header: &BatchHeader) {
     put_header(batch, header);
     let (content, padding) = batch.split_at(header.length as usize);
 
-    // `sum` covers the bytes before `summed`. Entries are added by way of their own checksums.
+    // `sum` covers the bytes before the offset `summed_to`. Entries are added by way of their own
+    // checksums, and all bytes between them are read.
     let mut sum = 0;
-    let mut summed = AT_MAGIC;
+    let mut summed_to = AT_MAGIC;
     let mut at = BATCH_HEADER_BYTES;
     while let Some((record, body, _)) = record::split(&content[at..]) {
         let body_at = at + record::RECORD_HEADER_BYTES;
         at = body_at + body.len();
         if record.kind == record::RecordKind::Entries {
-            sum = wire::crc::append(sum, &content[summed..body_at]);
+            sum = wire::crc::append(sum, &content[summed_to..body_at]);
             sum = crate::entry::append_sum(sum, body);
-            summed = at;
+            summed_to = at;
         }
     }
 
-    sum = wire::crc::append(sum, &content[summed..]);
+    sum = wire::crc::append(sum, &content[summed_to..]);
     sum = wire::crc::append_zeros(sum, padding);
     put_u32_at(batch, AT_CHECKSUM, sum);
 }
@@ -217,8 +218,10 @@ pub fn read(segment: &[u8], offset: usize) -> Result<Batch<'_>, BatchError> {
     if version != VERSION {
         return Err(BatchError::Newer { got: version });
     }
-    let counted = [header.segment, header.number.0, header.durable_below.0];
-    if header.page as usize != offset / PAGE_BYTES || counted.iter().any(|it| *it > COUNTED_MAX) {
+
+    let is_at_its_page = header.page as usize == offset / PAGE_BYTES;
+    let counters = [header.segment, header.number.0, header.durable_below.0];
+    if !is_at_its_page || counters.iter().any(|it| *it > COUNTED_MAX) {
         return Err(BatchError::Misplaced);
     }
 

@@ -134,13 +134,15 @@ impl<T: Copy + PartialEq> Groups<T> {
                 check(record.term >= row.term, "the term goes back")?;
                 let has_voted = record.term == row.term && row.vote.is_some();
                 check(!has_voted || record.vote() == row.vote, "a vote changes within its term")?;
-                check(last <= row.last, "an entry beyond the log is committed")?;
 
+                // In a vote record, `last` is a commit index, or zero if the record stores none.
+                check(last <= row.last, "an entry beyond the log is committed")?;
                 row.commit = row.commit.max(last);
                 row.term = record.term;
                 row.vote = record.vote();
             }
             RecordKind::Snapshot => {
+                // In a snapshot record, `first` is the last index that the snapshot includes.
                 check(first > row.snapshot_index, "the snapshot goes back")?;
 
                 spans.release(first);

@@ -19,6 +19,9 @@ use wire::random::Random;
 /// cannot know its number. The random gap makes a reuse very unlikely.
 pub(super) const GAP_MAX: u64 = 1 << 32;
 
+/// The number of a new WAL's first segment.
+const FIRST_SEGMENT: u64 = 1;
+
 /// A segment whose first batch is intact.
 #[derive(Clone, Copy)]
 pub(super) struct Head<'a> {
@@ -37,6 +40,7 @@ impl Head<'_> {
     }
 }
 
+/// Rebuilds a WAL from its segment files, and passes each group's state and entries to `visit`.
 pub(super) fn recover(
     config: WalConfig,
     seed: u64,
@@ -53,6 +57,8 @@ pub(super) fn recover(
         replayed.replay(at, head)?;
     }
 
+    // A WAL without a live segment is new, and draws its id. Finish the checks for lost batches
+    // before `visit` sees anything.
     let id = match live.last() {
         Some(head) => head.batch.header.wal,
         None => rng.draw(),
@@ -64,14 +70,17 @@ pub(super) fn recover(
     let slots = place_slots(&config, segments, &live, &replayed);
     let groups = replayed.groups_by_segment(&live);
     let room = Room::new(config.segment_bytes, groups.ids.len());
-    let first_live = live.first().map_or(1, Head::number);
+    let first_live = live.first().map_or(FIRST_SEGMENT, Head::number);
 
-    // A build without a high-water mark leaves "closed" in place, and writes on.
+    // The "closed" flag counts only if no group's record follows it. An older build without a
+    // high-water mark leaves the flag in place, and keeps writing.
     let was_closed =
         high_water_mark.is_some_and(|it| it.is_closed && replayed.last_of_groups <= it.position);
 
     let commits = groups.rows.iter().map(|row| row.commit);
     let stored_commits = groups.ids.iter().copied().zip(commits).collect();
+
+    // A step of 2 or more skips at least one batch number, which a torn batch may have used.
     let gap = 2 + rng.draw() % GAP_MAX;
 
     let mut wal = Wal {
@@ -117,6 +126,7 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, WalError
         match batch::read(bytes, 0) {
             Ok(batch) => heads.push(Head { slot, bytes, batch }),
             Err(BatchError::Newer { got }) => return Err(newer(got)),
+            // The file is unused, torn or damaged. Later checks find out if it is needed.
             Err(_) => {}
         }
     }
@@ -179,6 +189,7 @@ fn follows<'a>(bytes: &'a [u8], batch: &Batch<'a>) -> Result<Option<Batch<'a>>, 
         return Ok(None);
     }
 
+    // Files are reused, so the next page may still have a batch from an earlier use of this file.
     let same_use = |claim: &batch::BatchHeader| {
         claim.seed == batch.header.seed
             && claim.wal == batch.header.wal
@@ -220,6 +231,7 @@ fn find_torn(
 
     let mut torn = Vec::new();
     for (slot, bytes) in segments.iter().copied() {
+        // Scan the pages that replay has not read: the rest of a live segment, or a whole file.
         let end = live.iter().position(|h| h.slot == slot).map_or(0, |at| replayed.ends[at]);
         for page in (end..bytes.len()).step_by(PAGE_BYTES) {
             let Some(claim) = batch::claim(bytes, page) else { continue };
@@ -243,7 +255,9 @@ fn find_torn(
                 continue;
             }
 
-            if end == 0 && replayed.lacks(&claim) {
+            // Replay should have reached this intact batch, so the WAL is damaged.
+            let is_file_unread = end == 0;
+            if is_file_unread && replayed.lacks(&claim) {
                 let what = "the segment's first batch is unreadable, but later batches were synced";
                 return Err(WalError::Damaged { slot, offset: 0, what });
             }
@@ -276,6 +290,7 @@ fn check_high_water_mark(
     Ok(())
 }
 
+/// Sorts the segment files into those in use and the free ones, and finds where writing continues.
 fn place_slots(
     config: &WalConfig,
     segments: &[(u32, &[u8])],
@@ -298,6 +313,7 @@ fn place_slots(
     slots.end = replayed.ends.last().map_or(0, |end| *end as u64);
     assert!(slots.live.back().is_none_or(|last| slots.end <= last.bytes), "the end is in range");
 
+    // A free file is ready for use only if it has the configured size.
     let is_live = |slot: u32| live.iter().any(|head| head.slot == slot);
     for (slot, bytes) in segments.iter().filter(|(slot, _)| !is_live(*slot)) {
         if bytes.len() as u64 == config.segment_bytes {
@@ -307,8 +323,8 @@ fn place_slots(
         }
     }
 
-    // The last run may have had a higher limit, and so have used this one's reserve. Freeing a
-    // segment needs room for a batch.
+    // The last run may have had a higher limit on segments, and so have used up this run's reserve.
+    // Allow one more segment then, because freeing a segment needs room for a batch.
     if slots.is_in_last_reserve() {
         slots.max = count(slots.live.len()) + 1;
     }

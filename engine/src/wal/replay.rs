@@ -54,6 +54,7 @@ impl Replayed {
         }
     }
 
+    /// Replays the batches of one segment. `segment` is its index among the live ones.
     pub fn replay(&mut self, segment: usize, head: &Head<'_>) -> Result<(), WalError> {
         assert!(self.ends.len() == segment, "segments are replayed in their order");
 
@@ -118,6 +119,7 @@ impl Replayed {
         self.last < claim.number && claim.number.0 <= COUNTED_MAX
     }
 
+    /// Applies a batch's records, and checks that they match the batch's header.
     fn replay_batch(
         &mut self,
         segment: usize,
@@ -125,10 +127,12 @@ impl Replayed {
         batch: &Batch<'_>,
     ) -> Result<(), WalError> {
         let mut at = batch.offset + BATCH_HEADER_BYTES;
-        let mut taken = 0;
+        let mut records_read = 0;
         for (header, body) in batch.records() {
-            let opens = batch.offset == 0 && taken == 0;
-            if opens != (header.kind == RecordKind::Checkpoint) {
+            // A segment's first record is a checkpoint, and no other record is.
+            let opens_segment = batch.offset == 0 && records_read == 0;
+            let is_checkpoint = header.kind == RecordKind::Checkpoint;
+            if opens_segment != is_checkpoint {
                 return Err(head.damaged(batch.offset, "a checkpoint is out of its place"));
             }
 
@@ -136,6 +140,7 @@ impl Replayed {
             let place = Extent::At { segment, offset, length: body.len() };
             let applied = match header.kind {
                 RecordKind::Checkpoint => self.checkpoint(segment == 0, body),
+                // `find_live` has already left out the segments that this record frees.
                 RecordKind::Free => Ok(()),
                 _ => {
                     self.last_of_groups = batch.header.number;
@@ -145,12 +150,12 @@ impl Replayed {
             applied.map_err(|what| head.damaged(at, what))?;
 
             at = offset + body.len();
-            taken += 1;
+            records_read += 1;
         }
 
         let is_whole = at == batch.offset + batch.header.length as usize;
-        let lacks_checkpoint = batch.offset == 0 && taken == 0;
-        if !is_whole || taken != batch.header.records || lacks_checkpoint {
+        let lacks_checkpoint = batch.offset == 0 && records_read == 0;
+        if !is_whole || records_read != batch.header.records || lacks_checkpoint {
             return Err(head.damaged(batch.offset, "a batch holds no well-formed records"));
         }
         Ok(())
@@ -178,13 +183,13 @@ impl Replayed {
             return Err("a checkpoint is no table of rows");
         }
 
-        let mut before = None;
+        let mut previous_group = None;
         for (group, row) in record::rows(body) {
             let at = self.admit(group).ok_or("a checkpoint is of an unknown group")?;
-            if before >= Some(group) {
+            if previous_group.is_some_and(|previous| previous >= group) {
                 return Err("a checkpoint names its groups out of order");
             }
-            before = Some(group);
+            previous_group = Some(group);
 
             if row.last < row.snapshot_index || row.commit > row.last || row.last.0 > COUNTED_MAX {
                 return Err("a checkpoint contradicts itself");
@@ -193,6 +198,7 @@ impl Replayed {
             let known = &mut self.groups.rows[at];
             if oldest {
                 *known = row;
+                // The entries that the oldest checkpoint counts were in earlier, freed segments.
                 if row.first() <= row.last {
                     self.groups.spans[at].push(row.first(), row.last, Extent::Freed);
                 }
@@ -274,12 +280,17 @@ fn visit_entries(
     last: Index,
     visit: &mut dyn FnMut(Replay<'_>),
 ) -> Result<(), WalError> {
-    let mut before: Option<Index> = None;
+    let mut previous: Option<Index> = None;
     loop {
         let entry = entry::read(&head.bytes[at..end])
             .map_err(|_| head.damaged(at, "an entry of a whole batch is unreadable"))?;
         let index = entry.header.index;
-        let in_order = before.map_or(index <= first, |b| index == b.next());
+
+        // The record must begin no later than `first`, and continue without a gap.
+        let in_order = match previous {
+            None => index <= first,
+            Some(previous) => index == previous.next(),
+        };
         if entry.header.group != group || !in_order {
             return Err(head.damaged(at, "an entry is out of its place"));
         }
@@ -292,7 +303,7 @@ fn visit_entries(
             return Ok(());
         }
 
-        before = Some(index);
+        previous = Some(index);
         at += entry.bytes.len();
     }
 }

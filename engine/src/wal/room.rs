@@ -84,6 +84,7 @@ impl Room {
         (checkpoint_bytes(groups) + RECORD_HEADER_BYTES) as u64 <= segment_bytes / 4
     }
 
+    /// The limits for a WAL with segments of `segment_bytes` and `groups` Raft groups.
     pub fn new(segment_bytes: u64, groups: usize) -> Room {
         assert!(segment_bytes.is_multiple_of(PAGE_BYTES as u64), "a segment is whole pages");
         assert!(segment_bytes >= SEGMENT_BYTES_MIN, "a segment holds a few batches");
@@ -97,9 +98,12 @@ impl Room {
 
         let batch = WAL_BATCH_BYTES_MAX.min(segment);
         let all = batch - overhead;
-        let urgent = URGENT_BYTES_MAX.min(all / 8);
-        let own = all - urgent;
-        let carry = own - INTERNAL_BYTES_MAX.min(all / 16);
+
+        // With small segments, the two reserves shrink to 1/8 and 1/16 of the batch.
+        let urgent_reserve = URGENT_BYTES_MAX.min(all / 8);
+        let internal_reserve = INTERNAL_BYTES_MAX.min(all / 16);
+        let own = all - urgent_reserve;
+        let carry = own - internal_reserve;
 
         let room = Room { entries: batch / 2, carry, own, all };
         assert!(BATCH_HEADER_BYTES < room.entries, "a batch holds more than its header");

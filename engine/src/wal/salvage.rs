@@ -46,6 +46,7 @@ pub(super) fn salvage(
     let mut groups = BTreeMap::from_iter(snapshots.keys().map(|it| (*it, Remains::default())));
     let mut last = Position::ZERO;
     for batch in intact_batches(segments) {
+        // A hole precedes this batch if its header says that one after `last` was synced.
         let follows_hole = batch.header.durable_below.0 > last.0 + 1;
         if follows_hole {
             for remains in groups.values_mut() {
@@ -67,6 +68,7 @@ pub(super) fn salvage(
         }
     }
 
+    // The entries that were copied out of the WAL only fill in those that it lacks.
     for entry in logs.iter().flat_map(|bytes| entries_of(bytes)) {
         let remains = groups.entry(entry.header.group).or_default();
         remains.entries.entry(entry.header.index).or_insert(entry);
@@ -117,13 +119,14 @@ impl<'a> Remains<'a> {
         self.commit = self.commit.max(row.commit);
     }
 
+    /// Applies one of the group's records. Unlike recovery, it expects earlier ones to be missing.
     fn on_record(&mut self, header: &RecordHeader, body: &'a [u8]) {
         match header.kind {
             RecordKind::Replica => {
                 *self = Remains { replica: header.incarnation(), ..Remains::default() };
             }
-            // This record only repeats a vote, and its commit index may be that of entries in a
-            // hole.
+            // A vote record with `last` set only repeats the vote, in order to store a commit
+            // index. Ignore that index, because it may be that of entries in a hole.
             RecordKind::Vote if header.last > 0 => {}
             RecordKind::Vote => {
                 // The term after the last entry's begins only here, so no other leader has replaced

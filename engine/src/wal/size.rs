@@ -75,30 +75,36 @@ impl Wal {
     /// Sets the limit on segments, and the length at which snapshots start. Returns true if the
     /// limit has changed.
     pub fn fit(&mut self, Sizing { usual, ceiling, state_bytes, spare_bytes }: Sizing) -> bool {
-        let size = self.segments.bytes();
-        let number = |segments: u64| count(segments.min(u16::MAX.into()) as usize);
+        let segment_bytes = self.segments.bytes();
+        let capped = |segments: u64| count(segments.min(u16::MAX.into()) as usize);
         // Add the current segment, which a snapshot does not free.
-        let covering = |bytes: u64| number(bytes.div_ceil(size) + 1);
+        let segments_for = |bytes: u64| capped(bytes.div_ceil(segment_bytes) + 1);
 
-        // `log` is the number of full segments at which snapshots should start.
-        let mut log = u32::MAX;
+        // `log_target` is the number of full segments at which snapshots should start. Without a
+        // ceiling, the size does not follow the state, and only the limit determines that number.
+        let mut log_target = u32::MAX;
         let mut wanted = usual;
         if let Some(ceiling) = ceiling {
-            let within_usual = covering(LOG_PER_STATE * state_bytes).min(reclaim_above(usual));
-            log = within_usual.max(covering(state_bytes));
+            // The log grows beyond what the usual limit allows only to become as large as the
+            // state.
+            let within_usual = segments_for(LOG_PER_STATE * state_bytes).min(reclaim_above(usual));
+            log_target = within_usual.max(segments_for(state_bytes));
 
             // This is the inverse of `reclaim_above`.
-            let needed = (4 * log).div_ceil(3) + SEGMENTS_RESERVED;
+            let needed = (4 * log_target).div_ceil(3) + SEGMENTS_RESERVED;
             wanted = needed.min(ceiling).max(usual);
         }
 
+        // The limit must cover the segments in use, and fit the disk.
         let least = self.segments_min();
-        let affordable =
-            spare_bytes.map_or(least, |spare| number((self.bytes_min() + spare) / size));
+        let affordable = match spare_bytes {
+            Some(spare) => capped((self.bytes_min() + spare) / segment_bytes),
+            None => least,
+        };
         let max = wanted.clamp(least, affordable);
 
         let has_changed = self.segments_max != max;
-        self.reclaim_above = log.min(reclaim_above(max));
+        self.reclaim_above = log_target.min(reclaim_above(max));
         self.segments.max = max;
         self.segments_max = max;
         has_changed

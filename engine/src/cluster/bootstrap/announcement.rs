@@ -47,12 +47,17 @@ impl Bootstrap {
             members.cluster() == cluster && members.bootstrap_shards() == announcement.shards
         };
         let is_consistent = members.as_ref().is_none_or(agrees);
-        let Some(rows) = read_initial_members(announcement).filter(|_| is_consistent) else {
-            let text = String::from("a malformed announcement of a cluster was ignored");
-            self.act(BootstrapAction::Warn(text));
-            return;
+        let rows = match read_initial_members(announcement) {
+            Some(rows) if is_consistent => rows,
+            _ => {
+                let text = String::from("a malformed announcement of a cluster was ignored");
+                self.act(BootstrapAction::Warn(text));
+                return;
+            }
         };
 
+        // Find the incarnation that the cluster lists for this node. Without a member list, the
+        // members are still the initial ones.
         let listed = match &members {
             Some(members) => members.node(self.record.node).map(|it| it.incarnation),
             None => rows.iter().find(|(node, _)| *node == self.record.node).map(|(_, it)| *it),
@@ -62,16 +67,18 @@ impl Bootstrap {
             return;
         }
 
-        let engines = match members.as_ref().filter(|it| it.level().rules().scaling) {
-            Some(members) => {
+        let own_engines = match &members {
+            // From `Level::SCALING` on, each node chooses its own engine count. Unless the operator
+            // has set it, the node runs no more engines than there are shards.
+            Some(members) if members.level().rules().scaling => {
                 self.config.engines_asked.unwrap_or(self.engines_own.min(members.layout().count()))
             }
-            None if engines == self.record.engines => engines,
+            _ if engines == self.record.engines => engines,
             // The cluster requires equal engine counts, and this node's differs. That happens if
             // the node adopted the cluster's count, was added, and then restarted with its own
             // count before it had joined. Ignore the announcement for now. The node adopts the
             // cluster's count again when it next queries its peers.
-            None => return,
+            _ => return,
         };
 
         let initial_members = match self.with_addresses(rows, members.as_ref()) {
@@ -86,7 +93,7 @@ impl Bootstrap {
 
         let mut record = NodeRecord {
             cluster,
-            engines,
+            engines: own_engines,
             shards: announcement.shards,
             cache_bytes_max: announcement.cache_bytes_max,
             initial_members,

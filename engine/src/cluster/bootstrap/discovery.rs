@@ -100,6 +100,8 @@ impl Bootstrap {
         }
     }
 
+    /// Founds the cluster if a round's answers allow it. Otherwise reports what is in the way, and
+    /// schedules the next round.
     pub(super) fn end_round(&mut self, now: Time, answers: Vec<(NodeId, PeerAnswer)>) {
         let mut findings = Findings::default();
         for (node, answer) in answers {
@@ -112,6 +114,7 @@ impl Bootstrap {
             return;
         }
 
+        // Track for how long the engine counts have differed without interruption.
         if findings.has_mismatch {
             self.discovery.mismatch_since.get_or_insert(now);
         } else {
@@ -136,6 +139,8 @@ impl Bootstrap {
         self.discovery.called_at.is_some_and(is_recent)
     }
 
+    /// Adds a peer's answer to `findings`: an existing cluster, an empty peer, or an obstacle to
+    /// founding. It may also make this node adopt the peer's engine count.
     fn read_answer(&mut self, node: NodeId, answer: PeerAnswer, findings: &mut Findings) {
         let address = self.config.peers[&node].clone();
         let obstacle = match answer {
@@ -156,9 +161,11 @@ impl Bootstrap {
                     return;
                 }
 
-                let is_lowest = self.config.peers.keys().next() == Some(&node);
-                let decides = is_lowest || cluster != ClusterId::NONE;
-                self.reconcile_engines(node, hello.engines, decides, findings)
+                // The engine counts differ. The peer's count prevails if the peer has the lowest
+                // id, or already belongs to a cluster.
+                let has_lowest_id = self.config.peers.keys().next() == Some(&node);
+                let peer_decides = has_lowest_id || cluster != ClusterId::NONE;
+                self.reconcile_engines(node, hello.engines, peer_decides, findings)
             }
             PeerAnswer::Refused { code, text, engines } => {
                 if code == Code::WrongCluster.number() {

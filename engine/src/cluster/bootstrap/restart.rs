@@ -70,13 +70,13 @@ impl Bootstrap {
     /// misconfigured, cannot stop a member from starting.
     fn check_foreign_peers(&self, reports: Vec<PeerReport>) -> Result<(), BootstrapError> {
         let is_member = self.record.members().node(self.record.node).is_some();
-        let mut same = usize::from(is_member);
+        let mut in_own_cluster = usize::from(is_member);
         let mut foreign_peers: Vec<String> = Vec::new();
         for (node, answer, _) in reports {
             match answer {
                 PeerAnswer::Hello(hello) => match ClusterId(hello.cluster) {
                     ClusterId::NONE => {}
-                    cluster if cluster == self.record.cluster => same += 1,
+                    cluster if cluster == self.record.cluster => in_own_cluster += 1,
                     other => foreign_peers.push(format!("node {node} belongs to cluster {other}")),
                 },
                 PeerAnswer::Refused { code, text, .. } if code == Code::WrongCluster.number() => {
@@ -86,10 +86,12 @@ impl Bootstrap {
             }
         }
 
-        match (foreign_peers.len() > same, is_member) {
-            (false, _) => Ok(()),
-            (true, false) => Err(BootstrapError::Removed),
-            (true, true) => Err(BootstrapError::OtherCluster { why: foreign_peers.swap_remove(0) }),
+        if foreign_peers.len() <= in_own_cluster {
+            return Ok(());
         }
+        if !is_member {
+            return Err(BootstrapError::Removed);
+        }
+        Err(BootstrapError::OtherCluster { why: foreign_peers.swap_remove(0) })
     }
 }

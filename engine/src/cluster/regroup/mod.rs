@@ -76,6 +76,7 @@ pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
     };
     assert!(wanted > 0, "a node has at least one engine");
 
+    // Each engine needs a shard, but a node may keep the engines that it already has.
     let members = record.members();
     let level = members.level();
     let shards = members.layout().count();
@@ -85,6 +86,8 @@ pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
         return Decision { record: None, limit };
     }
 
+    // Below `Level::SCALING`, all nodes need the same count. A node without a saved member list
+    // has not learnt the cluster's level yet.
     if !level.rules().scaling {
         let limit = if record.nodes.is_empty() { Limit::Bootstrap } else { Limit::Level(level) };
         return Decision { record: None, limit: Some(limit) };

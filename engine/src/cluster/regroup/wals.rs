@@ -113,6 +113,8 @@ pub fn rewrite_wals(
         let is_empty = recovered.map_err(unreadable)?.is_fresh();
         copied?;
 
+        // An initial member's WAL is empty only if its data is lost, or if it has yet to create its
+        // Raft groups. The new WALs, which are never empty, would hide either case.
         if is_empty && record.is_initial_member() && may_found_groups(record, engine) {
             return Err(RegroupError::Empty { engine });
         }
@@ -183,10 +185,12 @@ impl Writer {
         }
     }
 
+    /// Copies one item of an old WAL into this one.
     fn copy(&mut self, replay: Replay<'_>, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let record = match replay {
             Replay::Entry(entry) => return self.copy_entry(entry, write),
             Replay::Commit { commit, .. } => {
+                // The commit index has no record of its own, and is written with the entries.
                 self.commit = commit;
                 return Ok(());
             }
@@ -209,6 +213,7 @@ impl Writer {
         Ok(())
     }
 
+    /// Adds an entry to the current run, which becomes one record. A full run is appended first.
     fn copy_entry(&mut self, entry: Entry<'_>, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let group = entry.header.group;
         let index = entry.header.index;

@@ -14,26 +14,31 @@ use wire::queues::{Connection, Holding, Row};
 const CONNECTIONS_MAX: usize = 64;
 /// The most locks and queues that are listed for one connection.
 const HOLDINGS_MAX: usize = 16;
+/// The cursor in the reply that ends a listing.
+const CURSOR_FINISHED: u64 = 0;
 
 impl Engine {
+    /// Replies with one page of this engine's client connections.
     pub(super) fn on_client_list(
         &mut self,
         caller: Caller,
         list: ClientList,
         effects: &mut Effects,
     ) {
+        // The client asks the leader of every shard. To list each connection once, an engine gives
+        // an empty page for all but the first shard that it leads.
         let led = self.shards.iter().filter(|shard| shard.raft().is_leader());
         let first_led = led.filter_map(|shard| shard.group().shard()).min();
 
         let mut rows = Vec::new();
-        let mut cursor = 0;
+        let mut cursor = CURSOR_FINISHED;
         if first_led == Some(list.shard) {
             let rights = &self.shared.conns.tenant_of(caller.conn).rights;
             let mut listed = self.shared.conns.listed_from(list.cursor);
             for connection in listed.by_ref().take(CONNECTIONS_MAX) {
                 self.write_connection(&connection, rights, &mut rows);
             }
-            cursor = listed.next().map_or(0, |it| it.index);
+            cursor = listed.next().map_or(CURSOR_FINISHED, |it| it.index);
         }
 
         let has_room = self.check_reply_room(caller, rows.len(), effects);
@@ -43,26 +48,25 @@ impl Engine {
         }
     }
 
+    /// Appends a connection's row. It names the locks and queues that the connection's session
+    /// holds in the shards that this engine leads, as far as `rights` allow the caller to see them.
     fn write_connection(&self, connection: &Listed<'_>, rights: &Rights, rows: &mut Vec<u8>) {
         let led = self
             .shards
             .iter()
             .filter(|shard| shard.raft().is_leader() && shard.group().shard().is_some());
-        let holdings = led.flat_map(|shard| {
-            let machine = shard.state().machine();
-            connection
-                .session
-                .into_iter()
-                .flat_map(move |session| machine.holdings_of(session, HOLDINGS_MAX))
-        });
         let is_visible = |holding: &Holding<'_>| {
             let rule = if holding.is_lock { LOCK_LISTED } else { QUEUE_VISIBLE };
             rights.allows(rule, holding.name)
         };
 
         let mut encoded = Vec::new();
-        for holding in holdings.filter(is_visible).take(HOLDINGS_MAX) {
-            holding.write(&mut encoded);
+        if let Some(session) = connection.session {
+            let holdings =
+                led.flat_map(|shard| shard.state().machine().holdings_of(session, HOLDINGS_MAX));
+            for holding in holdings.filter(is_visible).take(HOLDINGS_MAX) {
+                holding.write(&mut encoded);
+            }
         }
 
         let row = Connection {

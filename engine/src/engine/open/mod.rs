@@ -83,14 +83,14 @@ pub(crate) struct Placements<'a> {
 impl Placements<'_> {
     /// A group's placement at bootstrap, if this `incarnation` of its replica has existed since
     /// then.
-    fn founded(
+    fn founding_placement(
         &self,
         config: &EngineConfig,
         group: GroupId,
         incarnation: Incarnation,
     ) -> Option<&Replicas> {
         let is_initial = config.bootstrap_incarnation() == Some(incarnation);
-        self.initial.get(group.0 as usize).filter(|_| is_initial)
+        if is_initial { self.initial.get(group.0 as usize) } else { None }
     }
 }
 
@@ -114,17 +114,18 @@ pub(crate) fn open(
         groups: groups.clone(),
     };
 
-    let machine = machine_config(config.cluster, config.cache_bytes_max, config.secret);
-    let empty = |group, incarnation| {
-        let members = initial_configuration(config, places.founded(config, group, incarnation));
-        let state = State::new(group, &machine, bootstrap_entries(config));
+    let machine_config = machine_config(config.cluster, config.cache_bytes_max, config.secret);
+    let empty_replica = |group, incarnation| {
+        let founding_placement = places.founding_placement(config, group, incarnation);
+        let members = initial_configuration(config, founding_placement);
+        let state = State::new(group, &machine_config, bootstrap_entries(config));
         Recovered::empty(group, incarnation, members, state)
     };
 
     let mut replayer = Replayer {
         config,
-        machine,
-        empty: &empty,
+        machine_config,
+        empty_replica: &empty_replica,
         snapshot: disk.snapshot,
         page_files: disk.page_files,
         replicas: Vec::new(),
@@ -162,13 +163,15 @@ pub(crate) fn open(
         && salvage.is_none()
         && let Some(incarnation) = config.initial_member_incarnation()
     {
-        let here = |group: &GroupId| places.initial[group.0 as usize].nodes.contains(&config.node);
-        for group in groups.into_iter().filter(here) {
+        let is_placed_here =
+            |group: &GroupId| places.initial[group.0 as usize].nodes.contains(&config.node);
+        for group in groups.into_iter().filter(is_placed_here) {
             wal.append(Record::Replica { group, replica: Some(incarnation) });
-            recovered.push(empty(group, incarnation));
+            recovered.push(empty_replica(group, incarnation));
         }
     }
 
+    // A replica whose snapshot is missing or damaged gets no shard.
     let damaged = recovered.extract_if(.., |it| it.is_damaged);
     let damaged = damaged.map(|it| damaged_replica(&it, disk.pages)).collect();
     let shards = recovered.into_iter().map(|it| shard(config, places, &wal, it, now, disk.pages));
@@ -192,27 +195,30 @@ fn shard(
     files: &[PageFile],
 ) -> Shard {
     let Recovered { group, incarnation, restored, snapshot, state, pages, .. } = recovered;
-    let machine = machine_config(config.cluster, config.cache_bytes_max, config.secret);
 
-    let at = group.0 as usize;
-    let founds = places.founded(config, group, incarnation);
-    let raft = raft_config(config, founds, wal, group, incarnation);
-    let mut raft = Raft::new(raft, restored, now);
+    let founding_placement = places.founding_placement(config, group, incarnation);
+    let raft_config = raft_config(config, founding_placement, wal, group, incarnation);
+    let mut raft = Raft::new(raft_config, restored, now);
+
+    // Without an orderly stop, recovery may have taken a damaged last batch for a torn write.
     if !wal.was_closed() && !wal.is_fresh() {
         raft.suspect_loss();
     }
 
-    let placement_drivers =
-        placement_drivers(config, wanted_for(places.wanted, config.shards, at), group);
-    let parent = parent_of(group, config.shards).filter(|_| !raft.is_member());
-    let mut shard = Shard::new(config.node, raft, placement_drivers, state, machine, snapshot);
-    let files = files.iter().filter(|it| it.group == group);
-    shard.replica.open_pages(now, pages, files.map(|it| (it.page, it.bytes)));
+    let wanted = wanted_for(places.wanted, config.shards, group.0 as usize);
+    let drivers = placement_drivers(config, wanted, group);
+    let machine_config = machine_config(config.cluster, config.cache_bytes_max, config.secret);
+    let mut shard = Shard::new(config.node, raft, drivers, state, machine_config, snapshot);
 
-    // `parent` is set if a split created this group and the replica is not yet a member of it. The
-    // replica then copies the start of its log from the parent shard's replica on this node. It may
-    // do so even if it was created by a `Join` from the group's leader, and not by the split.
-    if let Some(parent) = parent {
+    let own_files = files.iter().filter(|it| it.group == group);
+    shard.replica.open_pages(now, pages, own_files.map(|it| (it.page, it.bytes)));
+
+    // If a split created this group and the replica is not yet a member of it, the replica copies
+    // the start of its log from the parent shard's replica on this node. It may do so even if it
+    // was created by a `Join` from the group's leader, and not by the split.
+    if let Some(parent) = parent_of(group, config.shards)
+        && !shard.raft().is_member()
+    {
         shard.replica.begin_forming(parent);
     }
     shard
@@ -227,14 +233,14 @@ pub(crate) fn joining(
     incarnation: Incarnation,
     now: Time,
 ) -> Shard {
-    let machine = machine_config(config.cluster, config.cache_bytes_max, config.secret);
-    let state = State::new(group, &machine, bootstrap_entries(config));
-    let raft = raft_config(config, None, wal, group, incarnation);
-    let raft = Raft::new(raft, PersistentState::default(), now);
+    let machine_config = machine_config(config.cluster, config.cache_bytes_max, config.secret);
+    let state = State::new(group, &machine_config, bootstrap_entries(config));
+    let raft_config = raft_config(config, None, wal, group, incarnation);
+    let raft = Raft::new(raft_config, PersistentState::default(), now);
 
-    let placement_drivers = placement_drivers(config, wanted, group);
-    let nothing = (Index::ZERO, Term::ZERO);
-    Shard::new(config.node, raft, placement_drivers, state, machine, nothing)
+    let drivers = placement_drivers(config, wanted, group);
+    let no_snapshot = (Index::ZERO, Term::ZERO);
+    Shard::new(config.node, raft, drivers, state, machine_config, no_snapshot)
 }
 
 fn placement_drivers(config: &EngineConfig, wanted: &Replicas, group: GroupId) -> (Balance, Moves) {
@@ -252,10 +258,13 @@ pub fn machine_config(
     machine::MachineConfig { cluster, cache_bytes_max, secret }
 }
 
-/// The members of a group before its first entry. Only a replica that `founds` the group knows
-/// them.
-fn initial_configuration(config: &EngineConfig, founds: Option<&Replicas>) -> Configuration {
-    founds.map_or(Configuration::UNKNOWN, |replicas| {
+/// The members of a group before its first entry. Only a replica that founded the group knows them,
+/// and has a `founding_placement`.
+fn initial_configuration(
+    config: &EngineConfig,
+    founding_placement: Option<&Replicas>,
+) -> Configuration {
+    founding_placement.map_or(Configuration::UNKNOWN, |replicas| {
         let voters = config.initial_members.iter().filter(|m| replicas.nodes.contains(&m.node));
         Configuration::of_voters(voters.map(|m| (m.node, m.incarnation)))
     })
@@ -263,17 +272,17 @@ fn initial_configuration(config: &EngineConfig, founds: Option<&Replicas>) -> Co
 
 fn raft_config(
     config: &EngineConfig,
-    founds: Option<&Replicas>,
+    founding_placement: Option<&Replicas>,
     wal: &Wal,
     group: GroupId,
     incarnation: Incarnation,
 ) -> RaftConfig {
-    let preferred = founds.is_some_and(|replicas| replicas.preferred == config.node);
+    let preferred = founding_placement.is_some_and(|replicas| replicas.preferred == config.node);
     RaftConfig {
         group,
         node: config.node,
         incarnation,
-        initial_members: initial_configuration(config, founds),
+        initial_members: initial_configuration(config, founding_placement),
         election_timeout_min: config.election_timeout_min,
         election_timeout_max: config.election_timeout_max,
         heartbeat: config.heartbeat,

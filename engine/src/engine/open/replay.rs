@@ -68,9 +68,9 @@ impl Recovered {
 /// The consumer of a WAL's contents.
 pub(super) struct Replayer<'a, 'd> {
     pub config: &'a EngineConfig,
-    pub machine: MachineConfig,
+    pub machine_config: MachineConfig,
     /// Creates a replica without entries.
-    pub empty: &'a dyn Fn(GroupId, Incarnation) -> Recovered,
+    pub empty_replica: &'a dyn Fn(GroupId, Incarnation) -> Recovered,
     pub snapshot: &'a mut ReadSnapshot<'d>,
     pub page_files: Option<&'d mut dyn PageFiles>,
     /// The replicas so far. The WAL reports one after the other, so only the last one is
@@ -86,12 +86,14 @@ impl Replayer<'_, '_> {
     /// Handles the WAL's next item.
     pub fn take(&mut self, replay: Replay<'_>) -> Result<(), OpenError> {
         let group = replay.group();
-        if let Replay::Replica { replica, .. } = replay {
-            let used = self.replicas.last().map_or(0, |it| it.pages.memory_bytes());
-            self.pages_bytes = self.pages_bytes.saturating_sub(used);
-            self.replicas.push((self.empty)(group, replica));
+        if let Replay::Replica { replica: incarnation, .. } = replay {
+            // The previous replica is now complete, and its pages leave less memory for this one.
+            let used_bytes = self.replicas.last().map_or(0, |it| it.pages.memory_bytes());
+            self.pages_bytes = self.pages_bytes.saturating_sub(used_bytes);
+            self.replicas.push((self.empty_replica)(group, incarnation));
         }
 
+        // Each item belongs to the replica that began last.
         let contradiction = |error| OpenError::Contradiction { group, error };
         let replica = self.replicas.last_mut().filter(|it| it.group == group);
         let replica = replica.ok_or(RestoreError::NoReplica).map_err(contradiction)?;
@@ -102,7 +104,7 @@ impl Replayer<'_, '_> {
                 replica.restored.on_vote(term, vote).map_err(contradiction)?;
             }
             Replay::Snapshot { index, term, .. } => {
-                replica.load((index, term), &self.machine, self.snapshot)?;
+                replica.load((index, term), &self.machine_config, self.snapshot)?;
                 self.level = self.level.max(replica.state.level());
             }
             Replay::Commit { commit, .. } => replica.restored.on_commit(commit),
@@ -111,7 +113,8 @@ impl Replayer<'_, '_> {
                     self.level = self.level.max(Level::decode(payload).unwrap_or_default());
                 }
 
-                // This entry cannot be applied. Read on only to report the highest level.
+                // No entry can be applied at an unsupported level, or without the snapshot before
+                // it. Read on only so that `finish` can report the highest level.
                 if self.level > self.config.level_max || replica.is_damaged {
                     return Ok(());
                 }
@@ -122,6 +125,7 @@ impl Replayer<'_, '_> {
                     replica.state.apply(header.index, header.time, kind, payload, &mut Vec::new());
                     replica.restored.on_applied(header.index);
 
+                    // Keep the message bodies in memory within what is left of the budget.
                     let files = self.page_files.as_deref_mut();
                     replica.pages.update(group, &mut replica.state, self.pages_bytes, files);
                 }

@@ -1,7 +1,7 @@
 //! Computes what a change to the cluster would cost each node, from the findings of a
 //! [survey](super::survey).
 
-use super::lending::{cache_share, shards_by_node};
+use super::lending::{announced_memory, cache_share, shards_by_node};
 use super::survey::Findings;
 use crate::budget::node::state_max;
 use crate::budget::{CACHE, RESOURCES, SHARE_OF_CACHE};
@@ -77,21 +77,24 @@ impl Engine {
     /// The cost of going from the placement and settings of `before` to those of `after`.
     pub(super) fn change_cost(&self, findings: &Findings, before: &Meta, after: &Meta) -> Cost {
         let mut cost = findings.gaps(after);
-        let was_full = self.full_names(findings, before);
-        let is_full = self.full_names(findings, after);
-        cost.warnings.extend(is_full.difference(&was_full).take(WARNINGS_MAX).cloned());
 
-        let had = shards_by_node(before);
-        for (node, shards) in shards_by_node(after) {
-            let had = had.get(&node).map_or(&[][..], Vec::as_slice);
-            let old = findings.size_of(had);
-            let new = findings.size_of(&shards);
+        // Warn of the queues and namespaces that only this change would fill.
+        let full_before = self.full_names(findings, before);
+        let full_after = self.full_names(findings, after);
+        cost.warnings.extend(full_after.difference(&full_before).take(WARNINGS_MAX).cloned());
 
-            let cache = cache_share(after, &shards);
-            if cache > cache_share(before, had) && cost.warnings.len() < WARNINGS_MAX {
+        let placement_before = shards_by_node(before);
+        for (node, new_shards) in shards_by_node(after) {
+            let old_shards = placement_before.get(&node).map_or(&[][..], Vec::as_slice);
+            let old = findings.size_of(old_shards);
+            let new = findings.size_of(&new_shards);
+
+            let cache = cache_share(after, &new_shards);
+            if cache > cache_share(before, old_shards) && cost.warnings.len() < WARNINGS_MAX {
                 cost.warnings.extend(outgrown_disk(after, node, cache));
             }
 
+            // A cost is listed only for a node that answered the survey, and whose data grows.
             let Some(free) = findings.nodes.get(&node) else { continue };
             let grows = new.memory > old.memory || new.disk > old.disk;
             if !grows {
@@ -100,14 +103,16 @@ impl Engine {
 
             // The new replicas must fit both the free memory and the node's limit on state.
             let configured = cache.saturating_add(self.room_of(node).queue_memory_bytes);
-            let memory = after.profile(node).map(|it| it.memory_bytes).filter(|it| *it > 0);
-            let for_state =
-                memory.map_or(u64::MAX, |it| state_max(it, configured).saturating_sub(old.memory));
+            let mut memory_free_bytes = free.memory_bytes;
+            if let Some(memory) = announced_memory(after, node) {
+                let left_for_state = state_max(memory, configured).saturating_sub(old.memory);
+                memory_free_bytes = memory_free_bytes.min(left_for_state);
+            }
 
             let needs = NodeCost {
                 id: node.0,
                 memory_bytes: new.memory.saturating_sub(old.memory),
-                memory_free_bytes: free.memory_bytes.min(for_state),
+                memory_free_bytes,
                 disk_bytes: new.disk.saturating_sub(old.disk),
                 disk_free_bytes: free.disk_bytes,
             };
@@ -118,33 +123,41 @@ impl Engine {
 
     /// Describes the largest queue or namespace under each bound that the present data would fill.
     pub(super) fn full_names(&self, findings: &Findings, meta: &Meta) -> BTreeSet<String> {
-        let holder = |shard: usize, kind: usize| findings.holders.get(&(shard as u32, kind));
-        let describe = |resource: usize, name: &[u8]| {
-            let (what, setting) = [
-                ("namespace", "cache-total"),
-                ("queue", "--queue-memory"),
-                ("queue", "--queue-disk"),
-            ][resource];
-            format!("{what} \"{}\" would be full. Delete data, or raise {setting}", name.readable())
-        };
+        let holder = |shard: usize, resource| findings.holders.get(&(shard as u32, resource));
 
+        // A holder is the queue or namespace that needs the most of a resource in its shard. A
+        // bound is exceeded if the holders of all its shards together need more.
         let mut full = BTreeSet::new();
         for (resource, bounds) in RESOURCES.into_iter().zip(self.bounds(meta)) {
             for bound in bounds {
                 let holders = || bound.shards.iter().filter_map(|shard| holder(*shard, resource));
-                if holders().map(|it| it.bytes).sum::<u64>() > bound.bytes {
-                    full.extend(holders().max().map(|largest| describe(resource, &largest.name)));
+                let needed_bytes: u64 = holders().map(|it| it.bytes).sum();
+                if needed_bytes > bound.bytes
+                    && let Some(largest) = holders().max()
+                {
+                    full.insert(describe_full(resource, &largest.name));
                 }
             }
         }
 
+        // The budgets of namespaces must also fit each shard's own share of the cache.
         for shard in 0..meta.layout().count() as usize {
-            let unfit =
-                holder(shard, SHARE_OF_CACHE).filter(|it| it.bytes > cache_share(meta, &[shard]));
-            full.extend(unfit.map(|it| describe(CACHE, &it.name)));
+            if let Some(namespace) = holder(shard, SHARE_OF_CACHE)
+                && namespace.bytes > cache_share(meta, &[shard])
+            {
+                full.insert(describe_full(CACHE, &namespace.name));
+            }
         }
         full
     }
+}
+
+/// The warning that the namespace or queue `name` would run out of one of the [`RESOURCES`].
+fn describe_full(resource: usize, name: &[u8]) -> String {
+    let (what, setting) =
+        [("namespace", "cache-total"), ("queue", "--queue-memory"), ("queue", "--queue-disk")]
+            [resource];
+    format!("{what} \"{}\" would be full. Delete data, or raise {setting}", name.readable())
 }
 
 /// Warns if two snapshots of a node's full cache would not fit its disk.

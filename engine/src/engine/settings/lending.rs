@@ -83,28 +83,29 @@ impl Engine {
 
     /// The bounds on each resource under the placement and settings of `meta`.
     pub(super) fn bounds(&self, meta: &Meta) -> PerResource<Vec<Bound>> {
-        let all = Vec::from_iter(0..meta.layout().count() as usize);
-        let cluster = Bound { bytes: cache_share(meta, &all), shards: all };
-        let mut bounds = [alloc::vec![cluster], Vec::new(), Vec::new()];
+        // Only the cache, which is the first resource, has a bound for the whole cluster.
+        let all_shards = Vec::from_iter(0..meta.layout().count() as usize);
+        let cluster_cache = Bound { bytes: cache_share(meta, &all_shards), shards: all_shards };
+        let mut bounds = [alloc::vec![cluster_cache], Vec::new(), Vec::new()];
 
+        // Each node adds a bound on every resource, for the shards that it hosts.
         for (node, shards) in shards_by_node(meta) {
             let NodeRoom {
                 memory_bytes, taken_bytes, queue_memory_bytes, queue_disk_bytes, ..
             } = self.room_of(node);
-            let announced = meta.profile(node).map(|it| it.memory_bytes).filter(|it| *it > 0);
-            let memory = announced.unwrap_or(memory_bytes);
+            let memory = announced_memory(meta, node).unwrap_or(memory_bytes);
 
             // The cache may grow to its share or to a part of the memory, whichever is larger, as
             // far as the node has room for it. At least 1/16 of the room for state counts as
             // available.
             let share = cache_share(meta, &shards);
-            let state = evicts_at(state_max(memory, share.saturating_add(queue_memory_bytes)));
-            let available = state.saturating_sub(taken_bytes).max(state / 16);
+            let state_room = evicts_at(state_max(memory, share.saturating_add(queue_memory_bytes)));
+            let available = state_room.saturating_sub(taken_bytes).max(state_room / 16);
             let cache = share.max(memory / CACHE_PART).min(available);
 
             let limits = [cache, queue_memory_bytes, queue_disk_bytes];
-            for (bounds, bytes) in bounds.iter_mut().zip(limits) {
-                bounds.push(Bound { bytes, shards: shards.clone() });
+            for (resource_bounds, bytes) in bounds.iter_mut().zip(limits) {
+                resource_bounds.push(Bound { bytes, shards: shards.clone() });
             }
         }
 
@@ -122,6 +123,11 @@ pub(super) fn shards_by_node(meta: &Meta) -> BTreeMap<NodeId, Vec<usize>> {
         }
     }
     shards
+}
+
+/// The memory size in a node's profile, in bytes, or `None` if it is unknown.
+pub(super) fn announced_memory(meta: &Meta, node: NodeId) -> Option<u64> {
+    meta.profile(node).map(|it| it.memory_bytes).filter(|it| *it > 0)
 }
 
 /// The cache memory of these shards if none lends or borrows, in bytes.

@@ -91,6 +91,7 @@ impl Engine {
             || (peers.linked.contains(&node) && !peers.suspected.contains(&node))
     }
 
+    /// Sends the meta leader a [`MoveBlocked`] for each led group whose move waits for a node.
     fn report_blocked_moves(&mut self, now: Time, effects: &mut Effects) {
         for shard in self.shards.iter().filter(|shard| shard.raft().is_leader()) {
             let group = shard.group().0;

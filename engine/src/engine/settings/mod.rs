@@ -92,6 +92,7 @@ impl Engine {
                 continue;
             }
 
+            // A group gets one entry at a time. The retry below finds the next one that is due.
             let due = match (shard.state(), shard.group().shard()) {
                 (State::Data(machine), Some(number)) => {
                     self.due_in_shard(machine, number).or_else(|| self.due_shortage(shard, machine))
@@ -150,10 +151,10 @@ impl Engine {
             resp_epoch,
         };
 
-        let is_due = self.nodes.has_settings()
-            && machine.settings_version() < version
-            && (resp_epoch == Epoch::FIRST || machine.rules().layouts)
-            && !machine.is_paused();
+        // A changed layout of the Redis databases must wait until the shard's level supports it.
+        let is_supported = resp_epoch == Epoch::FIRST || machine.rules().layouts;
+        let is_newer = self.nodes.has_settings() && machine.settings_version() < version;
+        let is_due = is_newer && is_supported && !machine.is_paused();
         is_due.then(|| (kind::SHARD_SETTINGS, settings.encode()))
     }
 
@@ -182,8 +183,9 @@ impl Engine {
         meta::write_profile(node, &profile, &mut payload);
 
         // Recording a new node's profile lets it get replicas, so it must have room for them.
-        let is_new = self.nodes.profile(node).is_none() && profile.memory_bytes > 0;
-        if is_new {
+        let is_new = self.nodes.profile(node).is_none();
+        let is_memory_known = profile.memory_bytes > 0;
+        if is_new && is_memory_known {
             let has_room = self.can_host(now, node, &payload, effects);
             if !has_room {
                 return Ok(());

@@ -151,8 +151,7 @@ impl Engine {
         request: AdminRequest<'_>,
         effects: &mut Effects,
     ) {
-        let Some(at) = self.position_of(GroupId::META).filter(|_| self.leads_group(GroupId::META))
-        else {
+        let Some(at) = self.led_position_of(GroupId::META) else {
             self.redirect(frame.caller, GroupId::META, effects);
             return;
         };
@@ -165,17 +164,19 @@ impl Engine {
             return;
         }
 
+        // The review needs the cluster's settings, and a state that no unapplied entry can change.
         let is_applied = shard.raft().last_index() == shard.applied();
-        let meta = shard.state().meta().filter(|meta| is_applied && meta.has_settings());
-        let Some(meta) = meta else {
-            self.defer_review(frame.caller, effects);
-            return;
+        let meta = match shard.state().meta() {
+            Some(meta) if is_applied && meta.has_settings() => meta,
+            _ => return self.defer_review(frame.caller, effects),
         };
 
         let refusal = match (self.review(now, meta, request), request) {
             (Ok(cost), AdminRequest::ClusterPreview(preview)) => {
-                // A preview for a joining node only reads what `can_host` has found.
-                if preview.joining == 0 {
+                // A preview for a joining node only reads what `can_host` has found, so it must not
+                // end a survey that `can_host` is waiting for.
+                let is_for_joining_node = preview.joining != 0;
+                if !is_for_joining_node {
                     self.survey.end();
                 }
                 self.answer_preview(frame.caller, &cost, effects);
@@ -190,6 +191,7 @@ impl Engine {
             }
         };
 
+        // The change is decided. The audit log records it, whether or not it is refused.
         self.survey.end();
         let mut responder = self.shared.responder(effects);
         let caller = responder.audited(frame.caller, describe(request));
@@ -215,6 +217,8 @@ impl Engine {
         }
     }
 
+    /// Validates a change or a preview, and computes its cost. The survey's findings are fetched
+    /// only where they are needed, so that a change without a cost does not wait for a survey.
     fn review(&self, now: Time, meta: &Meta, request: AdminRequest<'_>) -> Result<Cost, Objection> {
         let findings = || self.survey.findings(now, meta).ok_or(Objection::Unsurveyed);
         let split_cost = || {
@@ -227,10 +231,12 @@ impl Engine {
                 let is_new = meta.check_split(split.shards)?;
                 if is_new { split_cost() } else { Ok(Cost::default()) }
             }
+            // This request resumes a paused split.
             AdminRequest::SplitPause(pause) if pause.pauses == 0 && meta.is_split_paused() => {
                 Ok(findings()?.split_cost(meta))
             }
             AdminRequest::ClusterConfigure(ClusterConfigure { changes }) => {
+                // Only a higher number of replicas has a cost that can refuse the change.
                 let configured = meta.check_configure(changes)?;
                 if configured.settings.replicas <= meta.settings().replicas {
                     return Ok(Cost::default());
@@ -239,6 +245,8 @@ impl Engine {
                 findings()?.check_complete(meta)?;
                 Ok(self.change_cost(findings()?, meta, &changed(meta, &[], changes)?))
             }
+            // A preview sets one field, and leaves the others zero or empty. It asks about a split,
+            // a joining node, or else about removed nodes or changed settings.
             AdminRequest::ClusterPreview(ClusterPreview { shards: shards @ 1.., .. }) => {
                 meta.check_split(shards)?;
                 split_cost()
@@ -276,19 +284,19 @@ impl Engine {
         // would become full.
         let mut after = meta.clone();
         after.apply(kind::META_PROFILE, entry);
-        let was_full = self.full_names(findings, meta);
-        let is_full = self.full_names(findings, &after);
-        let refusal = self.change_cost(findings, meta, &after).refusal;
-        let refusal = refusal.or_else(|| is_full.difference(&was_full).next().cloned());
-
+        let full_before = self.full_names(findings, meta);
+        let full_after = self.full_names(findings, &after);
+        let lack_of_room = self.change_cost(findings, meta, &after).refusal;
+        let refusal = lack_of_room.or_else(|| full_after.difference(&full_before).next().cloned());
         self.survey.end();
-        self.survey
-            .unfit
-            .retain(|other, unfit| *other != node && now.since(unfit.checked_at) < UNFIT_FOR);
-        if let Some(reason) = refusal {
-            self.survey.unfit.insert(node, Unfit { checked_at: now, reason });
-        }
-        !self.survey.unfit.contains_key(&node)
+
+        // Keep the reason for a refusal, which a preview reports. Drop this node's earlier verdict,
+        // and those that have expired.
+        let unfit = &mut self.survey.unfit;
+        unfit.retain(|other, verdict| *other != node && now.since(verdict.checked_at) < UNFIT_FOR);
+        let Some(reason) = refusal else { return true };
+        unfit.insert(node, Unfit { checked_at: now, reason });
+        false
     }
 }
 

@@ -97,6 +97,7 @@ impl Engine {
         }
     }
 
+    /// Decides from new measurements what this node is short of, and reports a change.
     fn assess(&mut self, now: Time, host: Measurement, used: Footprint, effects: &mut Effects) {
         let before = self.shared.rooms.own;
         let placed = shards_by_node(&self.nodes);
@@ -107,6 +108,7 @@ impl Engine {
         self.shared.rooms.own = room;
         self.shared.rooms.logged_bytes = 0;
 
+        // The shortage is the whole node's, so only its first engine reports it to the operator.
         if room.shortage != before.shortage && self.config.engine == 0 {
             effects.notes.push(Note::Shortage {
                 shortage: room.shortage,
@@ -114,6 +116,7 @@ impl Engine {
             });
         }
 
+        // Tell the peers at once, because the shards' leaders act on this node's shortage.
         if room.shortage != before.shortage || room.is_critical() != before.is_critical() {
             self.broadcast_at = now;
         }

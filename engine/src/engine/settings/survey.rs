@@ -135,10 +135,13 @@ impl Engine {
 
     /// Starts a survey, or repeats the request to the nodes and shards that have not replied.
     pub(super) fn ask_usage(&mut self, now: Time, effects: &mut Effects) {
+        if self.survey.running.as_ref().is_some_and(|it| now.since(it.began) >= STALE_AFTER) {
+            self.survey.running = None;
+        }
+
+        // A survey's start time is also its id. A new survey begins with this node's own reply.
         let own = self.headroom(now.0);
-        let running = &mut self.survey.running;
-        running.take_if(|it| now.since(it.began) >= STALE_AFTER);
-        let findings = running.get_or_insert_with(|| Findings {
+        let findings = self.survey.running.get_or_insert_with(|| Findings {
             began: now,
             ask_at: now,
             nodes: BTreeMap::from([(self.config.node, own)]),
@@ -195,6 +198,7 @@ impl Engine {
         match (header.kind, GroupId(header.shard).shard()) {
             (NodeProfile::KIND, _) => self.on_profile(now, body, effects)?,
             (MoveBlocked::KIND, _) => self.on_move_blocked(now, &MoveBlocked::view(body)?, effects),
+            // A `UsageAsk` asks for a shard's size if it names one, and else for this node's room.
             (UsageAsk::KIND, Some(shard)) => {
                 self.report_usage(now, shard, UsageAsk::view(body)?, effects);
             }
@@ -239,13 +243,14 @@ impl Engine {
         Ok(())
     }
 
+    /// Answers a survey for a shard, if this engine leads it. The answer has the shard's size, and
+    /// for each resource the queue or namespace that a lower limit would fill first (its holder).
     fn report_usage(&mut self, now: Time, shard: u32, ask: UsageAsk, effects: &mut Effects) {
-        let group = GroupId::of_shard(shard);
-        let Some(at) = self.position_of(group).filter(|_| self.leads_group(group)) else { return };
+        let Some(at) = self.led_position_of(GroupId::of_shard(shard)) else { return };
 
         let led = &self.shards[at];
         let status = led.status(now);
-        let machine = led.state().status();
+        let message_bytes = led.state().status().message_bytes;
         let state_bytes = led.state().machine().footprint().state();
 
         for (resource, holder) in (0..).zip(led.state().machine().holders()) {
@@ -259,7 +264,7 @@ impl Engine {
             memory_bytes: state_bytes + status.pages.memory_bytes,
             // The state counts twice, because the old snapshot stays on disk until the next one is
             // complete.
-            disk_bytes: 2 * state_bytes + machine.message_bytes.max(status.pages.file_bytes),
+            disk_bytes: 2 * state_bytes + message_bytes.max(status.pages.file_bytes),
             shard,
             is_moving: (!led.has_its_voters()).into(),
         };
