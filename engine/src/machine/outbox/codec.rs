@@ -92,6 +92,7 @@ impl Outbox {
         SliceProgress::Done
     }
 
+    /// Loads one snapshot row. A row that repeats an earlier one makes the snapshot corrupt.
     pub(in crate::machine) fn read(&mut self, from: &mut RowReader<'_>) -> Result<Part, Corrupt> {
         let tag = from.u8()?;
         let group = GroupId(from.u32()?);
@@ -101,6 +102,8 @@ impl Outbox {
             SENT => {
                 let sent: &mut Sent = self.sent.entry(group).or_default();
                 let before = core::mem::replace(&mut sent.last, number);
+
+                // Messages are numbered from 1, so 0 means that no row has set the number yet.
                 before != 0
             }
             MESSAGE => {

@@ -22,6 +22,7 @@ impl Outbox {
         let mut count = 0;
         let mut bytes = 0;
         for sent in self.sent.values() {
+            // The waiting messages must be the most recent ones.
             let first = sent.last + 1 - sent.waiting.len() as u64;
             assert!(sent.waiting.keys().copied().eq(first..=sent.last), "no number is left out");
             count += sent.waiting.len();
@@ -29,6 +30,7 @@ impl Outbox {
         }
         assert_eq!((count, bytes), (self.count, self.bytes), "waiting messages are counted");
 
+        // Each child shard has its own allowance for forwarded messages.
         let forwarded = children * OUTBOX_BATCH_MAX;
         assert!(count <= OUTBOX_MESSAGES_MAX + forwarded, "the outbox is bounded");
         assert!(
@@ -36,7 +38,7 @@ impl Outbox {
             "the outbox is bounded"
         );
 
-        let none = self.sent.is_empty() && self.accepted.is_empty();
-        assert!(none || level.rules().outbox, "the outbox is empty below its level");
+        let is_empty = self.sent.is_empty() && self.accepted.is_empty();
+        assert!(is_empty || level.rules().outbox, "the outbox is empty below its level");
     }
 }

@@ -37,6 +37,8 @@ const MAGIC: &[u8; 4] = b"TCPV";
 /// The magic bytes of a version 1 page file, which has no version field.
 const MAGIC_UNVERSIONED: &[u8; 4] = b"TCPG";
 const VERSION: u32 = 2;
+const LENGTH_BYTES: usize = 4;
+const CHECKSUM_BYTES: usize = 4;
 /// The sentinel offset for a body that this copy of the page lacks.
 const ABSENT: u32 = u32::MAX;
 
@@ -154,7 +156,7 @@ impl BodyPage {
             body.write(&mut out);
         }
 
-        let length = u32::try_from(out.len() + 4).expect("a page is far below 4 GiB");
+        let length = u32::try_from(out.len() + CHECKSUM_BYTES).expect("a page is far below 4 GiB");
         put_u32_at(&mut out, MAGIC.len(), length);
         out.put_u32(wire::crc::sum(&out));
         out
@@ -173,15 +175,16 @@ impl BodyPage {
     /// [`Corrupt::Version`] for an intact file of a later version. Any other error means that the
     /// file is damaged.
     pub fn from_file(file: &[u8]) -> Result<((GroupId, u64), BodyPage), Corrupt> {
-        let (summed, sum) = file.split_last_chunk::<4>().ok_or(Corrupt::Checksum)?;
+        let (summed, sum) = file.split_last_chunk::<CHECKSUM_BYTES>().ok_or(Corrupt::Checksum)?;
         if BodyPage::file_bytes(summed) != Some(file.len())
             || wire::crc::sum(summed) != u32_at(sum, 0)
         {
             return Err(Corrupt::Checksum);
         }
 
-        let mut from = Reader::new(&summed[MAGIC.len() + 4..]);
-        if summed.starts_with(MAGIC) {
+        let mut from = Reader::new(&summed[MAGIC.len() + LENGTH_BYTES..]);
+        let has_version = summed.starts_with(MAGIC);
+        if has_version {
             match from.u32()? {
                 VERSION => {}
                 got => return Err(Corrupt::Version { got }),
@@ -189,11 +192,15 @@ impl BodyPage {
         }
         let name = (GroupId(from.u32()?), from.u64()?);
 
+        // The page keeps the file's bytes as they are, so each body is read only to find the offset
+        // of the next.
         let mut starts = Vec::new();
         while !from.is_empty() {
             // The places that the file skips have no body.
             starts.resize(usize::from(from.u16()?), ABSENT);
-            starts.push((summed.len() - from.rest().len()) as u32);
+
+            let offset = summed.len() - from.rest().len();
+            starts.push(offset as u32);
             Body::read(&mut from).map_err(|_| Corrupt::Malformed)?;
         }
 
@@ -377,10 +384,12 @@ impl Bodies {
         }
     }
 
-    /// Removes a reference to a body. Without references, the body is no longer in use.
+    /// Removes a reference to a body. Without references, the body is no longer in use. Does
+    /// nothing for an inline body, which is in no page.
     #[inline]
     pub(super) fn release(&mut self, at: BodyAt, bytes: u32) {
-        if at.page() > self.count {
+        let is_in_open_page = at.page() > self.count;
+        if is_in_open_page {
             let was_shared = self.open_use.unshare(at.place());
             if was_shared {
                 self.shared_bytes -= u64::from(bytes);
@@ -388,6 +397,8 @@ impl Bodies {
             }
 
             self.open_use.take(at.place(), bytes);
+
+            // An open page with no body in use starts again from its first place.
             if self.open_use.bytes == 0 {
                 self.open.bytes.clear();
                 self.open.starts.clear();
@@ -400,10 +411,11 @@ impl Bodies {
                 return;
             }
 
-            // The size gains a leading zero each time that it drops below a power of two.
-            let before = usage.bytes.leading_zeros();
+            // Tell the storage layer each time that the bytes in use drop below a power of two,
+            // which is when their number gains a leading zero.
+            let zeros_before = usage.bytes.leading_zeros();
             usage.take(at.place(), bytes);
-            if usage.bytes.leading_zeros() > before {
+            if usage.bytes.leading_zeros() > zeros_before {
                 self.events.push(PageEvent::Shrunk(at.page()));
             }
 

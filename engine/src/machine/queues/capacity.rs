@@ -161,7 +161,8 @@ impl Queues {
         [largest(self.memory, |it| it.memory), largest(self.bodies_bytes(), |it| it.counts.bytes)]
     }
 
-    /// Checks that the `pushed` messages fit within all capacity limits of a queue.
+    /// Checks that the `pushed` messages fit within all capacity limits of a queue. `queue` is
+    /// `None` if the queue called `name` does not exist yet.
     #[inline(always)]
     pub(super) fn validate_room(
         &self,
@@ -169,6 +170,7 @@ impl Queues {
         queue: Option<QueueId>,
         pushed: &Pushed,
     ) -> Result<(), Code> {
+        // A batch of writes was validated as a whole before its first write.
         if self.is_batch {
             return Ok(());
         }
@@ -176,6 +178,9 @@ impl Queues {
         let row = queue.map(|queue| &self.queues[queue]);
         let count = pushed.count as u64;
         let policy = row.map_or(&Policy::PLAIN, |row| row.policy());
+
+        // No message is accepted during a change of the topic. A subscription gets its messages
+        // only through its topic.
         if row.is_some_and(|row| row.is_held) {
             return Err(Code::Busy);
         }
@@ -186,6 +191,8 @@ impl Queues {
         // A policy may ask producers to wait for room instead of being refused.
         let full = |code| Err(if policy.when_full == WhenFull::Wait { Code::Busy } else { code });
 
+        // The namespace's quota. Unless it `creates` queues, only topics accept messages, and a
+        // policy version of 0 means that the queue is no topic.
         if let Some(at) = row.map_or_else(|| self.quota_of(name), |row| row.quota) {
             let QuotaRow { quota, messages, bytes, .. } = &self.quotas[at];
             if !quota.creates && self.version(queue) == 0 {
@@ -196,8 +203,8 @@ impl Queues {
             }
         }
 
-        // Include dead letters and retained messages in the queue's size, because they use disk
-        // space too.
+        // The queue's own limits, or for a new queue the limit on the number of queues. The size
+        // includes dead letters and retained messages, because they use disk space too.
         let bytes = self.sum_sub_queues(queue, |side| side.counts.bytes);
         match row {
             None => self.validate_queues(1)?,
@@ -209,6 +216,7 @@ impl Queues {
             }
         }
 
+        // The queue's share of the shard's disk, any logged shortage, and last its share of memory.
         let free = self.room.bodies_bytes.saturating_sub(self.bodies_bytes() + pushed.bytes);
         if bytes / QUEUE_SHARE_OF_FREE >= free {
             return full(Code::QueueDisk);
@@ -272,6 +280,7 @@ impl Queues {
         (is_higher || (new.creates && !old.creates)).then_some(*setter)
     }
 
+    /// Creates, replaces or removes a namespace's quota.
     pub(super) fn set_quota(
         &mut self,
         registry: &SessionRegistry,
@@ -289,28 +298,32 @@ impl Queues {
             Some(quota.ok_or(Code::PolicyUnfit)?)
         };
 
-        let after =
+        let next_setter =
             |before: Setter| before.followed_by(registry.setter(request.call), registry.level());
         match (self.find_quota(request.namespace), requested) {
-            (Err(_), None) => {}
+            // The namespace has a quota, at index `at`.
             (Ok(at), Some(quota)) => {
                 let row = &mut self.quotas[at];
                 row.quota = quota;
-                row.setter = after(row.setter);
-            }
-            (Err(_), Some(_)) if self.quotas.len() >= NAMESPACES_MAX => {
-                return Err(Code::StateFull);
-            }
-            (Err(at), Some(quota)) => {
-                let name = request.namespace.into();
-                let setter = after(Setter::NOBODY);
-                self.quotas.insert(at, QuotaRow { name, quota, setter, messages: 0, bytes: 0 });
-                self.recount_quotas();
+                row.setter = next_setter(row.setter);
             }
             (Ok(at), None) => {
                 self.quotas.remove(at);
                 self.recount_quotas();
             }
+
+            // The namespace has none, and a new one belongs at index `at`.
+            (Err(at), Some(quota)) => {
+                if self.quotas.len() >= NAMESPACES_MAX {
+                    return Err(Code::StateFull);
+                }
+
+                let name = request.namespace.into();
+                let setter = next_setter(Setter::NOBODY);
+                self.quotas.insert(at, QuotaRow { name, quota, setter, messages: 0, bytes: 0 });
+                self.recount_quotas();
+            }
+            (Err(_), None) => {}
         }
         Ok(())
     }

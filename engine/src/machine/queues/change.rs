@@ -31,23 +31,24 @@ impl Queues {
     pub(super) fn choose(
         &self,
         queue: QueueId,
-        choice: &MessageFilter<'_>,
+        filter: &MessageFilter<'_>,
     ) -> (Vec<QueueMessage>, u64) {
-        assert!(choice.most > 0, "the request was validated");
+        assert!(filter.most > 0, "the request was validated");
 
-        let (from, to) = choice.ids;
+        let (from, to) = filter.ids;
         let in_range = self.queues[queue].backlog.from(from).take_while(|it| it.id <= to);
         let mut chosen = Vec::new();
         for (scanned, handle) in in_range.enumerate() {
-            if scanned == MESSAGES_SCANNED_MAX || chosen.len() == choice.most as usize {
+            if scanned == MESSAGES_SCANNED_MAX || chosen.len() == filter.most as usize {
                 return (chosen, handle.id);
             }
 
+            // `states` has a bit for each wanted stage. An empty group or tag matches any message.
             let message = self.message_of(queue, handle);
-            let is_match = self.state(&message).stage().bit() & choice.states > 0
-                && (choice.group.is_empty() || self.group_name(&message) == choice.group)
-                && (choice.tag.is_empty()
-                    || self.extras(&message).is_some_and(|it| *it.tag == *choice.tag));
+            let is_match = self.state(&message).stage().bit() & filter.states != 0
+                && (filter.group.is_empty() || self.group_name(&message) == filter.group)
+                && (filter.tag.is_empty()
+                    || self.extras(&message).is_some_and(|it| *it.tag == *filter.tag));
             if is_match {
                 chosen.push(message);
             }
@@ -65,6 +66,8 @@ impl Queues {
         }
     }
 
+    /// Applies the request's action to one page of the messages that it selects. `amount` is the
+    /// new delay in milliseconds, or the new priority.
     pub(super) fn change(
         &mut self,
         registry: &mut SessionRegistry,
@@ -75,7 +78,8 @@ impl Queues {
             from, to, most, amount, action, side, mut states, group, tag, name, ..
         } = request;
 
-        // Only a removal may change a message that is in flight.
+        // Check that the action suits the sub-queue. Only a removal may change a message that is in
+        // flight, so the other actions do not select those.
         match (action, side) {
             (Action::Remove, _) => {}
             (Action::Prioritize, _) if amount > u8::MAX.into() => return Err(Code::BadMessage),
@@ -90,8 +94,10 @@ impl Queues {
         // messages.
         let mut receipt = Receipt { id: 0, number: 0 };
         if let Some(queue) = self.find(name, side) {
-            // Rescheduling gives a message a `MessageRow`, which takes memory.
-            if action == Action::Delay && (amount > 0 || states & Stage::Ready.bit() != 0) {
+            // Rescheduling gives a message a `MessageRow`, which takes memory. A request that only
+            // ends delays needs none, because delayed messages already have their rows.
+            let only_ends_delays = amount == 0 && states & Stage::Ready.bit() == 0;
+            if action == Action::Delay && !only_ends_delays {
                 self.validate_memory(Some(queue))?;
             }
 
@@ -193,23 +199,29 @@ impl Queues {
         assert!(live != message.queue, "it is a dead letter");
 
         self.unlink(registry, message);
-        let MessageExtras { tag, group: name, keeps_group, inline, .. } =
+        let MessageExtras { tag, group: group_name, keeps_group, inline, .. } =
             *self.take(message).unwrap_or_default();
 
         // The message rejoins its message group, unless the group has moved to another partition
         // since the topic grew. A dead letter with `keeps_group` has prevented that move. One from
         // below feature level 14 lacks the flag.
         let topic = self.topic_of(live);
-        let joins = !name.is_empty()
+        let had_group = !group_name.is_empty();
+        let rejoins = had_group
             && (keeps_group
-                || !self.is_unmigrated_key(topic, &name)
-                || self.must_keep_group(topic, &name));
+                || !self.is_unmigrated_key(topic, &group_name)
+                || self.must_keep_group(topic, &group_name));
+
+        // If the group has moved, a managed partition puts the message into a detached group, which
+        // keeps redriven messages in order. Any other partition leaves it ungrouped.
         let mut group = NIL;
-        if joins || (!name.is_empty() && self.partition(live).is_managed) {
-            group = self.group(registry, live, &name);
-            self.group_state(group).is_detached = !joins;
+        if rejoins || (had_group && self.partition(live).is_managed) {
+            group = self.group(registry, live, &group_name);
+            self.group_state(group).is_detached = !rejoins;
         }
 
+        // The message starts afresh, with no failures and the policy's time to live. It keeps its
+        // tag and any inline payload.
         let expires = expires(registry.expiry_clock(), self.queues[live].policy().ttl_ms);
         let has_extras =
             expires.is_some() || !tag.is_empty() || message.handle.body == BodyAt::INLINE;
@@ -217,8 +229,8 @@ impl Queues {
             .then(|| Box::new(MessageExtras { expires, tag, inline, ..MessageExtras::default() }));
         let id = self.append(registry, live, MessageHandle { group, ..message.handle }, extras);
 
-        if joins {
-            self.note_key(registry, topic, &name);
+        if rejoins {
+            self.note_key(registry, topic, &group_name);
         }
         self.record_event(registry, message, Event::Redriven, id);
     }

@@ -153,22 +153,30 @@ impl Queues {
         assert!(!registry.rules().topic_incarnations, "newer levels have a coordinator");
 
         let found = self.queues.find(request.name);
-        let known = self.version(found);
+        let current_version = self.version(found);
+        let is_partition = current_version > 0;
+
+        // `Open` and `Set` go to partition 0. A client then copies the resulting policy to each
+        // other partition with `Adopt`.
         let policy = match request.how {
             PolicyAction::Delete => {
                 return found.map_or(Ok(0), |queue| self.delete(registry, queue, context));
             }
-            PolicyAction::Open if known > 0 => return Ok(known),
-            PolicyAction::Adopt if request.version <= known => return Ok(known),
+            PolicyAction::Open if is_partition => return Ok(current_version),
+            PolicyAction::Adopt if request.version <= current_version => {
+                return Ok(current_version);
+            }
             PolicyAction::Adopt => self.adopted_policy(request, found)?,
             PolicyAction::Open | PolicyAction::Set => self.requested_policy(request, found)?,
         };
 
-        if known == 0 {
+        // Each sub-queue of a new partition counts towards the limit on queues.
+        if !is_partition {
             self.validate_queues(SubQueue::ALL.len())?;
         }
 
         let queue = self.queue(request.name, SubQueue::Live);
+        // A copied policy keeps the version that partition 0 gave it.
         let (version, place) = match request.how {
             PolicyAction::Adopt => (request.version, request.partition),
             _ => (registry.issue(), 0),

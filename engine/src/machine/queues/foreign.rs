@@ -83,6 +83,7 @@ impl Queues {
     ) {
         let Some(live) = self.find(name, SubQueue::Live) else { return };
 
+        // End the subscriptions of a topic's partition, or the subscription that this queue is.
         self.end_subscribers(registry, live);
         if self.queues[live].subscription().is_some_and(|it| !it.has_ended()) {
             self.end_subscription(registry, live);
@@ -90,7 +91,8 @@ impl Queues {
 
         self.drop_schedules(live, context);
         for side in self.sub_queues_of(name).into_iter().flatten() {
-            while let Some(handle) = self.queues[side].backlog.first().filter(|_| context.steps > 0)
+            while context.steps > 0
+                && let Some(handle) = self.queues[side].backlog.first()
             {
                 context.step();
                 let message = self.message_of(side, handle);
@@ -99,10 +101,13 @@ impl Queues {
             }
         }
 
+        // Remove the policy and the rows, without serving any waiter. A held queue would keep its
+        // row.
         self.set_held(live, false);
         let context = &mut context.without_steps();
-        if self.queues[live].sub_queues.is_some() {
-            // A partition that is still in use can't be deleted yet.
+        let is_partition = self.queues[live].sub_queues.is_some();
+        if is_partition {
+            // This fails while messages or schedules are left. A later entry continues with those.
             let deleted = self.delete(registry, live, context);
             if deleted.is_ok() {
                 return;

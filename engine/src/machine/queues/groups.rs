@@ -177,32 +177,37 @@ impl Queues {
     /// Updates a changed group's position in its queue's round-robin order, and removes the group
     /// if it is unused.
     pub(super) fn refresh_group(&mut self, group: u32) {
-        let listed = self.turn_of(group);
+        let turn = self.turn_of(group);
         let row = &mut self.groups.rows_mut()[group];
         let queue = row.queue;
-        let before = core::mem::replace(&mut row.listed, listed);
+        let turn_before = core::mem::replace(&mut row.listed, turn);
 
-        if listed != before {
+        if turn != turn_before {
             let turns = &mut self.queues.rows_mut()[queue].turns;
-            if let Some(at) = before {
+            if let Some(at) = turn_before {
                 let removed = turns.remove(&at);
                 assert!(removed == Some(group), "the group was listed");
             }
-            if let Some(at) = listed {
+            if let Some(at) = turn {
                 turns.insert(at, group);
             }
         }
 
-        if row.messages == 0 && row.group_state.paused_until == Elapsed::MAX {
+        // A paused group keeps its row even without messages, so that the pause applies to its next
+        // one.
+        let is_paused = row.group_state.paused_until != Elapsed::MAX;
+        if row.messages == 0 && !is_paused {
             self.save_group(group);
             self.groups.remove(group);
             self.charge(queue, -GROUP_BYTES);
 
             self.save_queue(queue);
-            let row = self.queues.row_mut(queue);
-            row.groups -= 1;
-            if row.groups == 0 {
-                row.ungrouped_turns.clear();
+            let queue_row = self.queues.row_mut(queue);
+            queue_row.groups -= 1;
+
+            // Ungrouped messages take turns only while there are groups to compete with.
+            if queue_row.groups == 0 {
+                queue_row.ungrouped_turns.clear();
             }
         }
     }
@@ -215,6 +220,7 @@ impl Queues {
         let group = message.handle.group;
         assert!(self.queues[queue].groups > 0, "without groups there are no turns");
 
+        // A newly issued number is the highest turn so far, and so the last in the order.
         if group == NIL {
             self.save_queue(queue);
             let turns = &mut self.queues.row_mut(queue).ungrouped_turns;
@@ -229,6 +235,7 @@ impl Queues {
             group_state.turn = registry.issue();
         }
 
+        // The policy may limit each group's rate, with a pause after every delivery.
         let gap_us = self.queues[queue].policy().group_gap_us;
         if gap_us > 0 {
             let until = registry.clock() + Duration::from_micros(gap_us.into());

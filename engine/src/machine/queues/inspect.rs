@@ -32,7 +32,8 @@ impl Queues {
         }
     }
 
-    /// Checks the invariants of every row.
+    /// Checks the invariants of every row, and counts the rows' timers, waiters and deliveries in
+    /// `census`. A deadline of `Elapsed::MAX` has no timer.
     ///
     /// # Panics
     /// When an invariant does not hold.
@@ -44,16 +45,19 @@ impl Queues {
                 || queue.is_held;
             assert!(is_used, "an unused queue has no row");
 
-            let next = self.servable(registry, queue).map_or(0, |waiter| waiter.ticket);
-            registry.verify_waitlist(&queue.waitlist, Resource::Queue(slot), next, census);
+            // A queue records the ticket of its servable waiter, or 0, in its ordinary waitlist
+            // only, even if that waiter is an overflow consumer.
+            let unserved = self.servable(registry, queue).map_or(0, |waiter| waiter.ticket);
+            registry.verify_waitlist(&queue.waitlist, Resource::Queue(slot), unserved, census);
             registry.verify_waitlist(&queue.overflow, Resource::Queue(slot), 0, census);
 
-            let due = queue.partition.as_ref().map(|it| it.armed);
-            assert!(
-                due.is_none_or(|due| due == self.partition_deadline(queue)),
-                "a partition's timer matches its deadline"
-            );
-            census.timers += usize::from(due.is_some_and(|due| due != Elapsed::MAX));
+            if let Some(partition) = &queue.partition {
+                assert!(
+                    partition.armed == self.partition_deadline(queue),
+                    "a partition's timer matches its deadline"
+                );
+                census.timers += usize::from(partition.armed != Elapsed::MAX);
+            }
 
             self.verify_queue(slot, queue);
         }
@@ -114,7 +118,10 @@ impl Queues {
         );
     }
 
+    /// Recomputes the derived state of topics, and compares it with the stored one: the counts of
+    /// memos, dead letters and managed partitions, and the index of due partitions.
     fn verify_topics(&self) {
+        // The memos of a deleted topic are void, and do not count.
         let mut memos = BTreeMap::new();
         for (_, memo) in self.memos.iter() {
             if memo.number > self.queues[memo.queue].voided {
@@ -167,6 +174,7 @@ impl Queues {
         })
     }
 
+    /// Checks a queue's counts and delivery order against its messages.
     fn verify_queue(&self, slot: QueueId, queue: &Queue) {
         let mut counts = Counts::default();
         let mut ungrouped = Vec::new();
@@ -180,7 +188,9 @@ impl Queues {
             }
 
             if handle.group == NIL {
-                ungrouped.extend((state == MessageState::Ready).then(|| handle.order()));
+                if state == MessageState::Ready {
+                    ungrouped.push(handle.order());
+                }
             } else {
                 let is_pending = matches!(
                     state,
@@ -190,6 +200,8 @@ impl Queues {
             }
         }
 
+        // A retry is a message that is delayed after a delivery. Counting them scans the whole
+        // shard's rows, so skip that if nothing is delayed.
         let tried = self.message_rows.iter().filter(|(_, it)| it.queue == slot && it.delivery > 0);
         let retries = tried.filter(|(_, it)| matches!(it.state, MessageState::Delayed { .. }));
         assert_eq!(
@@ -230,6 +242,8 @@ impl Queues {
             places.put(*slot);
         }
 
+        // The first two tables refer to no queue and need no more sorting, so they are written at
+        // once.
         let mut rows: Vec<Vec<u8>> = match table {
             QueueTable::Common => {
                 if let Some(row) = self.common(registry) {

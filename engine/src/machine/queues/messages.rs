@@ -389,6 +389,7 @@ impl Queues {
             }
         }
 
+        // Ready messages are also counted by priority. A delay after a delivery counts as a retry.
         if state == MessageState::Ready {
             row.adjust_depth(handle.priority(), by);
         } else if matches!(state, MessageState::Delayed { .. })
@@ -399,7 +400,7 @@ impl Queues {
 
         // An ungrouped message is listed only while it is ready. A group also lists the delayed
         // messages that block it, and counts those in flight.
-        let (pending, rank) = match (handle.group, state) {
+        let (order, key) = match (handle.group, state) {
             (NIL, MessageState::Ready) => (&mut row.ungrouped, handle.order()),
             (NIL, _) | (_, MessageState::Delayed { blocks: false, .. }) => return,
             (group, MessageState::InFlight { .. }) => {
@@ -408,7 +409,7 @@ impl Queues {
             }
             (group, _) => (&mut self.groups.rows_mut()[group].pending, handle.id),
         };
-        if by > 0 { pending.insert(rank) } else { pending.remove(rank) }
+        if by > 0 { order.insert(key) } else { order.remove(key) }
     }
 }
 

@@ -365,6 +365,8 @@ impl Queues {
         op: &QueueOp<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
+        // The token is the new message's id or the new version, or 0 if the operation has neither.
+        // A pop or a receive may wait, so it returns its own verdict.
         let done = |token| Outcome::Done { token };
         let outcome = match op {
             QueueOp::Pop(pop) => {
@@ -377,6 +379,8 @@ impl Queues {
             }
             QueueOp::Ack(it) => self.ack(registry, call.session, it, context).map(|()| done(0)),
             QueueOp::Nack(it) => self.nack(registry, call.session, it, context).map(|()| done(0)),
+
+            // The remaining operations were introduced with `Level::TOPICS`.
             _ if !registry.rules().topics => Err(Code::UnknownKind),
             QueueOp::Receive(receive) => {
                 if registry.rules().topic_incarnations {
@@ -404,6 +408,7 @@ impl Queues {
             QueueOp::Quota(it) => self.set_quota(registry, it).map(|()| done(0)),
         };
 
+        // `Busy` is no final outcome, because the client retries the same call.
         match outcome {
             Ok(outcome) => Verdict::Now(outcome),
             Err(Code::Busy) => Verdict::NotYet,

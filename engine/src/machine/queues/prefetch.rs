@@ -14,7 +14,8 @@ const PREFETCH_STRIDE_BYTES: usize = 64;
 
 impl Queues {
     /// Prefetches the rows of up to [`PREFETCH_MAX`] in-flight messages into the CPU cache. The
-    /// loads within each loop are independent, so their cache misses overlap.
+    /// loads within each loop are independent, so their cache misses overlap. The loaded values
+    /// are combined and passed to `black_box` only so that the compiler keeps the loads.
     pub(in crate::machine) fn warm(&self, ids: &[u64]) {
         assert!(ids.len() <= PREFETCH_MAX, "the prefetch batch is bounded");
 

@@ -136,7 +136,7 @@ impl Queues {
     }
 
     /// Checks that a send is well-formed, correctly routed and within capacity. Returns the number
-    /// of its messages.
+    /// of its messages, and adds them to `pushed`, which totals a whole batch of writes.
     fn validate_send(
         &self,
         registry: &SessionRegistry,
@@ -170,14 +170,21 @@ impl Queues {
         }
 
         let drafts = || Draft::each(send.drafts).flatten();
-        let Err(full) = self.validate_capacity(send.name, queue, (before, pushed), drafts) else {
+        let Err(refusal) = self.validate_capacity(send.name, queue, (before, pushed), drafts)
+        else {
             return Ok(count);
         };
 
-        // The whole send does not fit. Check again, counting only the messages that would really be
-        // queued. A producer that retries then learns that its messages were already accepted, even
-        // if the queue is full.
-        let queue = queue.filter(|_| full.code != Code::SendTooWide).ok_or(full)?;
+        // The whole send does not fit. That is final if the queue does not exist yet, or if the
+        // send is too wide.
+        let Some(queue) = queue else { return Err(refusal) };
+        if refusal.code == Code::SendTooWide {
+            return Err(refusal);
+        }
+
+        // Otherwise check again, counting only the messages that would really be queued. A producer
+        // that retries then learns that its messages were already accepted, even if the queue is
+        // full.
         self.validate_queued(registry, send, batch, queue, before)?;
         Ok(count)
     }
@@ -199,11 +206,11 @@ impl Queues {
         };
 
         let mut needed = before;
-        let mut remembers = false;
+        let mut records_dedup_id = false;
         for draft in drafts() {
             match status_of(&draft) {
                 SendStatus::Queued => needed.add(&draft),
-                SendStatus::Coalesced => remembers |= remembers_coalesced(registry, &draft),
+                SendStatus::Coalesced => records_dedup_id |= remembers_coalesced(registry, &draft),
                 SendStatus::Duplicate | SendStatus::Moved | SendStatus::Refused => {}
             }
         }
@@ -211,7 +218,7 @@ impl Queues {
         if needed.count > before.count {
             let queued = || drafts().filter(|draft| status_of(draft) == SendStatus::Queued);
             self.validate_capacity(send.name, Some(queue), (before, &mut needed), queued)?;
-        } else if remembers && !self.is_batch {
+        } else if records_dedup_id && !self.is_batch {
             // Nothing is queued, but recording a deduplication id takes memory.
             self.validate_memory(Some(queue))?;
         }
@@ -252,6 +259,7 @@ impl Queues {
         draft: &Draft<'_>,
         batch: Option<&BatchKey<'_>>,
     ) -> (SendStatus, u64) {
+        // A message with neither a group nor a deduplication id needs none of these checks.
         if draft.key().is_empty() {
             return (SendStatus::Queued, 0);
         }
@@ -260,12 +268,14 @@ impl Queues {
             return (SendStatus::Duplicate, id);
         }
 
+        // An earlier attempt may have put this message in another partition (see
+        // `BatchKey::is_retry`).
         if batch.is_some_and(|it| it.is_retry && draft.follows_batch_key(it.prefix)) {
             return (SendStatus::Moved, 0);
         }
 
         // A key that the policy assigns to another partition goes there, unless its message group
-        // must stay here.
+        // must stay here. A batch of writes has passed this check in `validate_send_in_batch`.
         let key = routing_key(draft, batch);
         if !self.is_batch
             && self.is_unmigrated_key(queue, key)
@@ -274,6 +284,8 @@ impl Queues {
             return (SendStatus::Moved, 0);
         }
 
+        // Last, a unique message may conflict with an undelivered one of its group. In a topic with
+        // subscriptions, it is refused or coalesced only if it conflicts in all that select it.
         let asks_subscriptions =
             draft.unique != Unique::No && self.queues[queue].subscribers.is_some();
         let conflict = match asks_subscriptions {
@@ -316,6 +328,9 @@ impl Queues {
         is_undelivered.then_some(last)
     }
 
+    /// Queues one message of a send, unless `send_status` says otherwise. Returns the status and
+    /// the id for the message's receipt: that of the new message, that of the existing one that it
+    /// duplicates or conflicts with, or 0.
     fn admit(
         &mut self,
         registry: &mut SessionRegistry,
@@ -325,21 +340,24 @@ impl Queues {
     ) -> (SendStatus, u64) {
         let (send_status, existing) = self.send_status(registry, queue, draft, batch);
         if send_status != SendStatus::Queued {
+            // A retry of a coalesced message must be recognized as a duplicate.
             if send_status == SendStatus::Coalesced && remembers_coalesced(registry, draft) {
                 self.remember_push(registry, queue, draft.dedup, existing);
                 self.note_key(registry, queue, draft.key());
             }
+
             let is_duplicate = send_status == SendStatus::Duplicate;
             self.total(queue, |it| it.duplicates += u64::from(is_duplicate));
             return (send_status, existing);
         }
 
+        // If the new message conflicts with an existing one, it replaces that one.
         let id = self.enqueue(registry, queue, draft);
-        if existing > 0 {
-            // The new message replaces the one that it conflicts with.
+        if existing != 0 {
             self.remove(registry, &self.message(queue, existing));
         }
 
+        // Record the deduplication id, and whether the policy assigns the key to another partition.
         if !draft.key().is_empty() {
             self.remember_push(registry, queue, draft.dedup, id);
             self.note_key(registry, queue, routing_key(draft, batch));
@@ -391,6 +409,7 @@ impl Queues {
                 self.delayed(queue, registry.expiry_clock() + millis(draft.delay_ms));
         }
 
+        // A `ttl_ms` of 0 selects the policy's default, in which 0 means no expiry.
         let ttl_ms =
             if draft.ttl_ms > 0 { draft.ttl_ms } else { self.queues[queue].policy().ttl_ms };
         if ttl_ms > 0 || !draft.tag.is_empty() {

@@ -120,62 +120,85 @@ impl Queues {
     ) -> Result<(), Code> {
         let &QueueSchedule { priority, missed, name, label, when, zone, payload, .. } = request;
         let found = self.queues.find(name);
-        let before =
+        let old_slot =
             found.and_then(|queue| self.schedules.table.find(LabelKey::new(queue, 0, label).get()));
 
-        // An empty `when` asks to remove the schedule. Only a new schedule needs room.
-        match before {
-            None if when.is_empty() => return Err(Code::ScheduleUnknown),
-            None if found.is_some_and(|it| self.queues[it].subscription().is_some()) => {
-                return Err(Code::SubscriptionUnfit);
-            }
-            None if self.schedules.table.len() >= SCHEDULES_MAX => return Err(Code::StateFull),
-            None if !self.quota(name).creates && self.version(found) == 0 => {
-                return Err(Code::TopicUnknown);
-            }
-            None => {
-                self.validate_queues(usize::from(found.is_none()))?;
-                self.validate_memory(found)?;
-            }
+        // An empty `when` asks to remove the schedule.
+        let is_removal = when.is_empty();
+        match old_slot {
+            None if is_removal => return Err(Code::ScheduleUnknown),
+            None => self.validate_new_schedule(name, found)?,
             Some(_) => {}
         }
 
         let queue = self.queue(name, wire::queues::SubQueue::Live);
-        let before = before.map(|slot| self.take_schedule(slot));
-        if when.is_empty() {
+        let old = old_slot.map(|slot| self.take_schedule(slot));
+        if is_removal {
             self.prune_queue(queue);
             return Ok(());
         }
 
-        let same =
-            before.as_ref().map(Scheduled::get).filter(|it| (it.when, it.zone) == (when, zone));
-        let (next_ms, pushed, skipped) =
-            same.map_or((0, 0, 0), |it| (it.next_ms, it.pushed, it.skipped));
+        // If the timing is unchanged, keep the next tick and the counters. Otherwise a `next_ms` of
+        // 0 makes the leader compute the first tick.
+        let (next_ms, pushed, skipped) = match old.as_ref().map(Scheduled::get) {
+            Some(old) if old.when == when && old.zone == zone => {
+                (old.next_ms, old.pushed, old.skipped)
+            }
+            _ => (0, 0, 0),
+        };
         let schedule =
             Schedule { next_ms, pushed, skipped, priority, missed, label, when, zone, payload };
         self.insert_schedule(queue, registry.issue(), &schedule);
         Ok(())
     }
 
-    /// Applies a tick that a leader has proposed.
+    /// Checks that the queue called `name` may get one more schedule. `queue` is its slot, if it
+    /// exists.
+    fn validate_new_schedule(&self, name: &[u8], queue: Option<QueueId>) -> Result<(), Code> {
+        if queue.is_some_and(|it| self.queues[it].subscription().is_some()) {
+            return Err(Code::SubscriptionUnfit);
+        }
+        if self.schedules.table.len() >= SCHEDULES_MAX {
+            return Err(Code::StateFull);
+        }
+        if !self.quota(name).creates && self.version(queue) == 0 {
+            return Err(Code::TopicUnknown);
+        }
+
+        let new_queues = usize::from(queue.is_none());
+        self.validate_queues(new_queues)?;
+        self.validate_memory(queue)
+    }
+
+    /// Applies a tick that a leader has proposed: moves the schedule on to its next tick, and
+    /// pushes its message. The tick is skipped if the queue has no room.
     pub(in crate::machine) fn fire_schedule(
         &mut self,
         registry: &mut SessionRegistry,
         tick: ScheduleTick,
         context: &mut ApplyContext<'_>,
     ) {
-        let found = self.schedules.by_tick.get(&(tick.tick_ms, tick.schedule)).copied();
-        let Some(slot) = found.filter(|_| tick.next_ms > tick.tick_ms) else { return };
+        // Ignore the entry unless it names the schedule's next tick, and moves it forward.
+        let Some(&slot) = self.schedules.by_tick.get(&(tick.tick_ms, tick.schedule)) else {
+            return;
+        };
+        if tick.next_ms <= tick.tick_ms {
+            return;
+        }
 
+        // The schedule is indexed by its next tick, so take it out, and insert it again below.
         let row = self.take_schedule(slot);
         let mut schedule = Schedule { next_ms: tick.next_ms, ..row.get() };
 
+        // The check needs no queue name, because the queue exists.
         let draft = Draft { priority: schedule.priority, ..Draft::of(schedule.payload) };
         let mut pushed = Pushed::default();
         pushed.add(&draft);
-        let totals = (Pushed::default(), &mut pushed);
-        let room = self.validate_capacity(&[], Some(row.queue), totals, || [draft].into_iter());
+        let before = Pushed::default();
+        let drafts = || [draft].into_iter();
+        let room = self.validate_capacity(&[], Some(row.queue), (before, &mut pushed), drafts);
 
+        // If a split has moved the queue to another shard, only that shard pushes.
         let pushes = tick.pushes && !registry.is_foreign_row(&self.queues[row.queue].name);
         if pushes && let Err(refusal) = room {
             self.note_refusal(registry, refusal);

@@ -43,16 +43,18 @@ impl Queues {
         tally: Tally,
     ) -> Tally {
         let is_own = |name: &[u8]| rights.allows(FILLING, name);
-        let sum = |weigh: fn(&Queue) -> u64| {
-            let own = |slot| self.queues.get(QueueId(slot)).filter(|it| is_own(&it.name));
-            tally.step(self.queues.slots(), |slot| own(slot).map(weigh))
+        let sum_own_queues = |usage: fn(&Queue) -> u64| {
+            tally.step(self.queues.slots(), |slot| {
+                let row = self.queues.get(QueueId(slot))?;
+                is_own(&row.name).then(|| usage(row))
+            })
         };
 
         match table {
-            SharedTable::Queues => sum(|it| it.sub_queues.is_none().into()),
-            SharedTable::Partitions => sum(|it| it.partition.is_some().into()),
-            SharedTable::QueueMemory => sum(|it| it.memory),
-            SharedTable::QueueDisk => sum(|it| it.counts.bytes),
+            SharedTable::Queues => sum_own_queues(|it| it.sub_queues.is_none().into()),
+            SharedTable::Partitions => sum_own_queues(|it| it.partition.is_some().into()),
+            SharedTable::QueueMemory => sum_own_queues(|it| it.memory),
+            SharedTable::QueueDisk => sum_own_queues(|it| it.counts.bytes),
             SharedTable::TopicChanges => {
                 Tally::complete(self.changes.keys().filter(|it| is_own(it)).count() as u64)
             }
@@ -87,12 +89,14 @@ impl Queues {
                 add(SharedTable::QueueMemory, HANDLE_BYTES as u64);
                 add(SharedTable::QueueDisk, bytes.len() as u64);
             }
+            // A consumer creates a queue only to wait in it.
             Q::Pop(QueuePop { name, wait_ms: 1.., .. }) => {
                 add(SharedTable::Queues, new_queues(name))
             }
             Q::Receive(QueueReceive { name, wait_ms: 1.., side, .. }) => {
                 add(SharedTable::Queues, self.find(name, side).is_none().into());
             }
+            // An empty `when` removes a schedule.
             Q::Schedule(QueueSchedule { name, label, when, .. }) if !when.is_empty() => {
                 let queue = self.find(name, SubQueue::Live);
                 let key = queue.map(|queue| LabelKey::new(queue, 0, label));
@@ -107,6 +111,7 @@ impl Queues {
                 add(SharedTable::QueueMemory, MEMO_BYTES as u64);
             }
             Q::Configure(it) => self.topic_growth(&it, add),
+            // Version 0 creates a subscription, with a partition for each of the topic's.
             Q::Subscribe(QueueSubscribe {
                 how: SubscriptionAction::Set, version: 0, name, ..
             }) => {
@@ -114,6 +119,7 @@ impl Queues {
                 let partitions = topic.map_or(0, |(_, it)| it.policy.partitions.into());
                 add(SharedTable::Partitions, partitions);
             }
+            // An empty quota removes the current one.
             Q::Quota(it) if !it.quota.is_empty() => {
                 add(SharedTable::QueueNamespaces, self.find_quota(it.namespace).is_err().into());
             }
@@ -134,25 +140,34 @@ impl Queues {
     /// charged in the shard of partition 0 (the coordinator), because the other shards do not know
     /// which principal made the request.
     fn topic_growth(&self, request: &QueueConfigure<'_>, add: &mut dyn FnMut(SharedTable, u64)) {
+        // While a change is pending, a request for the topic cannot start another.
         if self.changes.contains_key(request.name) {
             return;
         }
 
         let found = self.queues.find(request.name);
         let topic = found.and_then(|queue| self.queues[queue].partition.as_ref());
-        let before = topic.map_or(0, |it| it.policy.partitions);
+        let partitions_before = topic.map_or(0, |it| it.policy.partitions);
 
+        // A row in `TopicChanges` is needed only if partitions other than 0 must vote.
         match request.how {
             PolicyAction::Adopt => {}
-            PolicyAction::Open if before > 0 => {}
-            PolicyAction::Delete => add(SharedTable::TopicChanges, (before > 1).into()),
+            PolicyAction::Open if partitions_before > 0 => {}
+            PolicyAction::Delete => {
+                let needs_vote = partitions_before > 1;
+                add(SharedTable::TopicChanges, needs_vote.into());
+            }
             PolicyAction::Open | PolicyAction::Set => {
-                let after = self.requested_policy(request, found).map_or(0, |it| it.partitions);
+                let policy = self.requested_policy(request, found);
+                let partitions_after = policy.map_or(0, |it| it.partitions);
 
                 // Each new partition of the topic brings one for each named subscription.
-                let each = 1 + found.map_or(0, |queue| self.queues[queue].subscriptions().len());
-                add(SharedTable::Partitions, u64::from(after.saturating_sub(before)) * each as u64);
-                add(SharedTable::TopicChanges, (after > before.max(1)).into());
+                let added = u64::from(partitions_after.saturating_sub(partitions_before));
+                let subscriptions = found.map_or(0, |it| self.queues[it].subscriptions().len());
+                add(SharedTable::Partitions, added * (1 + subscriptions as u64));
+
+                let needs_vote = partitions_after > partitions_before.max(1);
+                add(SharedTable::TopicChanges, needs_vote.into());
             }
         }
     }

@@ -15,6 +15,7 @@ use crate::status::MachineStatus;
 use crate::time::{Elapsed, millis};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::ops::Range;
 use wire::limits::{RECEIVE_MESSAGES_MAX, VALUE_BYTES_MAX};
 use wire::message::{QueueList, QueuePeek, QueueShow};
 use wire::queues::{Body, Draft, Label, QueueReport, QueueState, Row, SubQueue, Tally};
@@ -74,6 +75,7 @@ impl Queues {
         }
     }
 
+    /// Returns a message's metadata, with its body if that is in the state machine.
     #[inline(always)]
     fn view(
         &self,
@@ -85,6 +87,7 @@ impl Queues {
         let state = self.state(message);
         let extras = self.extras(message);
 
+        // A delay's deadline is on the expiry clock, and `now` is on the shard's clock.
         let due = match state {
             MessageState::InFlight { deadline, .. } => deadline,
             MessageState::Delayed { deadline, .. } => registry.group_time(deadline),
@@ -102,6 +105,7 @@ impl Queues {
             history: extras.map_or(&[], |it| &it.history),
         };
 
+        // For a body in a sealed page, return its location, from which the caller loads it.
         let body = match handle.body {
             BodyAt::INLINE => Ok(Draft::of(extras.map_or(&[], |it| &it.inline)).body(handle.id)),
             at if at.page() == self.bodies.open_page() => {
@@ -125,20 +129,14 @@ impl Queues {
         let row = &self.queues[queue];
 
         // A reader continues after its stored offset.
-        let read = row
+        let last_read = row
             .side(SubQueue::Live)
             .and_then(|live| self.recall(registry.clock(), live, MemoKind::Position, reader));
-        let mut from = from.max(read.map_or(0, |id| id.saturating_add(1)));
+        let mut from = from.max(last_read.map_or(0, |id| id.saturating_add(1)));
 
-        // Advance `from` past the messages that are older than `within_ms`. Ids increase with push
-        // time, so a binary search over ids finds the boundary.
-        let mut young = if within_ms > 0 { registry.issued() + 1 } else { 0 };
-        while from < young {
-            let middle = from.midpoint(young);
-            match row.backlog.from(middle).next().filter(|it| it.pushed + millis(within_ms) < now) {
-                Some(old) => from = old.id + 1,
-                None => young = middle,
-            }
+        // A `within_ms` of 0 means that messages of any age are wanted.
+        if within_ms > 0 {
+            from = row.skip_older(from..registry.issued() + 1, within_ms, now);
         }
 
         let filter = MessageFilter { ids: (from, u64::MAX), most, states, group, tag };
@@ -184,6 +182,8 @@ impl Queues {
         (page.cursor, page.rows)
     }
 
+    /// Encodes one page of a report about a queue. Returns the cursor for the next page, and the
+    /// rows.
     pub(in crate::machine) fn show(
         &self,
         registry: &SessionRegistry,
@@ -192,6 +192,8 @@ impl Queues {
     ) -> (u64, Vec<u8>) {
         let name = show.name;
         let now = at.clock;
+
+        // A deleted subscription counts as missing, even while its messages are being removed.
         let has_ended =
             |queue: &QueueId| self.queues[*queue].subscription().is_some_and(|it| it.has_ended());
         let found = self.queues.find(name).filter(|queue| !has_ended(queue));
@@ -204,10 +206,13 @@ impl Queues {
                 self.standing(registry, &self.queues[queue], now).write(&mut out)
             }
             (QueueReport::Standing, None) => {
+                // An unused queue has no row, so a missing queue is shown as empty.
                 let empty = Queue::empty(self.queues.probe(name));
                 QueueState { name, ..self.standing(registry, &empty, now) }.write(&mut out);
             }
             (_, None) => {}
+            // This report has no pages. A cursor above 0 instead asks for only the deliverable
+            // messages, up to that many per priority.
             (QueueReport::Priorities, Some(queue)) if show.cursor > 0 => {
                 let most = show.cursor.min(RECEIVE_MESSAGES_MAX.into());
                 for tally in self.deliverable(queue, most, now) {
@@ -216,6 +221,7 @@ impl Queues {
             }
             (QueueReport::Priorities, Some(queue)) => {
                 let depths = self.queues[queue].depths.iter().map(|it| (it.priority, it.ready));
+                // The map sorts the rows by priority.
                 for (priority, messages) in BTreeMap::from_iter(depths) {
                     Tally { number: priority.into(), messages, ..Tally::NONE }.write(&mut out);
                 }
@@ -285,6 +291,7 @@ impl Queues {
         })
     }
 
+    /// Summarizes the state of a plain queue or a partition. `row` is its live sub-queue.
     pub(super) fn standing<'q>(
         &self,
         registry: &SessionRegistry,
@@ -293,7 +300,8 @@ impl Queues {
     ) -> QueueState<'q> {
         assert!(row.side == SubQueue::Live, "the live sub-queue represents the partition");
 
-        let of_side = |side| row.side(side).map_or(0, |slot| self.queues[slot].counts.messages());
+        let messages_in =
+            |side| row.side(side).map_or(0, |slot| self.queues[slot].counts.messages());
         QueueState {
             version: row.partition.as_ref().map_or(0, |it| it.version),
             partition: row.partition.as_ref().map_or(0, |it| it.place),
@@ -304,8 +312,8 @@ impl Queues {
             ready: row.counts.ready,
             in_flight: row.counts.in_flight,
             delayed: row.counts.delayed,
-            dead: of_side(SubQueue::Dead),
-            kept: of_side(SubQueue::Kept),
+            dead: messages_in(SubQueue::Dead),
+            kept: messages_in(SubQueue::Kept),
             bytes: row.counts.bytes,
             groups: row.groups,
             waiters: (row.waitlist.len() + row.overflow.len()) as u64,
@@ -337,6 +345,22 @@ impl Queues {
             message_totals: self.totals,
             ..others
         }
+    }
+}
+
+impl Queue {
+    /// Returns the start of `ids`, advanced past the messages that are older than `age_ms`. Ids
+    /// increase with push time, so a binary search over ids finds the boundary.
+    fn skip_older(&self, mut ids: Range<u64>, age_ms: u32, now: Elapsed) -> u64 {
+        while !ids.is_empty() {
+            // Not every id is a message of this queue, so test the first message from `middle` on.
+            let middle = ids.start.midpoint(ids.end);
+            match self.backlog.from(middle).next() {
+                Some(old) if old.pushed + millis(age_ms) < now => ids.start = old.id + 1,
+                _ => ids.end = middle,
+            }
+        }
+        ids.start
     }
 }
 

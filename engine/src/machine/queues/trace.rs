@@ -79,6 +79,9 @@ impl Queues {
         }
     }
 
+    /// Adds an event to the trace, if the message is in its partition's sample. `live` is the
+    /// partition's live sub-queue. `other` is the message's new id if the event moves it, or else
+    /// 0.
     fn trace(
         &mut self,
         registry: &SessionRegistry,
@@ -91,15 +94,23 @@ impl Queues {
         let id = message.handle.id;
 
         // Hash the id before sampling, because a queue's ids may have a regular stride.
-        let drawn = (id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
-        if drawn.checked_rem(partition.policy.trace_one_in) != Some(0) {
+        let hash = (id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
+
+        // A `trace_one_in` of 0 turns tracing off.
+        let one_in = partition.policy.trace_one_in;
+        let is_sampled = one_in > 0 && hash.is_multiple_of(one_in);
+        if !is_sampled {
             return;
         }
 
+        // For a delivery, the trace shows the consumer in place of an id.
         let other =
             if event == Event::Delivered { self.consumer(registry, message) } else { other };
+
+        // An entry's first transition has the entry's first cursor, and later ones count up.
         let Transitions { index, noted } = &mut self.transitions;
-        let cursor = noted.back().map_or(0, |last| last.cursor + 1).max(*index << NTH_BITS);
+        let first_of_entry = *index << NTH_BITS;
+        let cursor = noted.back().map_or(0, |last| last.cursor + 1).max(first_of_entry);
 
         if noted.len() == TRANSITIONS_MAX {
             noted.pop_front();

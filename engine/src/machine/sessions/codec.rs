@@ -54,6 +54,22 @@ use wire::message::LockMode;
 use wire::queues::{Fill, Receipt, Row, SubQueue};
 use wire::{Code, Detail};
 
+/// The first byte of an encoded call. The module header has the layout that follows each.
+mod tag {
+    pub(super) const DONE: u8 = 0;
+    pub(super) const DELIVERED: u8 = 1;
+    pub(super) const REFUSED: u8 = 2;
+    pub(super) const LOCK: u8 = 3;
+    pub(super) const POP: u8 = 4;
+    pub(super) const REFUSED_WITH_DETAIL: u8 = 5;
+    pub(super) const LOCK_IN_TRANSACTION: u8 = 6;
+    pub(super) const UPGRADE: u8 = 7;
+    pub(super) const LOCK_EXTENDED: u8 = 8;
+    pub(super) const RECEIVE: u8 = 9;
+    pub(super) const DELIVERIES: u8 = 10;
+    pub(super) const RECEIPTS: u8 = 11;
+}
+
 impl SessionRegistry {
     /// Writes the feature level, the first field of the snapshot's header.
     pub(in crate::machine) fn put_level(&self, out: &mut Vec<u8>) {
@@ -149,6 +165,7 @@ impl SessionRegistry {
         }
     }
 
+    /// Loads the row that [`put_session`] wrote, and arms the session's timer.
     pub(in crate::machine) fn read_session(
         &mut self,
         from: &mut RowReader<'_>,
@@ -169,8 +186,10 @@ impl SessionRegistry {
                 taken.push(RevokedGrant { fence: from.u64()?, reason: from.bytes()?.into() });
             }
         }
-        let separate = Window { answered_below: separate_below, ..Window::default() };
-        let separate = (separate_below > 0).then(|| separate.into());
+
+        // A 0 was written if the session had no window of separately numbered calls.
+        let separate = (separate_below > 0)
+            .then(|| Window { answered_below: separate_below, ..Window::default() }.into());
 
         let row = Session {
             state,
@@ -187,9 +206,14 @@ impl SessionRegistry {
             SessionState::Live => Timer::SessionEnd(slot),
             SessionState::Ended => Timer::SessionForget(slot),
         };
-        self.sessions.ended_count += usize::from(state == SessionState::Ended && lease.is_none());
-        self.sessions.leases += usize::from(lease.is_some());
         self.timers.arm(deadline, number, timer);
+
+        // A lease counts only as a lease, even after it has ended.
+        if lease.is_some() {
+            self.sessions.leases += 1;
+        } else if state == SessionState::Ended {
+            self.sessions.ended_count += 1;
+        }
 
         self.read_calls(from, slot)?;
         if from.version >= VERSION_GATEWAYS {
@@ -297,6 +321,7 @@ pub(super) fn put_session(
     out.put_u64(session.number);
     out.put_u32(session.ttl_ms);
     if level.rules().bounded_work {
+        // The state is in the lowest bit, and the kind of lease in the next two.
         out.put_u8(session.state as u8 | session.lease.map_or(0, |lease| lease as u8));
     }
 
@@ -386,14 +411,15 @@ fn read_proxy(from: &mut RowReader<'_>) -> Result<Proxy, Corrupt> {
     Ok(Proxy { key, is_recorded, keep_ms, caller })
 }
 
+/// Writes a waiting call in the format of a feature level.
 fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
     out.put_u8(match waiter.wait.ask {
-        WaitRequest::Lock { .. } if level.rules().extended_locks => 8,
-        WaitRequest::Lock { transaction: Transaction::NONE, .. } => 3,
-        WaitRequest::Lock { .. } => 6,
-        WaitRequest::Upgrade { .. } => 7,
-        WaitRequest::Pop { .. } => 4,
-        WaitRequest::Receive(_) => 9,
+        WaitRequest::Lock { .. } if level.rules().extended_locks => tag::LOCK_EXTENDED,
+        WaitRequest::Lock { transaction: Transaction::NONE, .. } => tag::LOCK,
+        WaitRequest::Lock { .. } => tag::LOCK_IN_TRANSACTION,
+        WaitRequest::Upgrade { .. } => tag::UPGRADE,
+        WaitRequest::Pop { .. } => tag::POP,
+        WaitRequest::Receive(_) => tag::RECEIVE,
     });
 
     out.put_u64(waiter.ticket);
@@ -436,23 +462,24 @@ fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
 pub(super) fn put_outcome(out: &mut Vec<u8>, outcome: &Outcome) {
     match outcome {
         Outcome::Done { token } => {
-            out.put_u8(0);
+            out.put_u8(tag::DONE);
             out.put_u64(*token);
         }
         Outcome::Delivered { id, delivery } => {
-            out.put_u8(1);
+            out.put_u8(tag::DELIVERED);
             out.put_u64(*id);
             out.put_u32(*delivery);
         }
         Outcome::Deliveries(rows) | Outcome::Receipts(rows) => {
-            out.put_u8(if matches!(outcome, Outcome::Deliveries(_)) { 10 } else { 11 });
+            let is_deliveries = matches!(outcome, Outcome::Deliveries(_));
+            out.put_u8(if is_deliveries { tag::DELIVERIES } else { tag::RECEIPTS });
             put_count(out, rows.iter().len() * Receipt::BYTES);
             for row in rows.iter() {
                 row.write(out);
             }
         }
         Outcome::Refused { code, detail } => {
-            out.put_u8(if detail.is_some() { 5 } else { 2 });
+            out.put_u8(if detail.is_some() { tag::REFUSED_WITH_DETAIL } else { tag::REFUSED });
             out.put_u16(code.number());
             if let Some(detail) = detail {
                 put_bytes(out, &saved_row(|out| detail.encode(out)));
@@ -513,20 +540,27 @@ pub(super) fn read_outcome(from: &mut RowReader<'_>) -> Result<Outcome, Corrupt>
     }
 }
 
+/// Reads a call's outcome, or its wait. Only a wait uses `session` and `sequence`, which identify
+/// the call.
 fn read_call(from: &mut RowReader<'_>, session: u32, sequence: u64) -> Result<Call, Corrupt> {
     let outcome = match from.u8()? {
-        0 => Outcome::Done { token: from.u64()? },
-        1 => Outcome::Delivered { id: from.u64()?, delivery: from.u32()? },
-        2 => Outcome::refused(read_code(from)?),
-        5 => {
+        tag::DONE => Outcome::Done { token: from.u64()? },
+        tag::DELIVERED => Outcome::Delivered { id: from.u64()?, delivery: from.u32()? },
+        tag::REFUSED => Outcome::refused(read_code(from)?),
+        tag::REFUSED_WITH_DETAIL => {
             let code = read_code(from)?;
             let detail = Detail::decode(from.bytes()?);
             let detail = detail.map_err(|_| Corrupt::Malformed)?.ok_or(Corrupt::Malformed)?;
             Outcome::Refused { code, detail: Some(Box::new(detail.into_owned())) }
         }
-        10 => Outcome::Deliveries(read_receipts(from)?[..].into()),
-        11 => Outcome::Receipts(read_receipts(from)?[..].into()),
-        tag @ (3 | 4 | 6..=9) => {
+        tag::DELIVERIES => Outcome::Deliveries(read_receipts(from)?[..].into()),
+        tag::RECEIPTS => Outcome::Receipts(read_receipts(from)?[..].into()),
+        tag @ (tag::LOCK
+        | tag::LOCK_IN_TRANSACTION
+        | tag::LOCK_EXTENDED
+        | tag::UPGRADE
+        | tag::POP
+        | tag::RECEIVE) => {
             return read_waiting_call(from, tag, session, sequence);
         }
         _ => return Err(Corrupt::Malformed),
@@ -552,9 +586,9 @@ fn read_waiting_call(
     let note = note.into();
 
     let ask = match tag {
-        4 => WaitRequest::Pop { visibility_ms: from.u32()? },
-        9 => WaitRequest::Receive(read_receive_options(from)?),
-        7 => WaitRequest::Upgrade { transaction: Transaction::read(from)? },
+        tag::POP => WaitRequest::Pop { visibility_ms: from.u32()? },
+        tag::RECEIVE => WaitRequest::Receive(read_receive_options(from)?),
+        tag::UPGRADE => WaitRequest::Upgrade { transaction: Transaction::read(from)? },
         _ => read_lock_request(from, tag)?,
     };
 
@@ -562,14 +596,14 @@ fn read_waiting_call(
     Ok(Call::Waits { ticket, wait })
 }
 
-/// Reads a waiting acquire. Tag 3 has the mode and the lease, tag 6 adds the transaction, and tag 8
-/// adds the minimum hold time and the permits too.
+/// Reads a waiting acquire. `LOCK` has the mode and the lease, `LOCK_IN_TRANSACTION` adds the
+/// transaction, and `LOCK_EXTENDED` adds the minimum hold time and the permits too.
 fn read_lock_request(from: &mut RowReader<'_>, tag: u8) -> Result<WaitRequest, Corrupt> {
     let mode = LockMode::from_number(from.u8()?).ok_or(Corrupt::Malformed)?;
     let lease_ms = from.u32()?;
-    let transaction = if tag == 3 { Transaction::NONE } else { Transaction::read(from)? };
-    let hold_min_ms = if tag == 8 { from.u32()? } else { 0 };
-    let weight = if tag == 8 { from.u32()? } else { 0 };
+    let transaction = if tag == tag::LOCK { Transaction::NONE } else { Transaction::read(from)? };
+    let hold_min_ms = if tag == tag::LOCK_EXTENDED { from.u32()? } else { 0 };
+    let weight = if tag == tag::LOCK_EXTENDED { from.u32()? } else { 0 };
 
     let claim = Claim { mode, lease_ms, hold_min_ms, weight };
     Ok(WaitRequest::Lock { claim, transaction })

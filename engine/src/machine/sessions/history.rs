@@ -201,45 +201,44 @@ impl LockHistory {
 
     /// The locks with the highest rate of grants and waits in the recorded history.
     fn busiest(&self, now: Elapsed) -> Vec<Activity<'_>> {
+        // All rows of a lock are in one ring, so each ring can be summed up on its own.
         let mut all = Vec::new();
         for ring in 0..LOCK_HISTORY_RINGS {
-            let within_ms = millis_since(self.complete_since(ring), now);
-
-            // All rows of a lock are in one ring. `locks[i]` is the hash of the lock that
-            // `all[first + i]` describes.
-            let first = all.len();
-            let mut locks: Vec<u64> = Vec::new();
-            for row in self.ring(ring) {
-                let known = locks.iter().position(|lock| *lock == row.lock);
-                let at = known.unwrap_or(locks.len());
-                if known.is_none() {
-                    let name = row.name.get();
-                    let is_cut = u8::from(row.name.is_cut());
-                    locks.push(row.lock);
-                    all.push(Activity {
-                        grants: 0,
-                        waits: 0,
-                        waited_ms: 0,
-                        within_ms,
-                        is_cut,
-                        name,
-                    });
-                }
-
-                let busy = &mut all[first + at];
-                if row.end.is_of_wait() {
-                    busy.waits += 1;
-                    busy.waited_ms += row.lasted_ms();
-                } else {
-                    busy.grants += 1;
-                }
-            }
+            self.sum_up_ring(ring, now, &mut all);
         }
 
+        // The rate is scaled up, so that the integer division keeps low rates apart.
         let rate = |it: &Activity<'_>| u64::from(it.grants + it.waits) * 1_000_000 / it.within_ms;
-        all.sort_by_key(|busy| core::cmp::Reverse((rate(busy), busy.name)));
+        all.sort_by_key(|activity| core::cmp::Reverse((rate(activity), activity.name)));
         all.truncate(LOCK_BUSY_SHOWN_MAX);
         all
+    }
+
+    /// Appends one `Activity` to `all` for each lock that has rows in a ring buffer.
+    fn sum_up_ring<'a>(&'a self, ring: usize, now: Elapsed, all: &mut Vec<Activity<'a>>) {
+        let within_ms = millis_since(self.complete_since(ring), now);
+
+        // `locks[i]` is the hash of the lock that `all[first + i]` describes.
+        let first = all.len();
+        let mut locks: Vec<u64> = Vec::new();
+        for row in self.ring(ring) {
+            let known = locks.iter().position(|lock| *lock == row.lock);
+            let at = known.unwrap_or(locks.len());
+            if known.is_none() {
+                let name = row.name.get();
+                let is_cut = u8::from(row.name.is_cut());
+                locks.push(row.lock);
+                all.push(Activity { grants: 0, waits: 0, waited_ms: 0, within_ms, is_cut, name });
+            }
+
+            let activity = &mut all[first + at];
+            if row.end.is_of_wait() {
+                activity.waits += 1;
+                activity.waited_ms += row.lasted_ms();
+            } else {
+                activity.grants += 1;
+            }
+        }
     }
 }
 
@@ -295,6 +294,8 @@ impl SessionRegistry {
     #[inline(never)]
     pub(in crate::machine) fn record_history(&mut self, event: &HistoryEvent<'_>) {
         assert!(event.since <= self.clock, "a grant or wait starts before it ends");
+
+        // If a split has moved the lock, its grants and waits continue in the other shard.
         if self.is_foreign_row(event.lock) {
             return;
         }
@@ -334,6 +335,8 @@ impl SessionRegistry {
     pub(super) fn note_waited(&mut self, number: u64, wait: &Wait, outcome: &Outcome) {
         let Some(owner) = wait.ask.owner(wait.session) else { return };
 
+        // An upgrade asks for exclusive mode. Waits for queues have no owner, and have returned
+        // above.
         let (mode, weight) = match wait.ask {
             WaitRequest::Lock { claim, .. } => (claim.mode, claim.weight),
             WaitRequest::Upgrade { .. } | WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {
@@ -406,6 +409,8 @@ impl SessionRegistry {
             }
             _ => history.begun,
         };
+
+        // Until the first row is written, the history has not begun.
         let reaches_ms = if history.rows.is_empty() { 0 } else { millis_since(since, now) };
 
         let mut body = Vec::new();

@@ -224,6 +224,7 @@ impl SessionRegistry {
         key: [u8; 16],
         outcome: &Outcome,
     ) {
+        // A record stores only the first 15 bytes of its key.
         let key = array_at(&key, 0);
         if self.records.find(principal, &key).is_some() {
             return;
@@ -267,21 +268,24 @@ impl SessionRegistry {
         let batch = records.batches.remove(slot);
         assert!(batch.deadline <= context.now, "no record is dropped early");
 
+        // Remove each record from the hash index.
         for (place, record) in (slot * BATCH_RECORDS..).zip(&batch.records) {
             let hash = records.secret.hash(&record.key);
             let table = &mut records.index[table_of(hash)];
             table.find_entry(hash, |it| *it == place).expect("each record is indexed").remove();
         }
 
+        // Charge that work to the entry's budget. A batch is dropped whole, even beyond the budget.
         for _ in 0..batch.records.len() / RECORDS_PER_STEP {
             context.step();
         }
 
-        records.len -= batch.records.len();
-
         if records.newest.get(&batch.principal) == Some(&slot) {
             records.newest.remove(&batch.principal);
         }
+
+        // With the last record, free the index's tables too.
+        records.len -= batch.records.len();
         if records.len == 0 {
             records.index = Vec::new();
         }

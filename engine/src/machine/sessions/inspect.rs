@@ -34,39 +34,39 @@ impl SessionRegistry {
     /// When an invariant does not hold.
     pub(in crate::machine) fn verify(&self, census: &Census) {
         let mut owned = Census::default();
-        let mut over = 0;
-        let mut unfinished = 0;
-        let mut separate = 0;
+        let mut ended_sessions = 0;
+        let mut release_jobs = 0;
+        let mut separate_calls = 0;
 
         for (slot, session) in self.sessions.table.iter() {
             assert_eq!(self.sessions.table.find(&session.id), Some(slot));
 
-            let ended = session.state == SessionState::Ended;
-            over += usize::from(ended && session.lease.is_none());
+            let has_ended = session.state == SessionState::Ended;
+            ended_sessions += usize::from(has_ended && session.lease.is_none());
 
-            let is_listed = self.unfinished.contains_key(&session.number);
+            let has_release_job = self.unfinished.contains_key(&session.number);
             assert_eq!(
-                is_listed,
-                ended && !session.owned.is_empty(),
+                has_release_job,
+                has_ended && !session.owned.is_empty(),
                 "pending releases have a deferred job"
             );
-            unfinished += usize::from(is_listed);
+            release_jobs += usize::from(has_release_job);
 
-            assert!(!ended || session.window.calls.is_empty(), "an ended one has no calls");
+            assert!(!has_ended || session.window.calls.is_empty(), "an ended one has no calls");
             self.verify_owned(slot, session, &mut owned);
             assert!(!session.is_unused_lease(), "an unused lease is removed");
             assert!(session.taken.len() <= REVOKED_GRANTS_REMEMBERED_MAX, "few are remembered");
             assert!(session.taken.iter().all(|taken| session.owned.get(taken.fence).is_none()));
 
             self.verify_calls(slot, session);
-            separate += session.separate_count();
+            separate_calls += session.separate_count();
         }
 
-        assert_eq!(over, self.sessions.ended_count, "ended sessions are counted");
-        assert_eq!(separate, self.sessions.separate, "separately numbered calls are counted");
+        assert_eq!(ended_sessions, self.sessions.ended_count, "ended sessions are counted");
+        assert_eq!(separate_calls, self.sessions.separate, "separately numbered calls are counted");
         assert_eq!(
             self.unfinished.len(),
-            unfinished + census.unserved,
+            release_jobs + census.unserved,
             "each deferred job has pending work"
         );
 
@@ -76,9 +76,8 @@ impl SessionRegistry {
         assert_eq!(waiters, self.waiters.rows.len(), "every waiter has an owner");
         assert_eq!(waiters, census.waiters, "every waiter is in a waitlist");
 
-        let for_locks = self.waiters.rows.iter();
-        let for_locks =
-            for_locks.filter(|(_, waiter)| matches!(waiter.resource, Resource::Lock(_))).count();
+        let resources = self.waiters.rows.iter().map(|(_, waiter)| waiter.resource);
+        let for_locks = resources.filter(|it| matches!(it, Resource::Lock(_))).count();
         assert_eq!(for_locks as u64, self.waiters.for_locks, "lock waiters are counted");
 
         assert!(self.waiters.read.is_empty(), "every loaded wait is in a waitlist");
@@ -88,7 +87,9 @@ impl SessionRegistry {
         let leases = self.sessions.table.iter().filter(|(_, it)| it.lease.is_some());
         assert_eq!(leases.count(), self.sessions.leases, "leases are counted");
 
-        let timers = self.sessions.table.len() + waiters + census.timers + self.verify_records();
+        // Each session, each waiter and each batch of idempotency records has one timer.
+        let record_batches = self.verify_records();
+        let timers = self.sessions.table.len() + waiters + record_batches + census.timers;
         assert_eq!(timers, self.timers.len(), "every timer belongs to something");
     }
 
@@ -155,9 +156,11 @@ impl SessionRegistry {
         row.wait.proxy.is_none()
     }
 
-    fn verify_transactions(&self, tracked: usize) {
+    /// Checks the indexes for deadlock detection. `tracked_grants` is the lock table's own count of
+    /// the grants of tracked transactions.
+    fn verify_transactions(&self, tracked_grants: usize) {
         let grants: u32 = self.transactions.values().map(|activity| activity.grants).sum();
-        assert_eq!(grants as usize, tracked, "what a transaction has is counted");
+        assert_eq!(grants as usize, tracked_grants, "what a transaction has is counted");
 
         for (key, activity) in &self.transactions {
             assert!(
@@ -176,11 +179,11 @@ impl SessionRegistry {
         assert!(self.tracked_waits.iter().all(by_ticket), "a wait is found by its ticket");
         assert_eq!(waits, self.tracked_waits.len(), "every tracked wait is indexed");
 
-        let tracked = self.waiters.rows.iter().filter(|(_, waiter)| {
+        let tracked_waiters = self.waiters.rows.iter().filter(|(_, waiter)| {
             let owner = waiter.wait.ask.owner(waiter.wait.session);
             owner.is_some_and(|owner| owner.transaction.is_tracked())
         });
-        assert_eq!(waits, tracked.count(), "each wait of a transaction is known");
+        assert_eq!(waits, tracked_waiters.count(), "each wait of a transaction is known");
     }
 
     /// Checks a resource's waitlist. `unserved` is the first waiter's ticket if that waiter could

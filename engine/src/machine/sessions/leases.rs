@@ -77,6 +77,8 @@ impl SessionRegistry {
         self.timers.arm(deadline, number, Timer::SessionEnd(slot));
 
         self.sessions.leases += 1;
+
+        // If the call leaves a plain lease unused, the end of this entry removes it.
         self.sessions.idle.push(slot);
         Ok(slot)
     }

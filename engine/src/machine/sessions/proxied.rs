@@ -199,7 +199,8 @@ impl SessionRegistry {
         (deadline <= now).then_some(Code::LockTimeout)
     }
 
-    /// Finishes a proxied wait that was removed from its waitlist.
+    /// Finishes a proxied wait that was removed from its waitlist: unlists it from its owner,
+    /// renews an owner that is a lease, records a grant, and answers any attached call.
     #[cold]
     pub(super) fn end_proxied(
         &mut self,
@@ -215,15 +216,16 @@ impl SessionRegistry {
         self.sessions.table.row_mut(owner).waits -= 1;
         self.disown(owner, ticket, Owned::Waiter(waiter));
 
-        // A grant is provisional if no gateway call is attached to receive it. The owner's lease
-        // must then last until the gateway's next poll. So skip `renew` below, which would replace
-        // the later deadline that `outlast_wait` gave the lease.
+        // A grant is provisional if no gateway call is attached to receive it.
         let is_provisional = matches!(outcome, Outcome::Done { .. }) && self.needs_claim(proxy);
+
         if self.is_session_over(owner, context.now) {
             // Report `OwnerUnknown`, because the gateway would take `SessionUnknown` to mean that
             // its own session has ended.
             outcome = Outcome::refused(Code::OwnerUnknown);
         } else if self.sessions.table[owner].lease.is_some() && !is_provisional {
+            // `outlast_wait` has extended the lease, whose ordinary TTL starts now. With a
+            // provisional grant it keeps the extension, to last until the gateway's next poll.
             self.renew(owner);
         }
 

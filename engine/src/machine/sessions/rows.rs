@@ -229,10 +229,12 @@ impl SessionRegistry {
         let row = &mut self.sessions.table.rows_mut()[session];
         row.owned.remove(number, object);
 
-        let principal = row.principal;
+        // A lease may now be unused, which the end of the entry checks.
         if row.lease.is_some() {
             self.sessions.idle.push(session);
         }
+
+        let principal = row.principal;
         if matches!(object, Owned::Grant(_)) && principal != PrincipalId::ANONYMOUS {
             self.subtract_usage(principal, Usage::GRANT);
         }
@@ -354,7 +356,10 @@ impl SessionRegistry {
         if self.sessions.live_count() >= SESSIONS_MAX {
             return Outcome::refused(Code::StateFull);
         }
-        if self.sessions.table.len() - self.sessions.leases >= SESSIONS_REMEMBERED_MAX {
+
+        // This limit includes ended sessions, whose rows expire, so a retry can succeed.
+        let remembered = self.sessions.table.len() - self.sessions.leases;
+        if remembered >= SESSIONS_REMEMBERED_MAX {
             return Outcome::refused(Code::Busy);
         }
 
@@ -404,12 +409,12 @@ impl SessionRegistry {
     /// this session. The row is kept for a while, so that later calls with this session id are
     /// refused.
     pub(in crate::machine) fn end_session(&mut self, slot: u32) {
-        let until = retention_deadline(self.clock);
+        let forget_at = retention_deadline(self.clock);
         let session = self.sessions.table.row_mut(slot);
-        let before = session.deadline;
+        let old_deadline = session.deadline;
         let number = session.number;
         session.state = SessionState::Ended;
-        session.deadline = until;
+        session.deadline = forget_at;
         session.window = Window::default();
         session.taken = Vec::new();
 
@@ -421,16 +426,17 @@ impl SessionRegistry {
         }
         self.sessions.separate += session.separate_count();
 
-        let lasting = session.separate_count() + self.waiters.proxied_of(slot).count();
-        assert!(session.waits as usize == lasting, "all others have ended");
+        let remaining_waits = session.separate_count() + self.waiters.proxied_of(slot).count();
+        assert!(session.waits as usize == remaining_waits, "all others have ended");
 
+        // A lease's row is not kept: the end of the entry removes it if it owns nothing.
         match session.lease {
             Some(_) => self.sessions.idle.push(slot),
             None => self.sessions.ended_count += 1,
         }
 
-        self.timers.disarm_session(before, number);
-        self.timers.arm(until, number, Timer::SessionForget(slot));
+        self.timers.disarm_session(old_deadline, number);
+        self.timers.arm(forget_at, number, Timer::SessionForget(slot));
         self.note_ended(slot);
     }
 

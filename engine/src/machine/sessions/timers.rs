@@ -229,14 +229,18 @@ impl Timers {
             return None;
         }
 
+        // Compare the first timer on the shard's clock with the first on the expiry clock.
+        // `expiries.earliest` is `expiry_deadline`, converted to the shard's clock.
         let (deadline, number) = self.first();
         let (expiry_deadline, expiry_number) = self.expiries.first();
-        if (self.expiries.earliest, expiry_number) < (deadline, number) {
+        let is_expiry_first = (self.expiries.earliest, expiry_number) < (deadline, number);
+        if is_expiry_first {
             assert!(self.expiries.earliest == self.earliest, "the first expiry is the earliest");
             let timer = self.disarm_expiry(expiry_deadline, expiry_number)?;
             return Some((expiry_number, timer));
         }
 
+        // `first` does not say which map has the timer, so try each.
         assert!(deadline == self.earliest, "the first one is the earliest");
         let is_message = self.messages.remove(deadline, number);
         let taken = if is_message {

@@ -302,7 +302,7 @@ impl SessionRegistry {
         self.link_wait(waitlist, resource, ticket, wait)
     }
 
-    /// Links a wait to its waitlist and its session, and arms its timer.
+    /// Links a wait to its waitlist and its session, and arms its timer. Returns the waiter's slot.
     pub(super) fn link_wait(
         &mut self,
         waitlist: &mut Waitlist,
@@ -312,6 +312,8 @@ impl SessionRegistry {
     ) -> u32 {
         let Wait { session, deadline, ask, .. } = wait;
         let slot = self.waiters.rows.insert(Waiter { ticket, resource, wait, links: Links::NONE });
+
+        // An upgrade goes first, because the other waiters wait for the grant that it already has.
         match ask {
             WaitRequest::Upgrade { .. } => waitlist.list.push_first(&mut self.waiters.rows, slot),
             WaitRequest::Lock { .. } | WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {
@@ -323,11 +325,11 @@ impl SessionRegistry {
         self.waiters.for_locks += u64::from(matches!(resource, Resource::Lock(_)));
         self.timers.arm(deadline, ticket, Timer::Wait(slot));
 
-        let session = &mut self.sessions.table.rows_mut()[session];
-        session.owned.insert(ticket, Owned::Waiter(slot));
-        session.waits += 1;
+        let session_row = &mut self.sessions.table.rows_mut()[session];
+        session_row.owned.insert(ticket, Owned::Waiter(slot));
+        session_row.waits += 1;
 
-        let principal = session.principal;
+        let principal = session_row.principal;
         if principal != PrincipalId::ANONYMOUS {
             self.add_usage(principal, Usage::of_wait(ask));
         }
@@ -357,6 +359,7 @@ impl SessionRegistry {
             self.subtract_usage(principal, Usage::of_wait(wait.ask));
         }
 
+        // Remove the wait from its transaction, and add it to the lock history.
         self.note_wait_over(wait.session, wait.ask, ticket, slot);
         self.note_waited(ticket, &wait, &outcome);
 
@@ -382,12 +385,16 @@ impl SessionRegistry {
         session.waits -= 1;
         let id = session.id;
         let state = session.state;
+
+        // A lease may now be unused, which the end of the entry checks.
         if session.lease.is_some() {
             self.sessions.idle.push(caller);
         }
 
         let window = session.window_of_mut(sequence);
         if state == SessionState::Ended {
+            // An ended session stores no outcomes. Its only remaining calls are separately numbered
+            // ones, and this wait may have been the last object that it owned.
             window.forget(sequence);
             self.sessions.separate -= 1;
             self.note_ended(caller);

@@ -68,8 +68,11 @@ impl Machine {
         bytes: &[u8],
     ) -> Result<Machine, Corrupt> {
         let mut machine = Machine::restore_from(origin, config, bytes)?;
+
+        // The shards were backed up at different moments, so their cross-shard messages are void.
         machine.outbox.clear();
 
+        // Waiting calls were made to the old cluster, so their answers (`wakes`) are dropped.
         let mut wakes = Vec::new();
         let now = machine.registry.clock();
         machine.end_sessions(&mut ApplyContext {
@@ -82,6 +85,7 @@ impl Machine {
         let issued = machine.registry.issued();
         machine.registry.skip_to(times.above(issued).ok_or(Corrupt::Malformed)?);
 
+        // Finish or drop the staged writes, and make the partitions of each topic agree again.
         machine.cache.settle_holds(&mut machine.registry);
         machine.queues.reconcile_topics(&mut machine.registry);
 

@@ -255,6 +255,7 @@ impl Machine {
         let SnapshotCursor { mut section, mut sum } =
             self.snapshot_cursor.take().expect("a snapshot was begun");
 
+        // Write one table after another, until the work budget runs out or all are done.
         let start = out.len();
         while let Some(table) = SECTIONS.get(section) {
             let progress = (table.walk)(self, &mut slice, out);
@@ -265,6 +266,7 @@ impl Machine {
         }
         sum = wire::crc::append(sum, &out[start..]);
 
+        // A complete snapshot ends with the checksum of all its bytes.
         if section == SECTIONS.len() {
             out.put_u32(sum);
             return SliceProgress::Done;
@@ -274,6 +276,8 @@ impl Machine {
         SliceProgress::More
     }
 
+    /// Writes the snapshot's magic, version and first row. `changes` has the encoded recent changes
+    /// of cache keys, or is empty if the snapshot's reader does not need them.
     pub(super) fn put_head(&self, changes: &[u8], out: &mut Vec<u8>) {
         out.put_u32(MAGIC);
         let version = version(self.registry.level());

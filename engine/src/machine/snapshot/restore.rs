@@ -230,8 +230,11 @@ impl Restore {
 
     /// Reads at most one row, and returns the number of bytes read. Returns `None` if more input is
     /// needed.
+    ///
+    /// The steps read the head, the ids of ended sessions, and the rows of each section. Then they
+    /// rebuild the ordered structures. A step that reads nothing returns 0.
     fn step(&mut self) -> Result<Option<usize>, Corrupt> {
-        let read = match self.next {
+        let bytes_read = match self.next {
             RestoreStep::Opening | RestoreStep::Head => return self.read_head(),
             RestoreStep::Ended { bytes: 0 } => {
                 self.next = RestoreStep::Row { section: 0 };
@@ -239,7 +242,7 @@ impl Restore {
             }
             RestoreStep::Ended { bytes } => self.read_ended(bytes)?,
             RestoreStep::Row { section } if section == SECTIONS.len() => {
-                self.next = order(0);
+                self.next = first_order_step(0);
                 0
             }
             RestoreStep::Row { section } if self.left[section] == 0 => {
@@ -255,16 +258,16 @@ impl Restore {
             }
             RestoreStep::Rest { section, bytes } => self.read_part(section, bytes)?,
             RestoreStep::Order { section } => {
-                let next = SECTIONS[section].order.expect("there is an order to put rows in");
-                let progress = next(&mut self.machine)?;
+                let order_next = SECTIONS[section].order.expect("there is an order to put rows in");
+                let progress = order_next(&mut self.machine)?;
                 if progress == SliceProgress::Done {
-                    self.next = order(section + 1);
+                    self.next = first_order_step(section + 1);
                 }
                 0
             }
             RestoreStep::End => 0,
         };
-        Ok(Some(read))
+        Ok(Some(bytes_read))
     }
 
     /// Returns the loaded state machine.
@@ -311,6 +314,9 @@ impl Restore {
         Ok(())
     }
 
+    /// Reads the magic and the version, unless an earlier call did, and then the first row up to
+    /// its ended session ids. Returns the number of the row's bytes that were read, or `None` if
+    /// more input is needed.
     fn read_head(&mut self) -> Result<Option<usize>, Corrupt> {
         if self.next == RestoreStep::Opening {
             let Some(&opening) = self.fed[self.at..].first_chunk::<OPENING_BYTES>() else {
@@ -324,6 +330,7 @@ impl Restore {
         let machine = &mut self.machine;
         machine.registry.read_level(&mut from)?;
 
+        // The snapshot must have been written with the expected configuration.
         for expected in [self.origin.cluster, self.origin.cache_bytes_max] {
             let stored = from.u64()?;
             if stored != expected {
@@ -344,6 +351,7 @@ impl Restore {
             machine.read_allotment(&mut from)?;
         }
 
+        // Read each section's number of rows. A section that this version lacks keeps a count of 0.
         for (left, section) in self.left.iter_mut().zip(&SECTIONS) {
             if section.since <= self.version {
                 *left = from.u32()?;
@@ -351,10 +359,11 @@ impl Restore {
         }
 
         // The rest of the row lists the ids of ended sessions, which later steps read one by one.
-        let bytes = from.left();
-        self.at -= bytes;
-        self.next = RestoreStep::Ended { bytes };
-        Ok(Some(row.len() - bytes))
+        // `whole_row` has moved past them, so move back.
+        let unread = from.left();
+        self.at -= unread;
+        self.next = RestoreStep::Ended { bytes: unread };
+        Ok(Some(row.len() - unread))
     }
 
     /// Reads the id of one ended session. `bytes` is the length of the ids still unread. Returns
@@ -391,7 +400,7 @@ impl Restore {
 
 /// The `Order` step for the first table, at index `section` or later, that has ordered structures
 /// to rebuild. Returns `End` if there is no such table.
-fn order(section: usize) -> RestoreStep {
+fn first_order_step(section: usize) -> RestoreStep {
     let ordered = |section: &usize| SECTIONS[*section].order.is_some();
     match (section..SECTIONS.len()).find(ordered) {
         Some(section) => RestoreStep::Order { section },

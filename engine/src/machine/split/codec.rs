@@ -14,6 +14,7 @@ use wire::bytes::Put;
 use wire::layout::{Range, SHARDS_MAX};
 
 impl Machine {
+    /// Writes the split state, in the layout that the module header shows.
     pub(in crate::machine) fn put_split(&self, out: &mut Vec<u8>) {
         let SplitState { range, bootstrap_shards, phase, cut, issued_at_cut, settings } =
             &self.split;
@@ -38,10 +39,12 @@ impl Machine {
         end_row(out, at);
     }
 
+    /// Loads the state that [`Machine::put_split`] wrote.
     pub(in crate::machine) fn read_split(
         &mut self,
         from: &mut RowReader<'_>,
     ) -> Result<(), Corrupt> {
+        // A count of 0 means that the range is unknown, and nothing follows.
         let bootstrap_shards = from.u32()?;
         if bootstrap_shards == 0 {
             return Ok(());
@@ -61,10 +64,11 @@ impl Machine {
             cut = Some(Cut::decode(index, from.bytes()?).ok_or(Corrupt::Malformed)?);
         }
 
-        let is_range = range.shard < range.modulus
+        let is_valid_range = range.shard < range.modulus
             && range.modulus <= SHARDS_MAX
             && range.modulus.is_multiple_of(bootstrap_shards);
-        if !is_range || (phase != Phase::Serving && cut.is_none()) {
+        let is_splitting_without_cut = phase != Phase::Serving && cut.is_none();
+        if !is_valid_range || is_splitting_without_cut {
             return Err(Corrupt::Malformed);
         }
 

@@ -144,8 +144,10 @@ impl Machine {
         let mut slots_left = SPLIT_SLOTS_MAX;
         let mut steps_left = u64::from(STEPS_PER_TICK_MAX);
         while let Some(table) = TABLES.get(cursor.table) {
-            let is_walked = table.phase == cursor.phase;
-            while is_walked && cursor.slot < (table.slots)(self) {
+            // A table of another phase is skipped, as if it had no slots.
+            let is_in_phase = table.phase == cursor.phase;
+            let slots = if is_in_phase { (table.slots)(self) } else { 0 };
+            while cursor.slot < slots {
                 if slots_left == 0 || payload.len() >= SPLIT_DROP_BYTES_MAX {
                     return false;
                 }
@@ -158,11 +160,14 @@ impl Machine {
                     put_key(payload, row.name);
                     put_key(payload, row.label);
 
-                    // Dropping a row takes a step for each of its `parts`, such as a lock's grants.
-                    // If this `SPLIT_DROP` entry has too few steps left, stop without advancing the
-                    // cursor, so that the next entry lists the row again.
-                    let Some(left) = steps_left.checked_sub(1 + row.parts) else { return false };
-                    steps_left = left;
+                    // Dropping a row takes one step, and one more for each of its `parts`, such as
+                    // a lock's grants. If this entry can drop only some of those, stop without
+                    // advancing the cursor, so that the next entry lists the row again.
+                    let steps = 1 + row.parts;
+                    if steps > steps_left {
+                        return false;
+                    }
+                    steps_left -= steps;
                 }
                 cursor.slot += 1;
             }
@@ -185,6 +190,7 @@ impl Machine {
         self.drop_rows(self.phase(), payload);
     }
 
+    /// Drops the rows that a `SPLIT_DROP` payload lists, as far as one entry's step budget allows.
     fn drop_rows(&mut self, phase: Phase, payload: &[u8]) {
         let from = &mut Reader::new(payload);
         let wakes = &mut Vec::new();
@@ -192,11 +198,13 @@ impl Machine {
             &mut ApplyContext { now: self.clock(), steps: STEPS_PER_TICK_MAX, taken: 0, wakes };
 
         while context.steps > 0 {
-            let Ok(table) = from.u8() else { break };
+            let Ok(table_index) = from.u8() else { break };
             let Some(name) = read_key(from) else { break };
             let Some(label) = read_key(from) else { break };
 
-            if let Some(table) = TABLES.get(usize::from(table))
+            // The entry may be stale or repeated, so check again that the row is foreign, and that
+            // its table is dropped in this phase.
+            if let Some(table) = TABLES.get(usize::from(table_index))
                 && table.phase == phase
                 && !self.owns(name)
             {
@@ -205,6 +213,7 @@ impl Machine {
             context.step();
         }
 
+        // A lease may have lost the last object that it owned.
         self.registry.remove_unused_leases();
     }
 

@@ -279,6 +279,8 @@ impl Machine {
         Applied::Nothing
     }
 
+    /// Applies a [`SPLIT_TAKE`](kind::SPLIT_TAKE) entry, whose payload is the number of the shard
+    /// that this replica continues as: the parent or the child. Any other payload has no effect.
     fn take_half(&mut self, payload: &[u8]) {
         assert_eq!(self.phase(), Phase::Frozen, "a range is halved once per cut");
 
@@ -295,7 +297,8 @@ impl Machine {
         }
 
         self.split.range = Some(half);
-        self.cache.divide_namespace_budgets(2, self.registry.level());
+        let halves = 2;
+        self.cache.divide_namespace_budgets(halves, self.registry.level());
         self.enter(Phase::Clearing);
 
         assert_eq!(self.registry.range(), Some(half), "the services see only the new half");

@@ -119,22 +119,22 @@ impl Queues {
     /// Scans up to `SCANNED_MAX` queues and messages from cursor `at`, and advances the cursor.
     /// Returns messages of one queue whose bodies are in `page`, or `None` if this call found none.
     pub(in crate::machine) fn find_lost(&self, page: u64, at: &mut LossCursor) -> Option<PageLoss> {
-        let mut left = SCANNED_MAX;
-        while left > 0 && at.slot < self.queues.slots() {
+        let mut scans_left = SCANNED_MAX;
+        while scans_left > 0 && at.slot < self.queues.slots() {
+            // Move the cursor to the next queue. It is set back below if this one is not finished.
             let LossCursor { slot, id: from } = *at;
             *at = LossCursor { slot: slot + 1, id: 0 };
-            left -= 1;
+            scans_left -= 1;
             let Some(row) = self.queues.get(QueueId(slot)) else { continue };
 
             let mut ids = Vec::new();
             for handle in row.backlog.from(from) {
-                if left == 0 || ids.len() == REMOVED_MAX {
-                    // The next call continues within this queue.
+                if scans_left == 0 || ids.len() == REMOVED_MAX {
                     *at = LossCursor { slot, id: handle.id };
                     break;
                 }
 
-                left -= 1;
+                scans_left -= 1;
                 if handle.body.page() == page {
                     ids.push(handle.id);
                 }
@@ -145,6 +145,7 @@ impl Queues {
             }
         }
 
+        // After the last queue, the next call starts again from the first.
         if at.slot >= self.queues.slots() {
             *at = LossCursor::default();
         }

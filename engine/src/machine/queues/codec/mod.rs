@@ -190,6 +190,8 @@ impl Queues {
         }
     }
 
+    /// Writes as many rows of a table to the snapshot in progress as the work budget `slice`
+    /// allows.
     pub(in crate::machine) fn walk(
         &mut self,
         registry: &SessionRegistry,
@@ -200,6 +202,7 @@ impl Queues {
         let QueuesWalk { level, common, places, .. } = &mut self.walk;
         match table {
             QueueTable::Common => {
+                // This table is one row, which `begin_walk` has encoded.
                 let Some(row) = common.take() else { return SliceProgress::Done };
                 put_bytes(out, &row);
                 let has_budget = slice.spend(1, row.len());
@@ -207,6 +210,7 @@ impl Queues {
             }
             QueueTable::Queues => walk(self.queues.by_slot(), slice, out, |table, owed, out| {
                 put_owed(out, owed, |out| put_queue(out, &table[owed.slot], *level));
+                // The rows of the later tables refer to the queue by its position.
                 places.put(QueueId(owed.slot));
             }),
             QueueTable::Groups => places.walk(&mut self.groups, put_group, slice, out),
@@ -226,23 +230,28 @@ impl Queues {
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
+        // A queue in a higher slot was created after the snapshot began.
         while (self.walk.at.queue.0 as usize) < self.walk.places.by_slot.len() {
             let queue = self.walk.at.queue;
-            let saved = self.walk.saved.keys().next().copied().filter(|key| key.queue == queue);
+            let next_saved = self.walk.saved.keys().next().copied().filter(|it| it.queue == queue);
 
-            // The unchanged messages before the queue's next saved one come first.
-            let end = saved.map_or(self.walk.upto + 1, |key| key.id);
+            // First write the unchanged messages before the queue's next saved one or, if it has
+            // none, up to the snapshot's highest id.
+            let end = next_saved.map_or(self.walk.upto + 1, |key| key.id);
             let stopped_at = self.put_unchanged(registry, end, slice, out);
             if let Some(id) = stopped_at {
                 self.walk.at.id = id;
                 return SliceProgress::More;
             }
 
+            // Then write the saved message, or go on to the next queue.
             let before = out.len();
-            if let Some(key) = saved {
+            if let Some(key) = next_saved {
                 self.walk.at = MessageKey { queue, id: key.id + 1 };
-                let row = self.walk.saved.remove(&key);
-                if let Some(mut row) = row.filter(|row| !row.is_empty()) {
+
+                // An empty row marks a message that was added after the snapshot began.
+                let mut row = self.walk.saved.remove(&key).unwrap_or_default();
+                if !row.is_empty() {
                     self.walk.places.slot_to_position(&mut row);
                     put_bytes(out, &row);
                 }
@@ -256,6 +265,7 @@ impl Queues {
             }
         }
 
+        // No id is this low, so `save_message` saves nothing from now on.
         self.walk.upto = 0;
         SliceProgress::Done
     }
@@ -269,16 +279,18 @@ impl Queues {
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> Option<u64> {
+        // An empty slot has no messages to write.
         let MessageKey { queue, id: from } = self.walk.at;
-        let handles = self.queues.get(queue).into_iter().flat_map(|row| row.backlog.from(from));
-        let handles = handles.take_while(|it| it.id < end);
+        let row = self.queues.get(queue)?;
+        let handles = row.backlog.from(from).take_while(|it| it.id < end);
         let mut unchanged = handles.map(|it| self.message_of(queue, it)).peekable();
 
         let mut written = 0_usize;
         while let Some(first) = unchanged.next() {
+            // Consecutive messages without a `MessageRow` share a snapshot row, called a run.
             let at = begin_row(out);
             let starts_run = first.message_row.is_none() && self.walk.level.rules().backlog_budgets;
-            let (count, last) = if starts_run {
+            let (count, last_id) = if starts_run {
                 let others =
                     core::iter::from_fn(|| unchanged.next_if(|it| it.message_row.is_none()));
                 self.put_run(out, first, others)
@@ -295,7 +307,7 @@ impl Queues {
             let rows = written.div_ceil(MESSAGES_PER_ROW) - rows_before;
             let has_budget = slice.spend(rows, out.len() - at + LENGTH_BYTES);
             if !has_budget {
-                return Some(last + 1);
+                return Some(last_id + 1);
             }
         }
         None
@@ -346,6 +358,8 @@ impl Queues {
         save_row(&mut self.schedules.table, slot, put_schedule);
     }
 
+    /// Encodes the *common* row: the state that belongs to no single queue. Returns `None` below
+    /// `Level::TOPICS`, whose snapshots have no such row.
     pub(super) fn common(&self, registry: &SessionRegistry) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         put_bytes(&mut out, &self.room.encode());
@@ -362,17 +376,22 @@ impl Queues {
             }
         }
 
+        // The quotas have no count, and fill the rest of the row.
         for row in &self.quotas {
             put_bytes(&mut out, &row.name);
             row.quota.write(&mut out);
             if registry.rules().quota_owners {
-                out.put_u32(row.setter.0.0);
+                let Setter(principal) = row.setter;
+                out.put_u32(principal.0);
             }
         }
 
-        (registry.rules().topics).then_some(out)
+        registry.rules().topics.then_some(out)
     }
 
+    /// Writes a message in the format of a feature level. The row ends early if the message has no
+    /// `MessageRow` or no extras. It names its queue by slot, which the caller must replace by the
+    /// queue's position.
     pub(super) fn put_message(
         &self,
         out: &mut Vec<u8>,
@@ -381,13 +400,13 @@ impl Queues {
         level: Level,
     ) {
         let handle = message.handle;
-        let is_new = level.rules().topics;
-        assert!(is_new || handle.body == BodyAt::INLINE, "older levels have no pages");
+        let has_topics = level.rules().topics;
+        assert!(has_topics || handle.body == BodyAt::INLINE, "older levels have no pages");
 
         out.put_u64(handle.id);
         out.put_u32(message.queue.0);
         out.put_u8(handle.priority());
-        if is_new {
+        if has_topics {
             out.put_u64(handle.body.0);
             out.put_u32(handle.bytes());
             out.put_u64(handle.pushed.0);
@@ -402,18 +421,20 @@ impl Queues {
         if let MessageState::InFlight { session, .. } = message_row.state {
             out.put(&registry.session_id(session).0);
         }
+
+        // Both states have a deadline and one flag.
         if let MessageState::InFlight { deadline, is_sole: flag, .. }
         | MessageState::Delayed { deadline, blocks: flag } = message_row.state
         {
             out.put_u64(deadline.0);
-            if is_new {
+            if has_topics {
                 out.put_u8(flag.into());
             }
         }
 
         let Some(extras) = &message_row.extras else { return };
         put_bytes(out, &extras.inline);
-        if is_new {
+        if has_topics {
             out.put_u64(message_row.expires().0);
             out.put_u32(extras.failures);
             out.put_u8(two_flags(extras.is_suspect, extras.keeps_group));
@@ -424,6 +445,8 @@ impl Queues {
     }
 }
 
+/// Writes a queue's row in the format of a feature level. Only the row of a partition's live
+/// sub-queue continues with the partition's fields.
 pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
     put_bytes(out, &queue.name);
     if !level.rules().topics {
@@ -524,6 +547,7 @@ pub(super) fn put_schedule(out: &mut Vec<u8>, schedule: &Scheduled) {
 // ---- Reading a snapshot ----
 
 impl Queues {
+    /// Loads one snapshot row of a table.
     pub(in crate::machine) fn read(
         &mut self,
         registry: &mut SessionRegistry,
@@ -535,6 +559,7 @@ impl Queues {
             QueueTable::Queues => self.read_queue(registry, from)?,
             QueueTable::Groups => self.read_group(registry, from)?,
             QueueTable::Messages => {
+                // A run of messages has 0 in place of a message id.
                 let (id, queue) = self.read_head(from)?;
                 let part = match id {
                     0 => self.read_run(registry, queue, from)?,
@@ -542,8 +567,9 @@ impl Queues {
                 };
 
                 // Dead letters can halt a partition, and retained messages set its timer.
-                let live = self.queues[queue].side(SubQueue::Live);
-                if let Some(live) = live.filter(|live| *live != queue) {
+                if let Some(live) = self.queues[queue].side(SubQueue::Live)
+                    && live != queue
+                {
                     self.refresh_partition(registry, live);
                 }
                 return Ok(part);
@@ -571,22 +597,24 @@ impl Queues {
         Ok((number, *queue))
     }
 
+    /// Loads the row that [`Queues::common`] wrote.
     fn read_common(&mut self, from: &mut RowReader<'_>) -> Result<(), Corrupt> {
         self.room = QueueRoom::decode(from.bytes()?).ok_or(Corrupt::Malformed)?;
 
         self.bodies.count = from.u64()?;
-        if from.version >= crate::machine::codec::VERSION_OUTAGES {
+        if from.version >= VERSION_OUTAGES {
             self.bodies.lost = from.u64()?;
         }
         for body in Body::each(from.bytes()?) {
             self.bodies.open.push(&body.map_err(|_| Corrupt::Malformed)?);
         }
 
-        let changes = if from.version >= VERSION_OUTAGES { from.u32()? } else { 0 };
-        for _ in 0..changes {
+        let change_count = if from.version >= VERSION_OUTAGES { from.u32()? } else { 0 };
+        for _ in 0..change_count {
             self.changes.insert(from.bytes()?.into(), read_change(from)?);
         }
 
+        // The quotas fill the rest of the row. Their usage is counted as the messages are loaded.
         while from.left() > 0 {
             self.quotas.push(QuotaRow {
                 name: from.bytes()?.into(),
@@ -602,23 +630,25 @@ impl Queues {
         Ok(())
     }
 
+    /// Loads the row that [`put_queue`] wrote.
     fn read_queue(
         &mut self,
         registry: &mut SessionRegistry,
         from: &mut RowReader<'_>,
     ) -> Result<(), Corrupt> {
         let name = from.bytes()?;
-        let mut side = 0;
-        let mut turns = 0;
+        let mut side = SubQueue::Live.number();
+        let mut turn_count = 0;
         if from.version >= VERSION_TOPICS {
             side = from.u8()?;
-            turns = from.u32()?;
+            turn_count = from.u32()?;
         }
 
+        // Later rows refer to the queue by its position in `walk.read`.
         let queue = self.queue(name, SubQueue::from_number(side).ok_or(Corrupt::Malformed)?);
         self.walk.read.push(queue);
 
-        for _ in 0..turns {
+        for _ in 0..turn_count {
             self.queues.row_mut(queue).ungrouped_turns.insert(from.u8()?, from.u64()?);
         }
         if from.version >= VERSION_OUTAGES {
@@ -679,6 +709,7 @@ impl Queues {
         }
     }
 
+    /// Loads the rest of a row that [`Queues::put_message`] wrote, after its id and queue.
     fn read_message(
         &mut self,
         registry: &mut SessionRegistry,
@@ -707,8 +738,13 @@ impl Queues {
         let extras = if from.left() > 0 { Some(read_extras(from)?) } else { None };
 
         // Before `VERSION_TOPICS`, the handle is derived from the inline payload.
-        let inline = || Some(MessageHandle::inline(id, priority, &extras.as_ref()?.inline));
-        let mut message = self.insert(queue, handle.or_else(inline).ok_or(Corrupt::Malformed)?);
+        let handle = match (handle, &extras) {
+            (Some(handle), _) => handle,
+            (None, Some(extras)) => MessageHandle::inline(id, priority, &extras.inline),
+            (None, None) => return Err(Corrupt::Malformed),
+        };
+
+        let mut message = self.insert(queue, handle);
         if let Some((delivery, state)) = delivery_state {
             if let Some(extras) = &extras {
                 self.count_dead(queue, extras, 1);
@@ -720,6 +756,8 @@ impl Queues {
         }
 
         self.link(registry, &message);
+
+        // An ended session that still owns a message needs the deferred job that releases it.
         if let MessageState::InFlight { session, .. } = self.state(&message) {
             registry.note_if_ended(session);
         }
@@ -776,8 +814,11 @@ impl Queue {
     }
 }
 
+/// Reads the partition's fields in a queue's row.
 fn read_partition(from: &mut RowReader<'_>) -> Result<Partition, Corrupt> {
     let number = from.u64()?;
+
+    // The incarnation is stored further on, and only from `VERSION_OUTAGES` on.
     let id = PolicyId { incarnation: 0, version: from.u64()?, place: from.u32()? };
     let mut partition = Partition::new(number, id, from.row()?);
 

@@ -36,6 +36,7 @@ impl QueueRows {
         row: &[u8],
         each: &mut impl FnMut(&[u8]),
     ) {
+        // The rows of these two tables refer to no queue, so they are already in normal form.
         if table == QueueTable::Queues {
             self.queues.push(xxh64(row, 0));
         }
@@ -45,32 +46,35 @@ impl QueueRows {
 
         assert!(row.len() >= AFTER_QUEUE, "a row begins with its number and its queue");
         let number = u64_at(row, 0);
-        let queue = self.queues[u32_at(row, QUEUE_AT) as usize];
+        let queue_hash = self.queues[u32_at(row, QUEUE_AT) as usize];
         let rest = &row[AFTER_QUEUE..];
 
         let out = &mut self.scratch;
-        let begin = |out: &mut Vec<u8>, number| {
+        let begin_row = |out: &mut Vec<u8>, number| {
             out.clear();
             out.put_u64(number);
-            out.put_u64(queue);
+            out.put_u64(queue_hash);
         };
 
         // A run has 0 in place of a message id.
         let is_run = table == QueueTable::Messages && number == 0;
         if !is_run {
-            begin(out, number);
+            begin_row(out, number);
             out.put(rest);
             return each(out);
         }
 
+        // Give each message of the run the row that `put_message` would write for it. A run names a
+        // group only where the group changes.
         let mut from = RowReader::new(rest, VERSION);
         let mut run = RunReader::new();
         let mut group = &[][..];
         while from.left() > 0 {
-            let (handle, named) = run.next(&mut from).expect("this replica has just written it");
-            group = named.unwrap_or(group);
+            let (handle, new_group) =
+                run.next(&mut from).expect("this replica has just written it");
+            group = new_group.unwrap_or(group);
 
-            begin(out, handle.id);
+            begin_row(out, handle.id);
             out.put_u8(handle.priority());
             out.put_u64(handle.body.0);
             out.put_u32(handle.bytes());

@@ -30,10 +30,15 @@ const BEFORE_FIRST: MessageHandle =
 
 impl MessageHandle {
     /// Returns the four numbers that a run encodes for this message: id, body position, push time,
-    /// and packed size and priority. `offset` is added to the id and the body position, so an
-    /// offset of 1 predicts the next message of the same send.
-    fn numbers(&self, offset: u64) -> [u64; 4] {
-        [self.id + offset, self.body.0.wrapping_add(offset), self.pushed.0, self.packed.into()]
+    /// and packed size and priority.
+    fn numbers(&self) -> [u64; 4] {
+        [self.id, self.body.0, self.pushed.0, self.packed.into()]
+    }
+
+    /// Predicts the `numbers` of the next message, assuming that it is the next of the same send.
+    fn predict_next(&self) -> [u64; 4] {
+        let [id, body, pushed, packed] = self.numbers();
+        [id + 1, body.wrapping_add(1), pushed, packed]
     }
 }
 
@@ -46,6 +51,7 @@ impl Queues {
         first: QueueMessage,
         others: impl Iterator<Item = QueueMessage>,
     ) -> (usize, u64) {
+        // The 0 in place of a message id marks the row as a run.
         out.put_u64(0);
         out.put_u32(first.queue.0);
 
@@ -55,16 +61,16 @@ impl Queues {
             assert!(message.message_row.is_none(), "a message in a run has no row");
             assert!(message.handle.id > before.id, "ids rise");
 
-            // The bits are set below, as each field turns out to differ.
+            // This byte gets a bit for each field that differs from its prediction.
             let handle = message.handle;
             let bits_at = out.len();
             out.put_u8(0);
 
-            let numbers = handle.numbers(0).into_iter().zip(before.numbers(1));
-            for (bit, (actual, guess)) in numbers.enumerate() {
-                if actual != guess {
+            let fields = handle.numbers().into_iter().zip(before.predict_next());
+            for (bit, (actual, predicted)) in fields.enumerate() {
+                if actual != predicted {
                     out[bits_at] |= 1 << bit;
-                    put_varint(out, actual ^ guess);
+                    put_varint(out, actual ^ predicted);
                 }
             }
 
@@ -90,9 +96,10 @@ impl Queues {
     ) -> Result<Part, Corrupt> {
         let mut run = RunReader::new();
         let mut group = NIL;
-        for more in 0..RUN_MESSAGES_MAX as u32 {
-            let (handle, named) = run.next(from)?;
-            if let Some(name) = named {
+        for messages_before in 0..RUN_MESSAGES_MAX as u32 {
+            // A message is in the previous message's group, unless it names another.
+            let (handle, new_group) = run.next(from)?;
+            if let Some(name) = new_group {
                 group = self.group_named(queue, name)?;
             }
 
@@ -102,7 +109,7 @@ impl Queues {
             self.link(registry, &message);
 
             if from.left() == 0 {
-                return Ok(Part::LastWith(more));
+                return Ok(Part::LastWith(messages_before));
             }
         }
 
@@ -126,7 +133,7 @@ impl RunReader {
         from: &mut RowReader<'a>,
     ) -> Result<(MessageHandle, Option<&'a [u8]>), Corrupt> {
         let bits = from.u8()?;
-        let mut numbers = self.0.numbers(1);
+        let mut numbers = self.0.predict_next();
         for (bit, number) in numbers.iter_mut().enumerate() {
             if bits >> bit & 1 > 0 {
                 *number ^= from.varint()?;

@@ -5,6 +5,7 @@ use crate::machine::collections::slab::NIL;
 use crate::machine::queues::Queues;
 use crate::machine::queues::bodies::BodyAt;
 use crate::machine::queues::messages::{MessageExtras, MessageHandle, MessageState, QueueMessage};
+use crate::machine::queues::topics::DeliveryResult;
 use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};
@@ -52,7 +53,8 @@ impl Queues {
     }
 
     /// Ends or extends several deliveries of a session. Waiters are served only afterwards, so
-    /// messages that return together keep their order.
+    /// messages that return together keep their order. Each delivery succeeds or fails on its own,
+    /// and has a receipt in the reply.
     pub(in crate::machine::queues) fn ack_or_nack(
         &mut self,
         registry: &mut SessionRegistry,
@@ -71,13 +73,13 @@ impl Queues {
         let receipts = self.gather(|queues, receipts| {
             for Receipt { id, number } in Receipt::each(request.receipts).flatten() {
                 let message = queues.delivered(registry, None, request.name, id, number, context);
-                let done = message.and_then(|message| {
+                let result = message.and_then(|message| {
                     queues.ack_or_nack_one(registry, session, message, request)
                 });
 
                 // In the reply, `number` is the error code, or 0 for success.
-                let number = done.err().map_or(0, |code| code.number().into());
-                receipts.push(Receipt { id, number });
+                let error_code = result.err().map_or(0, |code| code.number().into());
+                receipts.push(Receipt { id, number: error_code });
             }
         });
 
@@ -88,6 +90,8 @@ impl Queues {
         Ok(Outcome::Receipts(receipts))
     }
 
+    /// Ends or extends one delivery, as `request.how` says. `by` is the caller's session, which
+    /// must be the one that received the message.
     fn ack_or_nack_one(
         &mut self,
         registry: &mut SessionRegistry,
@@ -107,10 +111,13 @@ impl Queues {
             Settlement::Ack => self.finish(registry, message),
             Settlement::Nack => self.fail(registry, message, Event::Nacked, request.time_ms),
             Settlement::Backoff => {
+                // The delay depends on the number of failures, including this one.
                 let failures = self.extras(&message).map_or(0, |it| it.failures).saturating_add(1);
                 self.fail(registry, message, Event::Nacked, row.policy().backoff_after(failures));
             }
             Settlement::GiveBack => self.fail(registry, message, Event::GivenBack, 0),
+            // A rejection dead-letters the message, so the message must be live, and its queue must
+            // be a partition.
             Settlement::Reject if row.side != SubQueue::Live => return Err(Code::BadMessage),
             Settlement::Reject if row.partition.is_none() => return Err(Code::TopicUnknown),
             Settlement::Reject => self.fail(registry, message, Event::Rejected, 0),
@@ -145,8 +152,9 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) -> Result<QueueMessage, Code> {
         let Some(slot) = self.message_rows.find(&id) else {
-            let waits = self.queues.find(name).and_then(|queue| self.queues[queue].backlog.get(id));
-            return Err(waits.map_or(Code::MessageUnknown, |_| Code::StaleDelivery));
+            // Without a `MessageRow`, the message is not in flight. It may still be in the backlog.
+            let queued = self.queues.find(name).and_then(|it| self.queues[it].backlog.get(id));
+            return Err(if queued.is_some() { Code::StaleDelivery } else { Code::MessageUnknown });
         };
 
         let message_row = &self.message_rows[slot];
@@ -164,6 +172,7 @@ impl Queues {
             return Err(if is_retained { Code::MessageUnknown } else { Code::StaleDelivery });
         };
 
+        // The first two cases do the work of a timer that is late.
         if deadline <= context.now {
             self.fail(registry, message, Event::TimedOut, 0);
         } else if registry.is_session_over(session, context.now) {
@@ -231,31 +240,38 @@ impl Queues {
         self.unlink(registry, &message);
 
         let row = &self.queues[message.queue];
-        let retained_queue = row.side(SubQueue::Kept).filter(|_| row.policy().retain_ms > 0);
+        let retains = row.policy().retain_ms > 0;
+        let retained_queue = if retains { row.side(SubQueue::Kept) } else { None };
         if row.policy().breaker_percent > 0 {
-            self.count_for_breaker(registry, message.queue, 0);
+            self.count_for_breaker(registry, message.queue, DeliveryResult::Acked);
         }
 
-        let mut retained = 0;
-        if let Some(side) = retained_queue {
+        // The event names the id under which the message is retained, or 0 if it is deleted.
+        let mut retained_id = 0;
+        if let Some(retained_queue) = retained_queue {
             if !self.backfills.is_empty() {
                 self.copy_before_retention(registry, &message);
             }
 
             // A retained message keeps no group, and of its extras only an inline payload.
-            let extras = self.take(&message).filter(|_| message.handle.body == BodyAt::INLINE);
-            let extras = extras.map(|it| MessageExtras::of_inline(it.inline));
+            let extras = match self.take(&message) {
+                Some(extras) if message.handle.body == BodyAt::INLINE => {
+                    Some(MessageExtras::of_inline(extras.inline))
+                }
+                _ => None,
+            };
             let handle = MessageHandle { group: NIL, ..message.handle };
-            retained = self.append(registry, side, handle, extras);
+            retained_id = self.append(registry, retained_queue, handle, extras);
         } else {
             self.discard(&message);
         }
 
-        self.record_event(registry, &message, Event::Acked, retained);
+        self.record_event(registry, &message, Event::Acked, retained_id);
     }
 
-    /// Ends a delivery without an acknowledgement. The message returns to its queue or is
-    /// dead-lettered.
+    /// Ends a delivery without an acknowledgement, for the reason `event`. The message is
+    /// dead-lettered if it was rejected or has failed too often. Otherwise it returns to its queue
+    /// after `delay_ms`.
     pub(in crate::machine::queues) fn fail(
         &mut self,
         registry: &mut SessionRegistry,
@@ -269,34 +285,30 @@ impl Queues {
         self.unlink(registry, &message);
         self.record_event(registry, &message, event, 0);
 
+        // In three cases the message just returns to its queue, with no failure recorded:
+        // - The feature level is below `TOPICS`, which introduced the counting of failures.
+        // - The message is not live, but for example a dead letter already.
+        // - The consumer has given the message back unprocessed.
         let queue = message.queue;
-        let group = message.handle.group;
-        let fails = registry.rules().topics
+        let counts_as_failure = registry.rules().topics
             && self.queues[queue].side == SubQueue::Live
             && event != Event::GivenBack;
 
-        // A failure does not count against the message while the circuit breaker is open.
+        // A failure does not count against the message while the circuit breaker is open. A
+        // rejection asks to dead-letter the message at once, so the breaker neither counts it nor
+        // excuses it.
+        let is_rejected = event == Event::Rejected;
         let mut is_excused = false;
-        if fails && event != Event::Rejected {
-            is_excused = self.count_for_breaker(registry, queue, 1);
+        if counts_as_failure && !is_rejected {
+            is_excused = self.count_for_breaker(registry, queue, DeliveryResult::Failed);
         }
 
-        if fails && !is_excused {
-            let is_lost = matches!(event, Event::TimedOut | Event::Orphaned);
-            let extras = self.record_failure(registry, &mut message, event);
-            extras.failures = extras.failures.saturating_add(1);
-            extras.is_suspect |= is_lost;
-            let failures = extras.failures;
-
-            // Dead-letter the message once its failures reach `deliveries_max`. After a timeout or
-            // a lost consumer (`is_lost`), do so only if the message was delivered alone
-            // (`is_sole`), because another message that was delivered with it may have hung or
-            // crashed the consumer.
-            let policy = self.queues[queue].policy();
-            let is_at_limit = (1..=failures).contains(&policy.deliveries_max);
-            let is_spent = is_at_limit && (!is_lost || is_sole);
-            if is_spent || event == Event::Rejected {
-                if policy.on_failure == OnFailure::Bury && group != NIL {
+        if counts_as_failure && !is_excused {
+            let has_failed_too_often = self.count_failure(registry, &mut message, event, is_sole);
+            if has_failed_too_often || is_rejected {
+                // With `OnFailure::Bury`, the rest of the message's group follows it.
+                let group = message.handle.group;
+                if group != NIL && self.queues[queue].policy().on_failure == OnFailure::Bury {
                     self.dead_letter_group(registry, group);
                 }
                 return self.dead_letter(registry, &message);
@@ -304,6 +316,32 @@ impl Queues {
         }
 
         self.requeue(registry, &mut message, delay_ms);
+    }
+
+    /// Counts a failed delivery against an unlinked message. Returns true if the message has now
+    /// failed too often, and must be dead-lettered. `is_sole` is true if it was delivered alone.
+    fn count_failure(
+        &mut self,
+        registry: &SessionRegistry,
+        message: &mut QueueMessage,
+        event: Event,
+        is_sole: bool,
+    ) -> bool {
+        // A consumer that never answered may have hung or crashed because of this message.
+        let is_unanswered = matches!(event, Event::TimedOut | Event::Orphaned);
+        let extras = self.record_failure(registry, message, event);
+        extras.failures = extras.failures.saturating_add(1);
+        extras.is_suspect |= is_unanswered;
+        let failures = extras.failures;
+
+        // A `deliveries_max` of 0 means no limit.
+        let deliveries_max = self.queues[message.queue].policy().deliveries_max;
+        let is_at_limit = deliveries_max > 0 && failures >= deliveries_max;
+
+        // If the consumer had other messages too, one of those may have hung or crashed it. This
+        // message then gets another delivery, in which it is alone because it is now suspect.
+        let may_be_innocent = is_unanswered && !is_sole;
+        is_at_limit && !may_be_innocent
     }
 
     /// Returns an unlinked message to its old position in the queue, at once or after a delay.
@@ -349,12 +387,14 @@ impl Queues {
             return self.discard(&message);
         }
 
-        // A queue without a policy has no dead-letter queue, so discard the message. Otherwise,
-        // delivery halts at `dead_max` dead letters. A partition managed by the topic's coordinator
-        // leaves expired messages out of that count, so cap them here: keep at most `dead_max`, and
-        // discard the rest.
-        let partition = self.queues[message.queue].partition.as_ref();
-        if partition.is_none_or(|it| it.is_managed && it.dead.expired >= it.policy.dead_max) {
+        // A plain queue has no dead letters.
+        let Some(partition) = &self.queues[message.queue].partition else {
+            return self.discard(&message);
+        };
+
+        // Dead letters are normally bounded because delivery halts at `dead_max` of them. A managed
+        // partition leaves expired messages out of that count, so their number is capped here.
+        if partition.is_managed && partition.dead.expired >= partition.policy.dead_max {
             return self.discard(&message);
         }
 
@@ -385,7 +425,7 @@ impl Queues {
         extras
     }
 
-    /// Moves an unlinked message to its partition's dead letters.
+    /// Moves an unlinked message to its partition's dead letters, where it gets a new id.
     pub(in crate::machine::queues) fn dead_letter(
         &mut self,
         registry: &mut SessionRegistry,
@@ -395,7 +435,9 @@ impl Queues {
             self.queues[message.queue].side(SubQueue::Dead).expect("a partition has dead letters");
         assert!(dead != message.queue, "a dead letter does not fail");
 
-        let group = self.group_name(message).into();
+        // A dead letter is in no group, and only remembers the name. Read the group first, because
+        // `take` may remove the group's row.
+        let group_name = self.group_name(message).into();
         let is_grouped = message.handle.group != NIL
             && !self.groups[message.handle.group].group_state.is_detached;
 
@@ -404,7 +446,7 @@ impl Queues {
         let keeps_group = is_grouped && self.partition(message.queue).is_managed;
 
         let mut extras = self.take(message).expect("a dead letter has a history");
-        extras.group = group;
+        extras.group = group_name;
         extras.expires = None;
         extras.is_suspect = false;
         extras.keeps_group = keeps_group;

@@ -76,14 +76,18 @@ impl Queues {
         let found = self.find_cached(name, options.side).ok();
 
         // Deliver immediately only if no earlier call is waiting, because a new call must not
-        // overtake waiters.
-        let serves = |row: &Queue| {
+        // overtake waiters. Waiting overflow consumers are ahead of other overflow consumers only.
+        let can_deliver_now = |row: &Queue| {
             row.waitlist.is_empty()
                 && self.serves(row, options)
                 && (!options.is_overflow || row.overflow.is_empty())
         };
-        if let Some(queue) = found.filter(|queue| serves(&self.queues[*queue])) {
+        if let Some(queue) = found
+            && can_deliver_now(&self.queues[queue])
+        {
             let outcome = self.deliver(registry, queue, session, ask, context);
+
+            // The delivery may have changed whether a waiting overflow consumer can be served.
             if self.queues[queue].is_awaited() {
                 self.update_unserved(registry, queue);
             }
@@ -93,6 +97,8 @@ impl Queues {
         if wait_ms == 0 {
             return refused(Code::QueueEmpty);
         }
+
+        // The call must wait. The waitlist is in the queue's row, so a missing queue is created.
         if found.is_none()
             && let Err(code) = self.validate_queues(1)
         {
@@ -266,6 +272,8 @@ impl Queues {
         now: Elapsed,
     ) -> impl Iterator<Item = Tally<'static>> {
         let row = &self.queues[queue];
+
+        // A halted queue can deliver nothing.
         let depths = if self.halt(row) == Halt::No { &row.depths[..] } else { &[] };
 
         depths.iter().filter_map(move |&Depth { priority, ready }| {
@@ -273,14 +281,17 @@ impl Queues {
             let number = u64::from(priority);
             let mut messages = ready.min(most);
 
+            // A ready message may be held back by its group. So count the ungrouped messages, whose
+            // sort keys have the priority above the id, and the groups that can deliver.
             if row.groups > 0 {
-                let ungrouped = row.ungrouped.from(number << ID_BITS).take(messages as usize);
-                let ungrouped =
-                    ungrouped.take_while(|order| order >> ID_BITS == number).count() as u64;
+                let keys = row.ungrouped.from(number << ID_BITS).take(messages as usize);
+                let ungrouped = keys.take_while(|key| key >> ID_BITS == number).count() as u64;
 
                 let turns = row.turns.range((priority, 0)..=(priority, u64::MAX));
                 let groups = turns.take(messages as usize).count() as u64;
-                messages = messages.min(ungrouped + groups * u64::from(row.policy().group_flights));
+                let grouped = groups * u64::from(row.policy().group_flights);
+
+                messages = messages.min(ungrouped + grouped);
             }
 
             let oldest_ms = head.age_us(now) / 1_000;
@@ -363,6 +374,8 @@ impl Queues {
         Outcome::Delivered { id, delivery: number }
     }
 
+    /// Delivers `first`, and as many of the following messages as the request, the session's limit
+    /// and the size of a reply allow.
     fn deliver_several(
         &mut self,
         registry: &mut SessionRegistry,
@@ -377,28 +390,32 @@ impl Queues {
             return Outcome::refused(Code::CreditExceeded);
         }
 
-        // A suspect message is delivered alone, and is never prefetched.
+        // A suspect message is delivered alone, and is never prefetched (`is_ahead`).
         let most = match self.is_suspect(&first) {
-            true => usize::from(!options.is_ahead && options.most > 0),
+            true if options.is_ahead => 0,
+            true => options.most.min(1).into(),
             false => credit.min(options.most.into()),
         };
 
-        let state = |is_sole| MessageState::InFlight { session, deadline, is_sole };
-        let rows = self.gather(|queues, rows| {
+        let in_flight = |is_sole| MessageState::InFlight { session, deadline, is_sole };
+        let receipts = self.gather(|queues, receipts| {
             let mut budget = ReplyBudget::default();
             let mut message = first;
-            while rows.len() < most {
+            while receipts.len() < most {
                 let fits = budget.try_add(&message);
                 if !fits {
                     break;
                 }
 
                 context.step();
-                rows.push(queues.start_delivery(registry, message, state(false)));
-                if rows.len() >= most {
+                receipts.push(queues.start_delivery(registry, message, in_flight(false)));
+
+                // Spare the search for a next message if the reply has enough.
+                if receipts.len() >= most {
                     break;
                 }
 
+                // The reply ends at the first message that cannot join it. No message is skipped.
                 let Some(next) = queues.next_in_reply(&first, options.fill) else { break };
                 message = queues.message(first.queue, next);
                 if queues.is_suspect(&message)
@@ -409,14 +426,14 @@ impl Queues {
                 }
             }
         });
-        assert!(most == 0 || rows.iter().len() > 0, "the first one fits");
+        assert!(most == 0 || receipts.iter().len() > 0, "the first one fits");
 
         // Only now is it known whether the first message was delivered alone.
-        if rows.iter().len() == 1 && !options.is_ahead {
+        if receipts.iter().len() == 1 && !options.is_ahead {
             let slot = self.message_rows.find(&first.handle.id).expect("it is in flight");
-            self.message_rows.rows_mut()[slot].state = state(true);
+            self.message_rows.rows_mut()[slot].state = in_flight(true);
         }
-        Outcome::Deliveries(rows)
+        Outcome::Deliveries(receipts)
     }
 
     /// Chooses the next message to add to a reply whose first message is `first`, and returns its

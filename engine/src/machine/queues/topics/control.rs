@@ -121,6 +121,8 @@ impl<'a> Control<'a> {
                 out.put_u64(incarnation);
                 out.put_u64(version);
                 policy.write(&mut out);
+                // A topic that never had subscriptions uses the older kind, which a shard below
+                // `Level::SUBSCRIPTIONS` accepts too.
                 if subscriptions == 0 {
                     ADOPT
                 } else {
@@ -161,7 +163,8 @@ impl<'a> Control<'a> {
         let topic = <&[u8]>::read(from).ok()?;
         let place = from.u32().ok()?;
 
-        let policy = |from: &mut Reader<'_>| {
+        // A policy in a message must include the partition that the message is about.
+        let read_policy = |from: &mut Reader<'_>| {
             Policy::read(from).ok().filter(|it| it.is_valid() && place < it.partitions)
         };
         let verb = match kind {
@@ -170,7 +173,7 @@ impl<'a> Control<'a> {
             ADOPT | ADOPT_SUBSCRIBED => Verb::Adopt {
                 incarnation: from.u64().ok()?,
                 version: from.u64().ok().filter(|version| *version > 0)?,
-                policy: policy(from)?,
+                policy: read_policy(from)?,
                 subscriptions: if kind == ADOPT { 0 } else { from.u64().ok()? },
             },
             FETCH => Verb::Fetch { incarnation: from.u64().ok()?, after: from.u64().ok()? },
@@ -183,13 +186,14 @@ impl<'a> Control<'a> {
             INQUIRE => Verb::Inquire {
                 incarnation: from.u64().ok()?,
                 is_empty: bool::read(from).ok()?,
-                policy: policy(from)?,
+                policy: read_policy(from)?,
             },
             _ => return None,
         };
 
-        let is_named = name::is_valid(topic) && (1..partitions_named(topic)).contains(&place);
-        (is_named && from.is_empty()).then_some(Control { topic, place, verb })
+        // The message must be about a partition other than 0, whose name is valid.
+        let has_valid_name = name::is_valid(topic) && place > 0 && place < partitions_named(topic);
+        (has_valid_name && from.is_empty()).then_some(Control { topic, place, verb })
     }
 }
 

@@ -91,30 +91,36 @@ impl Queues {
         incarnation: Option<u64>,
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
-        let before = self.coordinator(topic).map(|(_, it)| (it.incarnation, it.policy.partitions));
+        let existing = self.coordinator(topic).map(|(_, partition)| partition);
+        let existing_incarnation = existing.map(|it| it.incarnation);
+        let existing_partitions = existing.map(|it| it.policy.partitions);
+
         if policy.partitions > partitions_named(topic) {
             return Err(Code::PolicyUnfit);
         }
         if self.is_held(topic) {
             return Err(Code::Busy);
         }
-        if before.is_none() {
+        if existing.is_none() {
             self.validate_partition()?;
         }
 
-        // New partitions must agree before the policy includes them.
-        let added = before.map_or(1, |(_, partitions)| partitions)..policy.partitions;
+        // New partitions must agree before the policy includes them. Partition 0 is this one, and
+        // does not vote.
+        let added = existing_partitions.unwrap_or(1)..policy.partitions;
         if !added.is_empty() {
             let subscriptions =
                 self.queues.find(topic).map_or(0, |it| self.queues[it].subscriptions().len());
             self.validate_subscription_partitions(subscriptions * added.len())?;
-            self.poll_change(registry, topic, false, added)?;
+            let deletes = false;
+            self.poll_change(registry, topic, deletes, added)?;
         }
 
         let queue = self.queue(topic, SubQueue::Live);
         let version = registry.issue();
-        let current = before.map(|(incarnation, _)| incarnation);
-        let incarnation = current.or(incarnation).unwrap_or(version);
+
+        // A topic keeps its incarnation. That of a new topic is the version of its first policy.
+        let incarnation = existing_incarnation.or(incarnation).unwrap_or(version);
         self.set_policy(registry, queue, PolicyId { incarnation, version, place: 0 }, policy);
 
         self.schedule_announcement(registry, queue);
@@ -179,6 +185,8 @@ impl Queues {
     ) -> Result<(), Code> {
         assert!(places.start > 0 && !places.is_empty(), "other partitions vote");
 
+        // The first call only registers the change, and `drive_change` sends the vote requests. If
+        // the table of changes is full, a retry registers it.
         let Some(change) = self.changes.get(topic) else {
             if self.changes.len() < TOPIC_CHANGES_MAX {
                 let change = Change {
@@ -198,6 +206,7 @@ impl Queues {
             return Err(Code::Busy);
         }
 
+        // The vote is decided once all partitions have agreed, or one has refused.
         let result = match change.phase {
             Phase::Voting { missing: 0 } => Ok(()),
             Phase::Refused(code) => Err(code),
@@ -257,22 +266,26 @@ impl Queues {
         orphan: Option<(u64, Policy)>,
         context: &mut ApplyContext<'_>,
     ) -> Option<Verb<'static>> {
-        let current = self.coordinator(topic).map(|(_, it)| it.policy);
-        if current.is_some_and(|policy| place < policy.partitions) {
+        let topic_policy = self.coordinator(topic).map(|(_, it)| it.policy);
+        if topic_policy.is_some_and(|policy| place < policy.partitions) {
             // The partition still belongs to the topic. It needs no reply, because whatever made it
             // ask (a restore, or reaching feature level 14) also makes the coordinator announce its
             // policy.
             return None;
         }
 
-        let is_free = self.queues.find(topic).is_none_or(|queue| !self.is_taken(queue));
-        if let Some((incarnation, theirs)) = orphan
-            && (current.is_some() || is_free)
+        // A missing topic can be recreated only if no other queue uses its name.
+        let is_name_free = self.queues.find(topic).is_none_or(|queue| !self.is_taken(queue));
+        if let Some((incarnation, orphan_policy)) = orphan
+            && (topic_policy.is_some() || is_name_free)
         {
-            let partitions = theirs.partitions.min(partitions_named(topic));
-            let policy = Policy { partitions, ..current.unwrap_or(theirs) };
-            let policy = Policy { settled: policy.settled.min(partitions), ..policy };
+            // Take the orphan's number of partitions, and its other settings only if the topic is
+            // missing.
+            let mut policy = topic_policy.unwrap_or(orphan_policy);
+            policy.partitions = orphan_policy.partitions.min(partitions_named(topic));
+            policy.settled = policy.settled.min(policy.partitions);
 
+            // `Busy` means that the change is not decided yet. The next inquiry continues it.
             let configured =
                 self.configure_topic(registry, topic, policy, Some(incarnation), context);
             if let Ok(_) | Err(Code::Busy) = configured {
@@ -280,7 +293,8 @@ impl Queues {
             }
         }
 
-        (!self.changes.contains_key(topic)).then_some(Verb::Release)
+        // A pending change may have reserved this partition, and `Release` would undo that.
+        if self.changes.contains_key(topic) { None } else { Some(Verb::Release) }
     }
 
     /// Returns the time at which the next [`TOPICS`](crate::entry::kind::TOPICS) log entry is
@@ -319,6 +333,8 @@ impl Queues {
         true
     }
 
+    /// Takes the next step of a topic change that is due: sends the vote requests or, if they were
+    /// sent, removes the change and announces its result.
     fn drive_change(&mut self, now: Elapsed, topic: &[u8], send: &mut impl FnMut(Control<'_>)) {
         let change = self.changes.get_mut(topic).expect("the caller found it");
         assert!(change.due <= now, "no change is aborted early");
@@ -337,12 +353,14 @@ impl Queues {
             return;
         }
 
+        // The change has ended or timed out. Announce the result in either case, so that the
+        // partitions that voted accept messages again.
         self.changes.remove(topic);
-        // Announce the result even if the change timed out, so that the partitions that voted
-        // accept messages again.
         self.announce(topic, places.end, send);
     }
 
+    /// Announces the policy of the coordinator in `queue`, which is due, to the topic's other
+    /// partitions.
     fn drive_coordinator(
         &mut self,
         registry: &mut SessionRegistry,
@@ -358,12 +376,10 @@ impl Queues {
             // Below feature level 14, clients copied the policy to the partitions, and may have
             // stopped halfway. Reissue the policy under a new version, so that it replaces
             // whichever copy each partition has.
-            let partitions = partition.policy.partitions.min(partitions_named(&topic));
-            let policy = Policy {
-                partitions,
-                settled: partition.policy.settled.min(partitions),
-                ..partition.policy
-            };
+            let mut policy = partition.policy;
+            policy.partitions = policy.partitions.min(partitions_named(&topic));
+            policy.settled = policy.settled.min(policy.partitions);
+
             let id = PolicyId {
                 incarnation: partition.incarnation,
                 version: registry.issue(),
@@ -373,20 +389,22 @@ impl Queues {
             self.advance(registry, queue, context);
         }
 
+        // Nothing more is due. Leave the announcement to a pending change that will make one.
         self.set_due(queue, Elapsed::MAX);
         if !self.will_announce(&topic) {
-            self.announce(&topic, 0, send);
+            let release_below = 0;
+            self.announce(&topic, release_below, send);
         }
     }
 
-    /// Sends the policy to each of the topic's other partitions. A partition index below `end` that
-    /// is not part of the topic gets `Release` instead.
-    fn announce(&self, topic: &[u8], end: u32, send: &mut impl FnMut(Control<'_>)) {
+    /// Sends the policy to each of the topic's other partitions. A partition index below
+    /// `release_below` that is not part of the topic gets `Release` instead.
+    fn announce(&self, topic: &[u8], release_below: u32, send: &mut impl FnMut(Control<'_>)) {
         let (queue, current) = self.coordinator(topic).unzip();
         let subscriptions = queue.map_or(0, |queue| self.queues[queue].subscriptions_version());
         let partitions = current.map_or(1, |it| it.policy.partitions.min(partitions_named(topic)));
 
-        for place in 1..end.max(partitions) {
+        for place in 1..release_below.max(partitions) {
             let verb = match current.filter(|_| place < partitions) {
                 Some(&Partition { incarnation, version, policy, .. }) => {
                     Verb::Adopt { incarnation, version, policy, subscriptions }

@@ -130,6 +130,13 @@ pub(super) struct Breaker {
     pub(super) failed: u64,
 }
 
+/// The result of a delivery, as the circuit breaker counts it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DeliveryResult {
+    Acked,
+    Failed,
+}
+
 impl Breaker {
     const CLOSED: Breaker = Breaker { until: Elapsed::ZERO, is_open: false, ended: 0, failed: 0 };
 
@@ -159,16 +166,19 @@ impl Queues {
         }
 
         let found = self.queues.find(request.name);
-        let known = self.version(found);
+        let current_version = self.version(found);
         if found.is_some_and(|queue| self.queues[queue].subscription().is_some()) {
             return Err(Code::SubscriptionUnfit);
         }
 
+        // Only the coordinator (partition 0) changes a topic. A request to another partition just
+        // waits for the effect of that change. A `current_version` of 0 means that there is no
+        // policy.
         match request.how {
             PolicyAction::Adopt => self.await_policy(request),
             PolicyAction::Delete if request.partition > 0 => self.await_deletion(request),
             PolicyAction::Delete => self.delete_topic(registry, request, context),
-            PolicyAction::Open if known > 0 => Ok(known),
+            PolicyAction::Open if current_version > 0 => Ok(current_version),
             PolicyAction::Open | PolicyAction::Set => {
                 let policy = self.requested_policy(request, found)?;
                 self.configure_topic(registry, request.name, policy, None, context)
@@ -183,7 +193,9 @@ impl Queues {
         request: &QueueConfigure<'_>,
         found: Option<QueueId>,
     ) -> Result<Policy, Code> {
-        let known = self.version(found);
+        // `Open` takes the namespace's default policy. `Set` brings its own, and must name the
+        // version that it replaces.
+        let current_version = self.version(found);
         let mut policy = match request.how {
             PolicyAction::Open => {
                 let quota = self.quota(request.name);
@@ -192,7 +204,7 @@ impl Queues {
                 }
                 quota.policy
             }
-            _ if request.version != known => return Err(Code::TopicChanged),
+            _ if request.version != current_version => return Err(Code::TopicChanged),
             _ => decode_policy(request.policy)?,
         };
 
@@ -205,8 +217,10 @@ impl Queues {
 
         // `settled` is the number of partitions over which all keys have already been spread. Cap
         // it at the current count, because no key can have moved yet to the partitions that this
-        // policy adds.
-        if let Some(queue) = found.filter(|queue| known > 0 || self.has_rows(*queue)) {
+        // policy adds. A new topic needs no such cap, unless its plain queue already has rows.
+        if let Some(queue) = found
+            && (current_version > 0 || self.has_rows(queue))
+        {
             policy.settled = policy.settled.min(self.queues[queue].policy().partitions);
         }
         policy.settled = policy.settled.min(policy.partitions);
@@ -232,6 +246,7 @@ impl Queues {
         self.with_subscriptions(queue).any(has_messages) || self.has_schedules(queue)
     }
 
+    /// Gives a queue the policy `id`. A plain queue becomes a partition, and keeps its messages.
     pub(super) fn set_policy(
         &mut self,
         registry: &mut SessionRegistry,
@@ -241,7 +256,9 @@ impl Queues {
     ) {
         let before = *self.queues[queue].policy();
         let has_rows = self.with_subscriptions(queue).any(|queue| self.has_rows(queue));
+
         if self.queues[queue].partition.is_none() {
+            // The plain queue may have deduplication ids, which last for its old window.
             let dedup_ms_max = if has_rows { before.dedup_ms } else { 0 };
             let new = Partition::new(registry.issue(), id, policy);
             self.make_partition(queue, Partition { dedup_ms_max, ..new });
@@ -260,10 +277,13 @@ impl Queues {
         partition.is_managed = is_managed;
         partition.policy = policy;
         partition.dedup_ms_max = partition.dedup_ms_max.max(policy.dedup_ms);
+
+        // A policy without a circuit breaker also ends the pause of an open one.
         if policy.breaker_percent == 0 {
             partition.breaker = Breaker::CLOSED;
         }
 
+        // With more partitions, some of the keys that are here now belong to another one.
         if has_rows && policy.partitions != before.partitions {
             self.note_unmigrated_key(registry, queue);
         }
@@ -301,7 +321,8 @@ impl Queues {
         }
     }
 
-    /// Turns an empty partition back into a plain queue.
+    /// Turns an empty partition back into a plain queue. Returns 0, the policy version of a plain
+    /// queue.
     pub(super) fn delete(
         &mut self,
         registry: &mut SessionRegistry,
@@ -325,6 +346,7 @@ impl Queues {
         self.managed -= usize::from(was.is_managed);
         self.partitions -= 1;
 
+        // Each sub-queue is now a plain queue, whose row `advance` removes if it is unused.
         for side in sub_queues {
             self.queues.rows_mut()[side].sub_queues = None;
             self.advance(registry, side, context);
@@ -359,15 +381,16 @@ impl Queues {
         }
     }
 
-    /// Counts a finished delivery; `failed` is 1 if it failed. Returns true if the circuit breaker
-    /// is open.
+    /// Counts a finished delivery, and opens the circuit breaker if too many have failed. Returns
+    /// true if the breaker is open afterwards.
     pub(super) fn count_for_breaker(
         &mut self,
         registry: &SessionRegistry,
         queue: QueueId,
-        failed: u64,
+        result: DeliveryResult,
     ) -> bool {
-        if self.queues[queue].policy().breaker_percent == 0 {
+        let has_breaker = self.queues[queue].policy().breaker_percent > 0;
+        if !has_breaker {
             return false;
         }
 
@@ -377,14 +400,17 @@ impl Queues {
             return true;
         }
 
+        // The previous counting window has ended, so start a new one.
         if breaker.until <= now {
             *breaker = Breaker { until: now + millis(policy.breaker_window_ms), ..Breaker::CLOSED };
         }
+
+        let has_failed = result == DeliveryResult::Failed;
         breaker.ended += 1;
-        breaker.failed += failed;
+        breaker.failed += u64::from(has_failed);
         assert!(breaker.failed <= breaker.ended, "a delivery fails once");
 
-        if failed > 0 && breaker.trips(policy) {
+        if has_failed && breaker.trips(policy) {
             breaker.is_open = true;
             breaker.until = now + millis(policy.breaker_pause_ms);
         }
@@ -429,8 +455,9 @@ impl Queues {
         }
     }
 
-    /// Handles a partition's timer: closes its circuit breaker if due, and drops some expired
-    /// retained messages.
+    /// Handles a partition's timer: closes its circuit breaker if due, drops some expired retained
+    /// messages, and continues a subscription's background work. Returns `queue`, which the caller
+    /// must advance to arm the timer again.
     pub(super) fn partition_due(
         &mut self,
         registry: &mut SessionRegistry,
@@ -446,9 +473,11 @@ impl Queues {
         }
 
         for _ in 0..RETAINED_EXPIRED_STEP_MAX {
-            let over =
-                self.oldest_retained(&self.queues[queue]).filter(|(.., until)| *until <= now);
-            let Some((retained, id, _)) = over else { break };
+            let oldest = self.oldest_retained(&self.queues[queue]);
+            let Some((retained, id, retained_until)) = oldest else { break };
+            if retained_until > now {
+                break;
+            }
 
             let message = self.message(retained, id);
             self.unlink(registry, &message);

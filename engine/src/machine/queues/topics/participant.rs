@@ -47,6 +47,7 @@ impl Queues {
                 self.adopt(registry, name, id, policy, subscriptions, context);
                 None
             }
+            // `Fetch` and `Changes` are ignored if they are about another topic of the same name.
             Verb::Fetch { incarnation, after } => {
                 let (queue, _) =
                     self.coordinator(topic).filter(|(_, it)| it.incarnation == incarnation)?;
@@ -57,6 +58,7 @@ impl Queues {
                 let is_current =
                     |queue: &QueueId| self.partition(*queue).incarnation == incarnation;
                 let queue = self.participant(name, place).filter(is_current)?;
+                // If more pages follow, the reply fetches the next.
                 let after = self.apply_changes(registry, queue, page, context)?;
                 Some(Verb::Fetch { incarnation, after })
             }
@@ -134,6 +136,7 @@ impl Queues {
 
         let queue = self.queue(name, SubQueue::Live);
         let before = self.queues[queue].partition.as_ref();
+        // A partition with this name but another index belongs to a different topic.
         if before.is_some_and(|it| it.place != id.place) {
             return;
         }
@@ -142,11 +145,15 @@ impl Queues {
         // may have set while this shard was below feature level 14. The coordinator will send the
         // newer policy too.
         if before.is_none_or(|it| it.version <= id.version) {
+            // A topic inherits neither deduplication ids nor subscriptions from the plain queue or
+            // the deleted topic that had this name.
             if before.is_none_or(|it| it.is_replaced_by(id)) {
                 self.void_memos(registry, queue);
                 self.end_subscribers(registry, queue);
             }
 
+            // With a policy, the partition stops asking whether it belongs to the topic. It becomes
+            // due again if it must fetch subscriptions.
             self.set_policy(registry, queue, id, policy);
             self.set_due(queue, Elapsed::MAX);
             self.expect_subscriptions(registry, queue, subscriptions);
@@ -202,11 +209,14 @@ impl Queues {
         // The topic's name is derived from the partition's name. That can fail, because below
         // feature level 14 a client could turn a queue of any name into a partition. There is then
         // no coordinator to ask, so stop inquiring.
-        let has_topic = (1..name.len()).contains(&topic.len());
-        if has_topic {
-            send(Control { topic, place, verb });
+        let has_topic = !topic.is_empty() && topic.len() < name.len();
+        if !has_topic {
+            return self.set_due(queue, Elapsed::MAX);
         }
-        self.set_due(queue, if has_topic { now + millis(TOPIC_INQUIRY_MS) } else { Elapsed::MAX });
+
+        // The question is repeated until an answer sets another due time.
+        send(Control { topic, place, verb });
+        self.set_due(queue, now + millis(TOPIC_INQUIRY_MS));
     }
 
     /// Answers a client's request to adopt a policy, without changing anything: only the

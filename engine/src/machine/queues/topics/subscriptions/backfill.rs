@@ -37,6 +37,8 @@ use wire::queues::{Body, Draft, Event, Row, SubQueue};
 
 /// The maximum number of copies that one `BACKFILL` entry lists.
 const SORTED_MAX: usize = 256;
+/// The `next` of a backfill's last `BACKFILL` entry.
+const ALL_SORTED: u64 = u64::MAX;
 /// The delay before copying continues, when the shard has no memory for more copies, in
 /// milliseconds.
 const NO_ROOM_RETRY_MS: u32 = 1_000;
@@ -123,9 +125,10 @@ impl Queues {
             let Some(Backfill { source: Some(side), from, mark, .. }) = backfill else { return };
 
             let source = self.side_of(topic, side);
-            let next = self.queues[source].backlog.from(from).next().filter(|it| it.id <= mark);
-            let Some(handle) = next else {
-                // The retained messages follow the live ones, and then sorting begins.
+            let original = self.queues[source].backlog.from(from).next().filter(|it| it.id <= mark);
+            let Some(handle) = original else {
+                // This sub-queue is done. The retained messages follow the live ones, and get the
+                // lowest reserved ids. After them, a `source` of `None` begins the sorting.
                 let backfill = self.backfill_mut(queue);
                 backfill.source = (side == SubQueue::Live).then_some(SubQueue::Kept);
                 backfill.from = 0;
@@ -133,6 +136,7 @@ impl Queues {
                 continue;
             };
 
+            // Without memory for another copy, try again later.
             if self.validate_memory(Some(queue)).is_err() {
                 self.subscriber_mut(queue).work_due = registry.clock() + millis(NO_ROOM_RETRY_MS);
                 return;
@@ -174,7 +178,8 @@ impl Queues {
         backfill.next += 1;
 
         let handle = MessageHandle { id, pushed: registry.clock(), group: NIL, ..original.handle };
-        let is_new = original.message_row.is_none_or(|it| self.message_rows[it].delivery == 0);
+        let is_undelivered =
+            original.message_row.is_none_or(|it| self.message_rows[it].delivery == 0);
         let state = self.state(original);
         let mut extras =
             self.extras(original).map_or_else(MessageExtras::default, |extras| MessageExtras {
@@ -185,18 +190,20 @@ impl Queues {
             });
         let ttl_ms = self.queues[queue].policy().ttl_ms;
 
+        // The id was reserved earlier, so a snapshot in progress would take the copy for old.
         self.omit_from_snapshot((queue, id));
         let mut message = self.insert(queue, handle);
 
         // A delay after a delivery was a consumer's, and does not apply to the copy.
         let mut ready_at = registry.expiry_clock();
         if let MessageState::Delayed { deadline, .. } = state
-            && is_new
+            && is_undelivered
         {
             self.message_row(&mut message).state = self.delayed(queue, deadline);
             ready_at = deadline;
         }
 
+        // If the original never expires, the subscription's own TTL applies.
         extras.expires = extras.expires.or(expires(ready_at, ttl_ms));
         if extras.expires.is_some() || !extras.tag.is_empty() || handle.body == BodyAt::INLINE {
             self.message_row(&mut message).extras = Some(Box::new(extras));
@@ -238,6 +245,9 @@ impl Queues {
         })
     }
 
+    /// Encodes the next `BACKFILL` entry of a subscription, which gives the filter's result and the
+    /// group for each of the next copies. `sealed` returns a body from a sealed page, if that page
+    /// is in memory. If the first copy's body is not, the error is the number of the page to load.
     fn backfill_entry<'a>(
         &'a self,
         queue: QueueId,
@@ -248,22 +258,23 @@ impl Queues {
         let copies = row.backlog.from(backfill.from).take_while(|it| it.id <= backfill.last);
 
         let mut rows = Vec::new();
-        let mut next = u64::MAX;
+        let mut next = ALL_SORTED;
         for (nth, MessageHandle { id, body: at, .. }) in copies.enumerate() {
+            // An inline body has neither headers nor a group, so an empty one can replace it.
             let body = match at {
                 BodyAt::INLINE => Some(Draft::of(&[]).body(id)),
                 _ if at.page() == self.bodies.open_page() => self.bodies.open.body(at.place()),
                 _ => sealed(at),
             };
 
-            // The entry ends when it is full, or at a body that is not in memory. If that is the
-            // first body, the caller must load its page.
-            let Some(body) = body.filter(|_| nth < SORTED_MAX) else {
-                if nth == 0 {
-                    return Err(at.page());
+            // The entry ends when it is full, or at a body that is not in memory.
+            let body = match body {
+                Some(body) if nth < SORTED_MAX => body,
+                None if nth == 0 => return Err(at.page()),
+                _ => {
+                    next = id;
+                    break;
                 }
-                next = id;
-                break;
             };
 
             let is_selected = Headers::new(body.headers).satisfy(&self.subscriber(queue).filter);
@@ -299,8 +310,8 @@ impl Queues {
         }
 
         self.backfill_mut(queue).from = next;
-        // `u64::MAX` marks the last entry, after which the partition delivers.
-        if next == u64::MAX {
+        // After the last entry, the partition delivers.
+        if next == ALL_SORTED {
             self.backfills.remove(&(self.subscriber(queue).topic, self.partition(queue).number));
             self.subscriber_mut(queue).backfill = None;
         }
@@ -320,29 +331,33 @@ impl Queues {
         is_next.then_some((queue, next))
     }
 
+    /// Applies the leader's result for one copy: removes the copy if the filter has not selected
+    /// it, and otherwise puts it into its group, if it has one.
     fn sort_copy(
         &mut self,
         registry: &mut SessionRegistry,
         mut message: QueueMessage,
         is_selected: bool,
-        name: &[u8],
+        group_name: &[u8],
     ) {
         self.unlink(registry, &message);
         if !is_selected {
             return self.discard(&message);
         }
 
-        if (1..=LABEL_BYTES_MAX).contains(&name.len()) {
+        let has_group = !group_name.is_empty() && group_name.len() <= LABEL_BYTES_MAX;
+        if has_group {
             // Like a redriven message, the copy does not bring back a group that has moved to
             // another partition.
             let topic = self.topic_of(message.queue);
-            let joins = !self.is_unmigrated_key(topic, name) || self.must_keep_group(topic, name);
+            let has_moved = self.is_unmigrated_key(topic, group_name)
+                && !self.must_keep_group(topic, group_name);
 
-            let group = self.group(registry, message.queue, name);
-            self.group_state(group).is_detached = !joins;
+            let group = self.group(registry, message.queue, group_name);
+            self.group_state(group).is_detached = has_moved;
             self.set_group(&mut message, group);
-            if joins {
-                self.note_key(registry, topic, name);
+            if !has_moved {
+                self.note_key(registry, topic, group_name);
             }
         }
 

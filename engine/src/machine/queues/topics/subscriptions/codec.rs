@@ -65,6 +65,7 @@ impl Queues {
         Ok(())
     }
 
+    /// Loads the fields that [`put_subscriber`] wrote, and attaches the subscription to its topic.
     pub(in crate::machine::queues) fn read_subscriber(
         &mut self,
         queue: QueueId,
@@ -80,6 +81,7 @@ impl Queues {
         subscriber.filter = from.bytes()?.into();
         subscriber.work_due = from.time()?;
 
+        // Only a subscription that is still loading has more fields.
         if from.left() > 0 {
             subscriber.backfill = Some(Backfill {
                 source: SubQueue::from_number(from.u8()?),
@@ -91,13 +93,14 @@ impl Queues {
         }
 
         let address = Address::parse(&self.queues[queue].name).ok_or(Corrupt::Malformed)?;
-        let topic = partition::name(address.topic, address.partition);
+        let topic_name = partition::name(address.topic, address.partition);
         self.partition_mut(queue).subscription = Some(Box::new(subscriber));
 
         if !has_ended {
             // The topic's own row may come later in the snapshot.
-            let topic = self.queue(&topic, SubQueue::Live);
-            if self.find_position(topic, position).is_ok() {
+            let topic = self.queue(&topic_name, SubQueue::Live);
+            let is_position_taken = self.find_position(topic, position).is_ok();
+            if is_position_taken {
                 return Err(Corrupt::Malformed);
             }
             self.attach(topic, queue);

@@ -61,6 +61,7 @@ impl Queues {
     ) -> Result<(), Refusal> {
         let row = &self.queues[topic];
         pushed.copies = pushed.count * row.subscriptions().len();
+        // A batch of writes was validated as a whole before its first write.
         if self.is_batch {
             return Ok(());
         }
@@ -68,12 +69,18 @@ impl Queues {
         if pushed.copies > FAN_OUT_MAX {
             return Err(Code::SendTooWide.into());
         }
-        if row.is_held || row.subscriptions_version() == 0 {
+
+        // The producer must retry during a change of the topic, and until this partition has
+        // fetched its subscriptions for the first time.
+        let has_fetched = row.subscriptions_version() > 0;
+        if row.is_held || !has_fetched {
             return Err(Code::Busy.into());
         }
 
-        // Filters are evaluated only if some limit has no room for all messages.
+        // First assume that every subscription gets all messages. Only if that does not fit,
+        // evaluate the filters to find what each one really gets.
         if self.validate_loads(topic, |_| *pushed).is_err() {
+            // The topic's own partition has the first load.
             let mut loads = alloc::vec![before; 1 + row.subscriptions().len()];
             for draft in drafts {
                 let headers = Headers::new(draft.headers);
@@ -99,6 +106,8 @@ impl Queues {
     ) -> Result<(), Refusal> {
         if let Some(at) = self.queues[topic].quota {
             let QuotaRow { quota, messages, bytes, .. } = &self.quotas[at];
+
+            // Each copy counts towards the quota, except those of temporary subscriptions.
             let all = || self.with_subscriptions(topic).enumerate();
             let counted = || all().filter(|&(_, queue)| !self.is_temporary(queue));
             let loads = || counted().map(|(nth, _)| load(nth));
@@ -115,13 +124,15 @@ impl Queues {
         for (nth, queue) in self.with_subscriptions(topic).enumerate() {
             let row = &self.queues[queue];
             let Pushed { count, bytes, .. } = load(nth);
+
+            // A subscription that drops its oldest messages makes room after the send.
             if count == 0 || row.drops_oldest() {
                 continue;
             }
 
-            let has_bytes = self.sum_sub_queues(Some(queue), |side| side.counts.bytes);
+            let used_bytes = self.sum_sub_queues(Some(queue), |side| side.counts.bytes);
             let (messages_max, bytes_max) = self.capacity(queue);
-            if row.counts.messages() + count as u64 > messages_max || has_bytes + bytes > bytes_max
+            if row.counts.messages() + count as u64 > messages_max || used_bytes + bytes > bytes_max
             {
                 let code = self.when_full(queue, Code::QueueFull);
                 return Err(Refusal { code, full: Some(queue) });
@@ -148,24 +159,18 @@ impl Queues {
     /// Checks that the topic, with all its subscriptions, is within one queue's share of the
     /// shard's disk and memory. A refusal names the subscription that uses the most.
     fn validate_share(&self, topic: QueueId, bytes: u64) -> Result<(), Refusal> {
-        let sizes = |size: fn(&Queue) -> u64| {
-            let all = self.with_subscriptions(topic);
-            all.map(move |queue| (self.sum_sub_queues(Some(queue), size), queue))
-        };
-        let refuse = |code, size| {
-            let largest = sizes(size).max_by_key(|&(used, _)| used);
-            let (_, largest) = largest.expect("the topic is one of them");
-            Err(Refusal { code: self.when_full(largest, code), full: Some(largest) })
-        };
-
-        // The shard's totals are compared first, because they need no visit to each subscription.
-        let stored = self.bodies_bytes();
         let disk: fn(&Queue) -> u64 = |it| it.counts.bytes;
-        let free = self.room.bodies_bytes.saturating_sub(stored + bytes);
-        if stored / QUEUE_SHARE_OF_FREE >= free
-            && sizes(disk).any(|(used, _)| used / QUEUE_SHARE_OF_FREE >= free)
+        let memory: fn(&Queue) -> u64 = |it| it.memory;
+
+        // Subscriptions share their bodies, so the disk usage of each is compared on its own. The
+        // shard's total is compared first, because that needs no visit to each subscription.
+        let stored = self.bodies_bytes();
+        let disk_free = self.room.bodies_bytes.saturating_sub(stored + bytes);
+        let exceeds_disk_share = |used: u64| used / QUEUE_SHARE_OF_FREE >= disk_free;
+        if exceeds_disk_share(stored)
+            && self.usages(topic, disk).any(|(used, _)| exceeds_disk_share(used))
         {
-            return refuse(Code::QueueDisk, disk);
+            return Err(self.refusal_by_largest(topic, disk, Code::QueueDisk));
         }
 
         if self.shortage.has(Shortage::DATA) {
@@ -174,14 +179,33 @@ impl Queues {
             return Err(self.when_full(topic, code).into());
         }
 
-        let free = self.room.rows_bytes.saturating_sub(self.memory);
-        let memory: fn(&Queue) -> u64 = |it| it.memory;
-        let topic_memory = || sizes(memory).map(|(used, _)| used).sum::<u64>();
-        if self.memory / QUEUE_SHARE_OF_FREE >= free && topic_memory() / QUEUE_SHARE_OF_FREE >= free
+        // Each subscription has its own rows, so their memory adds up.
+        let memory_free = self.room.rows_bytes.saturating_sub(self.memory);
+        let exceeds_memory_share = |used: u64| used / QUEUE_SHARE_OF_FREE >= memory_free;
+        if exceeds_memory_share(self.memory)
+            && exceeds_memory_share(self.usages(topic, memory).map(|(used, _)| used).sum())
         {
-            return refuse(Code::QueueMemory, memory);
+            return Err(self.refusal_by_largest(topic, memory, Code::QueueMemory));
         }
         Ok(())
+    }
+
+    /// Iterates over a topic's subscriptions, including the default one. Yields the `size` of each,
+    /// summed over its sub-queues, and its slot.
+    fn usages(
+        &self,
+        topic: QueueId,
+        size: fn(&Queue) -> u64,
+    ) -> impl Iterator<Item = (u64, QueueId)> {
+        let all = self.with_subscriptions(topic);
+        all.map(move |queue| (self.sum_sub_queues(Some(queue), size), queue))
+    }
+
+    /// Returns a refusal that names the topic's subscription with the largest `size`.
+    fn refusal_by_largest(&self, topic: QueueId, size: fn(&Queue) -> u64, code: Code) -> Refusal {
+        let largest = self.usages(topic, size).max_by_key(|&(used, _)| used);
+        let (_, largest) = largest.expect("the topic is one of them");
+        Refusal { code: self.when_full(largest, code), full: Some(largest) }
     }
 
     fn when_full(&self, queue: QueueId, code: Code) -> Code {
@@ -268,11 +292,14 @@ impl Queues {
             None => *stored.insert(queues.bodies.put(&body, queues.room.page_bytes)),
         };
 
+        // A message is normally retained when the default subscription acknowledges it. A topic
+        // without one retains it now.
         if self.queues[topic].retains_sends() {
             let retained = self.queues[topic].side(SubQueue::Kept).expect("it is a partition");
             let packed = MessageHandle::pack(body.bytes(), draft.priority);
-            let body = store(self);
-            let handle = MessageHandle { id, body, pushed: registry.clock(), group: NIL, packed };
+            let body_at = store(self);
+            let pushed = registry.clock();
+            let handle = MessageHandle { id, body: body_at, pushed, group: NIL, packed };
             let message = self.insert(retained, handle);
             self.link(registry, &message);
             self.record_event(registry, &message, Event::Pushed, 0);
@@ -285,21 +312,22 @@ impl Queues {
 
         // The topic's own partition comes first, and then its named subscriptions.
         for nth in 0..=self.queues[topic].subscriptions().len() {
-            let queue =
-                nth.checked_sub(1).map_or(topic, |at| self.queues[topic].subscriptions()[at]);
+            let queue = if nth == 0 { topic } else { self.queues[topic].subscriptions()[nth - 1] };
             if !self.queues[queue].selects(&headers) {
                 continue;
             }
 
-            let replaced = self.conflicting_message(queue, draft);
-            if replaced.is_some() && draft.unique != Unique::Replace {
+            // Each subscription resolves its own conflict with a unique message: it keeps the old
+            // message and gets no copy, or the copy replaces the old message.
+            let conflict = self.conflicting_message(queue, draft);
+            if conflict.is_some() && draft.unique != Unique::Replace {
                 continue;
             }
 
-            let id = if queue == topic { id } else { registry.issue() };
-            let body = store(self);
-            self.enqueue_stored(registry, queue, id, body, draft);
-            if let Some(replaced) = replaced {
+            let copy_id = if queue == topic { id } else { registry.issue() };
+            let body_at = store(self);
+            self.enqueue_stored(registry, queue, copy_id, body_at, draft);
+            if let Some(replaced) = conflict {
                 self.remove(registry, &self.message(queue, replaced));
             }
         }
@@ -358,19 +386,19 @@ impl Queues {
         row.waiting() > messages_max || (row.counts.bytes > bytes_max && row.waiting() > 0)
     }
 
-    /// Drops up to `most` of a subscription's oldest messages, as long as `must` holds. To bound
-    /// the work, only the first `MESSAGES_SCANNED_MAX` messages in flight are spared.
+    /// Drops up to `most` of a subscription's oldest messages, while `must_drop` returns true.
+    /// Messages in flight are spared, but only the first `MESSAGES_SCANNED_MAX`, to bound the work.
     pub(super) fn drop_oldest(
         &mut self,
         registry: &mut SessionRegistry,
         queue: QueueId,
         most: usize,
-        must: fn(&Queues, QueueId) -> bool,
+        must_drop: fn(&Queues, QueueId) -> bool,
     ) {
         let mut from = 0;
         let mut dropped = 0;
         let mut spared = 0;
-        while dropped < most && must(self, queue) {
+        while dropped < most && must_drop(self, queue) {
             let Some(handle) = self.queues[queue].backlog.from(from).next() else { break };
             let message = self.message_of(queue, handle);
             from = handle.id + 1;

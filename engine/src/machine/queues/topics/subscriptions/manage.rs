@@ -29,6 +29,8 @@ impl Queues {
             return self.await_change(address, request.version);
         }
 
+        // Every other action goes to partition 0, and must wait until the coordinator manages the
+        // topic's policy.
         let settings = Subscription::only(request.subscription).ok();
         let settings = settings.filter(|it| it.is_valid() && address.partition == 0);
         let settings = settings.ok_or(Code::SubscriptionUnfit)?;
@@ -40,14 +42,16 @@ impl Queues {
 
         let deletes = request.how == SubscriptionAction::Delete;
         if address.subscription == subscription::DEFAULT {
-            return self.set_default(registry, topic, !deletes, &settings);
+            let exists = !deletes;
+            return self.set_default(registry, topic, exists, &settings);
         }
 
+        // A queue with this name may also be a plain queue, or a subscription that has ended.
         let found = self.queues.find(request.name).filter(|it| self.topic_of(*it) == topic);
-        let owner = settings.is_temporary.then(|| registry.session_id(session).0);
 
-        // A deletion without the session flag needed the permission to manage, so it may end
-        // another session's subscription.
+        // A temporary subscription belongs to its session, and only that session may change it. But
+        // a deletion without `is_temporary` needed the permission to manage, so it may end any.
+        let owner = settings.is_temporary.then(|| registry.session_id(session).0);
         let has_other_owner = found.is_some_and(|queue| self.subscriber(queue).owner != owner);
         let is_managers_deletion = deletes && owner.is_none();
         if has_other_owner && !is_managers_deletion {
@@ -59,18 +63,18 @@ impl Queues {
             return Ok(self.note_change(registry, topic));
         }
 
+        // The request must name the version that it replaces, or 0 to create the subscription.
         if request.version != self.version(found) {
             return Err(Code::TopicChanged);
         }
-        let (position, incarnation) = match found {
-            Some(queue) => {
-                (self.subscriber(queue).position, Some(self.partition(queue).incarnation))
-            }
-            None => (self.validate_creation(topic, request.name, owner)?, None),
+        let position = match found {
+            Some(queue) => self.subscriber(queue).position,
+            None => self.validate_creation(topic, request.name, owner)?,
         };
 
+        // A subscription's incarnation is the version at which it was created.
         let version = self.note_change(registry, topic);
-        let incarnation = incarnation.unwrap_or(version);
+        let incarnation = found.map_or(version, |queue| self.partition(queue).incarnation);
         let name = address.subscription;
         let definition = &Definition { position, incarnation, version, name, settings };
         match found {

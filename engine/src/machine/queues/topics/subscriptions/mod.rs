@@ -243,6 +243,8 @@ impl Queues {
             owner,
             ..Subscriber::new(definition.position)
         };
+
+        // This partition is never due, because only the topic's partition sends control messages.
         let partition = Partition {
             is_managed: true,
             due: Elapsed::MAX,
@@ -251,6 +253,7 @@ impl Queues {
         };
         self.make_partition(queue, partition);
 
+        // Set the backfill before `attach`, which lists a subscription that is loading.
         if from_retained {
             self.subscriber_mut(queue).backfill = self.reserve_backfill(registry, topic);
         }
@@ -408,8 +411,12 @@ impl Queues {
             assert!(subscriber.owner.is_none_or(is_live), "a subscription ends with its session");
 
             listed.insert((subscriber.topic, subscriber.position), queue);
-            temporary.extend(subscriber.owner.map(|owner| ((owner, number), queue)));
-            backfills.extend(subscriber.backfill.map(|_| ((subscriber.topic, number), queue)));
+            if let Some(owner) = subscriber.owner {
+                temporary.insert((owner, number), queue);
+            }
+            if subscriber.backfill.is_some() {
+                backfills.insert((subscriber.topic, number), queue);
+            }
         }
 
         let lists = self.queues.iter().flat_map(|(_, row)| row.subscriptions());

@@ -128,6 +128,8 @@ impl Queues {
     ) -> Option<()> {
         let all = self.queues[topic].subscribers.as_ref()?;
 
+        // Set a bit for every subscription, so that the receiver can detect deletions. Collect
+        // those that have changed, in the order of their versions.
         let mut positions = [0; SUBSCRIPTIONS_MAX.div_ceil(8)];
         let mut changed = Vec::new();
         for &queue in &all.queues {
@@ -141,6 +143,7 @@ impl Queues {
         }
         changed.sort_unstable();
 
+        // A full page ends just below the version of the first definition that it leaves out.
         let mut definitions = Vec::new();
         let mut upto = all.version;
         for &(version, queue) in &changed {
@@ -176,6 +179,7 @@ impl Queues {
         let cursor = self.queues[topic].changes_missing_after()?;
         let page = Page::only(page).ok().filter(|it| it.after == cursor)?;
 
+        // The coordinator has deleted each subscription whose position the page does not list.
         for queue in self.queues[topic].subscriptions().to_vec() {
             if !page.has(self.subscriber(queue).position) {
                 self.end_subscription(registry, queue);
@@ -186,7 +190,8 @@ impl Queues {
         for definition in Definition::each(page.definitions).flatten() {
             let is_adopted = self.adopt_definition(registry, topic, &definition, context);
             if !is_adopted {
-                // Its name is still taken, so fetch again later, starting with this definition.
+                // Its name is still taken, so fetch again later. A fetch starts after the cursor,
+                // and must include this definition.
                 self.subscribers_mut(topic).cursor = definition.version - 1;
                 self.set_due(topic, registry.clock() + millis(NAME_TAKEN_RETRY_MS));
                 return None;
@@ -199,10 +204,14 @@ impl Queues {
             subscribers.version = page.upto;
         }
 
-        let next = self.queues[topic].changes_missing_after();
-        let due = next.map_or(Elapsed::MAX, |_| registry.clock() + millis(TOPIC_INQUIRY_MS));
+        // The caller sends the next fetch. The due time repeats it if no answer arrives.
+        let fetch_after = self.queues[topic].changes_missing_after();
+        let due = match fetch_after {
+            Some(_) => registry.clock() + millis(TOPIC_INQUIRY_MS),
+            None => Elapsed::MAX,
+        };
         self.set_due(topic, due);
-        next
+        fetch_after
     }
 
     /// Creates or updates a subscription's partition. Returns false if another queue has its name.
@@ -227,12 +236,16 @@ impl Queues {
 
         // An earlier subscription with this name may still be listed, at another position.
         let named = self.queues.find(&self.name_beside(topic, definition.name));
-        if let Some(queue) = named.filter(|queue| self.topic_of(*queue) == topic) {
+        if let Some(queue) = named
+            && self.topic_of(queue) == topic
+        {
             self.end_subscription(registry, queue);
         }
 
+        // An ended subscription keeps its name until its timer has removed its partition.
         let is_free = named.is_none_or(|queue| !self.is_taken(queue));
         if is_free {
+            // Only partition 0 knows the owner of a temporary subscription.
             self.create_subscription(registry, topic, definition, None, context);
         }
         is_free
