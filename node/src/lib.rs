@@ -15,8 +15,8 @@
 //!
 //! # Invariants
 //!
-//! - In the steady state, a data thread takes no lock, allocates nothing per request, and makes no
-//!   blocking sync. There are three exceptions:
+//! - In the steady state, a data thread takes no lock, makes no blocking sync, and allocates
+//!   nothing for a request beyond the state that the request stores. There are three exceptions:
 //!   - It locks the list of peer addresses when it connects to a peer, and when the membership
 //!     changes.
 //!   - With epoll, it takes a channel's lock to wake a WAL writer thread.

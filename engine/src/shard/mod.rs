@@ -264,7 +264,7 @@ impl Shard {
 
     /// Handles a diverged follower's request to be replaced.
     pub fn on_rebuild(&mut self, step: &mut Step<'_>, from: NodeId, request: &Rebuild) {
-        if !self.holds_members() {
+        if !self.are_members_frozen() {
             self.replica.on_rebuild(step, from, request);
         }
     }
@@ -477,7 +477,7 @@ impl Shard {
         if let Some(leader) = &mut self.leader {
             leader.before_flush(&mut self.replica, step);
         }
-        if !self.holds_members() {
+        if !self.are_members_frozen() {
             self.replica.reconcile_members(step);
         }
         self.replica.raft.flush(step.now, &mut step.shared.out);
@@ -592,7 +592,7 @@ impl Shard {
         let mut at = replica.moves.wake_at(&replica.raft);
         if self.is_splitting() {
             // While membership changes are forbidden, their timer does not count.
-            let moves_at = if self.holds_members() { Time::MAX } else { at };
+            let moves_at = if self.are_members_frozen() { Time::MAX } else { at };
             at = self.split_wake_at().min(moves_at);
         }
 

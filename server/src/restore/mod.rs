@@ -317,8 +317,8 @@ impl Backup {
         Ok((groups, nodes))
     }
 
-    /// Builds the new `group` from the snapshot and the pages of the backup's group `source`, and logs
-    /// the messages that are lost.
+    /// Builds the new `group` from the snapshot and the pages of the backup's group `source`, and
+    /// logs the messages that are lost.
     fn convert(
         &self,
         conversion: &Restoration,

@@ -157,7 +157,7 @@ impl Shard {
     /// True if membership changes are forbidden: from the proposal of the `SPLIT` entry until the
     /// shard serves again.
     #[inline]
-    pub(super) fn holds_members(&self) -> bool {
+    pub(super) fn are_members_frozen(&self) -> bool {
         let is_cutting = |it: &Driver| self.leader.is_none() || it.is_cutting(&self.replica);
         self.driver.as_deref().is_some_and(is_cutting)
     }

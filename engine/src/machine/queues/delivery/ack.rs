@@ -1,11 +1,11 @@
 //! The end of a delivery: the message is acknowledged, returns to its queue, or is dead-lettered.
 
+use super::DeliveryResult;
 use crate::limits::FAILURES_KEPT_MAX;
 use crate::machine::collections::slab::NIL;
 use crate::machine::queues::Queues;
 use crate::machine::queues::bodies::BodyAt;
 use crate::machine::queues::messages::{MessageExtras, MessageHandle, MessageState, QueueMessage};
-use crate::machine::queues::topics::DeliveryResult;
 use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};

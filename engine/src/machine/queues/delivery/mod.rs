@@ -24,6 +24,13 @@ use wire::queues::{Event, Fill, Halt, Receipt, Stage, Tally};
 /// The maximum size of a message's metadata (its `Label`) in a reply.
 const LABEL_ROW_BYTES_MAX: usize = 320;
 
+/// The result of a delivery, as the circuit breaker counts it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DeliveryResult {
+    Acked,
+    Failed,
+}
+
 /// The bytes and body pages that a reply has used so far. Both are limited.
 #[derive(Default)]
 pub(super) struct ReplyBudget {

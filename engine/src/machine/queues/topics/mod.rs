@@ -19,6 +19,7 @@ use self::dead_letters::DeadLetters;
 pub use self::subscriptions::BackfillCopy;
 pub use self::subscriptions::BackfillTurn;
 use self::subscriptions::Subscriber;
+use super::delivery::DeliveryResult;
 use super::{Queue, Queues};
 use crate::limits::{RETAINED_EXPIRED_STEP_MAX, RETENTION_LATE_MS_MAX};
 use crate::machine::ApplyContext;
@@ -128,13 +129,6 @@ pub(super) struct Breaker {
     pub(super) is_open: bool,
     pub(super) ended: u64,
     pub(super) failed: u64,
-}
-
-/// The result of a delivery, as the circuit breaker counts it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum DeliveryResult {
-    Acked,
-    Failed,
 }
 
 impl Breaker {
