@@ -146,19 +146,7 @@ impl Queues {
         pushed: &mut Pushed,
     ) -> Result<usize, Refusal> {
         let before = *pushed;
-        let mut count = 0;
-        for draft in Draft::each(send.drafts) {
-            let draft = draft.map_err(|_| Code::BadMessage)?;
-            draft.validate()?;
-            pushed.add(&draft);
-            count += 1;
-            if pushed.count > SEND_MESSAGES_MAX {
-                return Err(Code::TooLarge.into());
-            }
-        }
-        if count == 0 {
-            return Err(Code::BadMessage.into());
-        }
+        let count = validate_drafts(send, pushed)?;
 
         // Refuse the send if it was routed by a policy version that this partition does not have
         // yet, or by the policy of a deleted topic.
@@ -170,22 +158,18 @@ impl Queues {
         }
 
         let drafts = || Draft::each(send.drafts).flatten();
-        let Err(refusal) = self.validate_capacity(send.name, queue, (before, pushed), drafts)
-        else {
-            return Ok(count);
-        };
-
-        // The whole send does not fit. That is final if the queue does not exist yet, or if the
-        // send is too wide.
-        let Some(queue) = queue else { return Err(refusal) };
-        if refusal.code == Code::SendTooWide {
-            return Err(refusal);
+        let capacity = self.validate_capacity(send.name, queue, (before, pushed), drafts);
+        match (capacity, queue) {
+            (Ok(()), _) => {}
+            // The whole send does not fit, but an existing queue may not need room for all of it.
+            // Check again without the messages that would not be queued, such as duplicates. A
+            // producer that retries then learns that its messages were already accepted, even if
+            // the queue is full.
+            (Err(refusal), Some(queue)) if refusal.code != Code::SendTooWide => {
+                self.validate_queued(registry, send, batch, queue, before)?;
+            }
+            (Err(refusal), _) => return Err(refusal),
         }
-
-        // Otherwise check again, counting only the messages that would really be queued. A producer
-        // that retries then learns that its messages were already accepted, even if the queue is
-        // full.
-        self.validate_queued(registry, send, batch, queue, before)?;
         Ok(count)
     }
 
@@ -338,31 +322,33 @@ impl Queues {
         draft: &Draft<'_>,
         batch: Option<&BatchKey<'_>>,
     ) -> (SendStatus, u64) {
-        let (send_status, existing) = self.send_status(registry, queue, draft, batch);
-        if send_status != SendStatus::Queued {
+        let (status, existing) = self.send_status(registry, queue, draft, batch);
+        match status {
+            SendStatus::Queued => {
+                let id = self.enqueue(registry, queue, draft);
+
+                // A message that is queued despite a conflict replaces the existing one.
+                if existing != 0 {
+                    self.remove(registry, &self.message(queue, existing));
+                }
+
+                // Record the deduplication id, and whether the policy assigns the key to another
+                // partition.
+                if !draft.key().is_empty() {
+                    self.remember_push(registry, queue, draft.dedup, id);
+                    self.note_key(registry, queue, routing_key(draft, batch));
+                }
+                return (status, id);
+            }
             // A retry of a coalesced message must be recognized as a duplicate.
-            if send_status == SendStatus::Coalesced && remembers_coalesced(registry, draft) {
+            SendStatus::Coalesced if remembers_coalesced(registry, draft) => {
                 self.remember_push(registry, queue, draft.dedup, existing);
                 self.note_key(registry, queue, draft.key());
             }
-
-            let is_duplicate = send_status == SendStatus::Duplicate;
-            self.total(queue, |it| it.duplicates += u64::from(is_duplicate));
-            return (send_status, existing);
+            SendStatus::Duplicate => self.total(queue, |it| it.duplicates += 1),
+            SendStatus::Coalesced | SendStatus::Moved | SendStatus::Refused => {}
         }
-
-        // If the new message conflicts with an existing one, it replaces that one.
-        let id = self.enqueue(registry, queue, draft);
-        if existing != 0 {
-            self.remove(registry, &self.message(queue, existing));
-        }
-
-        // Record the deduplication id, and whether the policy assigns the key to another partition.
-        if !draft.key().is_empty() {
-            self.remember_push(registry, queue, draft.dedup, id);
-            self.note_key(registry, queue, routing_key(draft, batch));
-        }
-        (send_status, id)
+        (status, existing)
     }
 
     /// Appends a message to a queue or to a topic's subscriptions, after the caller has checked
@@ -432,6 +418,27 @@ impl MessageExtras {
     pub(super) fn of_inline(inline: Box<[u8]>) -> Box<MessageExtras> {
         Box::new(MessageExtras { inline, ..MessageExtras::default() })
     }
+}
+
+/// Checks that a send has at least one message, and that each is well-formed. Adds them to
+/// `pushed`, whose total may not exceed [`SEND_MESSAGES_MAX`], and returns their number.
+#[inline(always)]
+fn validate_drafts(send: &QueueSend<'_>, pushed: &mut Pushed) -> Result<usize, Refusal> {
+    let mut count = 0;
+    for draft in Draft::each(send.drafts) {
+        let draft = draft.map_err(|_| Code::BadMessage)?;
+        draft.validate()?;
+        pushed.add(&draft);
+        count += 1;
+        if pushed.count > SEND_MESSAGES_MAX {
+            return Err(Code::TooLarge.into());
+        }
+    }
+
+    if count == 0 {
+        return Err(Code::BadMessage.into());
+    }
+    Ok(count)
 }
 
 /// Returns the routing key, which determines a message's partition.

@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use wire::Code;
 use wire::bytes::{Put, Reader};
 use wire::message::QueueSchedule;
-use wire::queues::{Draft, Row, Schedule};
+use wire::queues::{Draft, Row, Schedule, SubQueue};
 
 /// A due tick of a schedule: the payload of a [`SCHEDULE_FIRE`](crate::entry::kind::SCHEDULE_FIRE)
 /// entry.
@@ -124,19 +124,20 @@ impl Queues {
             found.and_then(|queue| self.schedules.table.find(LabelKey::new(queue, 0, label).get()));
 
         // An empty `when` asks to remove the schedule.
-        let is_removal = when.is_empty();
-        match old_slot {
-            None if is_removal => return Err(Code::ScheduleUnknown),
-            None => self.validate_new_schedule(name, found)?,
-            Some(_) => {}
-        }
-
-        let queue = self.queue(name, wire::queues::SubQueue::Live);
-        let old = old_slot.map(|slot| self.take_schedule(slot));
-        if is_removal {
+        if when.is_empty() {
+            let slot = old_slot.ok_or(Code::ScheduleUnknown)?;
+            let queue = self.queue(name, SubQueue::Live);
+            self.take_schedule(slot);
             self.prune_queue(queue);
             return Ok(());
         }
+
+        // A new schedule needs room, whereas a replacement takes the place of the old one.
+        if old_slot.is_none() {
+            self.validate_new_schedule(name, found)?;
+        }
+        let queue = self.queue(name, SubQueue::Live);
+        let old = old_slot.map(|slot| self.take_schedule(slot));
 
         // If the timing is unchanged, keep the next tick and the counters. Otherwise a `next_ms` of
         // 0 makes the leader compute the first tick.
@@ -190,30 +191,45 @@ impl Queues {
         let row = self.take_schedule(slot);
         let mut schedule = Schedule { next_ms: tick.next_ms, ..row.get() };
 
-        // The check needs no queue name, because the queue exists.
-        let draft = Draft { priority: schedule.priority, ..Draft::of(schedule.payload) };
-        let mut pushed = Pushed::default();
-        pushed.add(&draft);
-        let before = Pushed::default();
-        let drafts = || [draft].into_iter();
-        let room = self.validate_capacity(&[], Some(row.queue), (before, &mut pushed), drafts);
-
         // If a split has moved the queue to another shard, only that shard pushes.
-        let pushes = tick.pushes && !registry.is_foreign_row(&self.queues[row.queue].name);
-        if pushes && let Err(refusal) = room {
-            self.note_refusal(registry, refusal);
-        }
+        let should_push = tick.pushes && !registry.is_foreign_row(&self.queues[row.queue].name);
+        let was_pushed =
+            if should_push { self.push_scheduled(registry, row.queue, &schedule) } else { false };
 
-        if pushes && room.is_ok() {
-            self.enqueue(registry, row.queue, &draft);
+        // An entry with a `tick_ms` of 0 only sets the first tick, and skips nothing.
+        if was_pushed {
             schedule.pushed += 1;
         } else if tick.tick_ms > 0 {
-            // An entry with a `tick_ms` of 0 only sets the first tick, and skips nothing.
             schedule.skipped += 1;
         }
 
         self.insert_schedule(row.queue, row.number, &schedule);
         self.advance_after_send(registry, row.queue, 1, context);
+    }
+
+    /// Appends a schedule's message to its queue. Returns false if the queue refuses it.
+    fn push_scheduled(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: QueueId,
+        schedule: &Schedule<'_>,
+    ) -> bool {
+        let draft = Draft { priority: schedule.priority, ..Draft::of(schedule.payload) };
+
+        // The message is not part of a batch, so no other message counts before it.
+        let before = Pushed::default();
+        let mut pushed = before;
+        pushed.add(&draft);
+        let name = &self.queues[queue].name;
+        let drafts = || [draft].into_iter();
+        let capacity = self.validate_capacity(name, Some(queue), (before, &mut pushed), drafts);
+        if let Err(refusal) = capacity {
+            self.note_refusal(registry, refusal);
+            return false;
+        }
+
+        self.enqueue(registry, queue, &draft);
+        true
     }
 
     pub(super) fn insert_schedule(&mut self, queue: QueueId, number: u64, schedule: &Schedule<'_>) {

@@ -274,27 +274,49 @@ impl Queues {
             return None;
         }
 
-        // A missing topic can be recreated only if no other queue uses its name.
-        let is_name_free = self.queues.find(topic).is_none_or(|queue| !self.is_taken(queue));
-        if let Some((incarnation, orphan_policy)) = orphan
-            && (topic_policy.is_some() || is_name_free)
-        {
-            // Take the orphan's number of partitions, and its other settings only if the topic is
-            // missing.
-            let mut policy = topic_policy.unwrap_or(orphan_policy);
-            policy.partitions = orphan_policy.partitions.min(partitions_named(topic));
-            policy.settled = policy.settled.min(policy.partitions);
-
-            // `Busy` means that the change is not decided yet. The next inquiry continues it.
-            let configured =
-                self.configure_topic(registry, topic, policy, Some(incarnation), context);
-            if let Ok(_) | Err(Code::Busy) = configured {
-                return None;
+        if let Some(orphan) = orphan {
+            let included = self.include_orphan(registry, topic, topic_policy, orphan, context);
+            match included {
+                // The change was committed, and its announcement will answer the partition.
+                Ok(()) => return None,
+                // The change is not decided yet. The next inquiry continues it.
+                Err(Code::Busy) => return None,
+                // The change was refused, so the partition stays outside the topic.
+                Err(_) => {}
             }
         }
 
         // A pending change may have reserved this partition, and `Release` would undo that.
         if self.changes.contains_key(topic) { None } else { Some(Verb::Release) }
+    }
+
+    /// Starts or continues the change that grows or recreates `topic`, so that it includes an
+    /// orphaned partition. `topic_policy` is `None` if the topic is missing.
+    ///
+    /// # Errors
+    /// [`Code::PolicyUnfit`] if the topic is missing and another queue uses its name. Otherwise,
+    /// the errors of [`Self::configure_topic`].
+    fn include_orphan(
+        &mut self,
+        registry: &mut SessionRegistry,
+        topic: &[u8],
+        topic_policy: Option<Policy>,
+        (incarnation, orphan_policy): (u64, Policy),
+        context: &mut ApplyContext<'_>,
+    ) -> Result<(), Code> {
+        let is_name_taken = self.queues.find(topic).is_some_and(|queue| self.is_taken(queue));
+        if topic_policy.is_none() && is_name_taken {
+            return Err(Code::PolicyUnfit);
+        }
+
+        // Take the orphan's number of partitions, and its other settings only if the topic is
+        // missing.
+        let mut policy = topic_policy.unwrap_or(orphan_policy);
+        policy.partitions = orphan_policy.partitions.min(partitions_named(topic));
+        policy.settled = policy.settled.min(policy.partitions);
+
+        self.configure_topic(registry, topic, policy, Some(incarnation), context)?;
+        Ok(())
     }
 
     /// Returns the time at which the next [`TOPICS`](crate::entry::kind::TOPICS) log entry is

@@ -187,19 +187,15 @@ impl Queues {
         request: &QueueConfigure<'_>,
         found: Option<QueueId>,
     ) -> Result<Policy, Code> {
-        // `Open` takes the namespace's default policy. `Set` brings its own, and must name the
-        // version that it replaces.
         let current_version = self.version(found);
-        let mut policy = match request.how {
-            PolicyAction::Open => {
-                let quota = self.quota(request.name);
-                if !quota.creates {
-                    return Err(Code::TopicUnknown);
-                }
-                quota.policy
+        let mut policy = if request.how == PolicyAction::Open {
+            self.default_policy(request.name)?
+        } else {
+            // `Set` brings its own policy, and must name the version that it replaces.
+            if request.version != current_version {
+                return Err(Code::TopicChanged);
             }
-            _ if request.version != current_version => return Err(Code::TopicChanged),
-            _ => decode_policy(request.policy)?,
+            decode_policy(request.policy)?
         };
 
         // Refuse the policy if the queue is a partition of another topic, or if the policy would
@@ -209,16 +205,27 @@ impl Queues {
             return Err(Code::PolicyUnfit);
         }
 
-        // `settled` is the number of partitions over which all keys have already been spread. Cap
-        // it at the current count, because no key can have moved yet to the partitions that this
-        // policy adds. A new topic needs no such cap, unless its plain queue already has rows.
+        // `settled` is the number of partitions over which all keys have already been spread.
+        policy.settled = policy.settled.min(policy.partitions);
+
+        // No existing key can have moved yet to the partitions that this policy adds. Keys may
+        // exist in a topic, and in a plain queue that has rows, which counts as 1 partition.
         if let Some(queue) = found
             && (current_version > 0 || self.has_rows(queue))
         {
-            policy.settled = policy.settled.min(self.queues[queue].policy().partitions);
+            let partitions_before = self.queues[queue].policy().partitions;
+            policy.settled = policy.settled.min(partitions_before);
         }
-        policy.settled = policy.settled.min(policy.partitions);
         Ok(policy)
+    }
+
+    /// Returns the policy that the namespace of `name` gives to a topic that `Open` creates.
+    ///
+    /// # Errors
+    /// [`Code::TopicUnknown`] if the namespace's quota forbids such a creation.
+    fn default_policy(&self, name: &[u8]) -> Result<Policy, Code> {
+        let quota = self.quota(name);
+        if quota.creates { Ok(quota.policy) } else { Err(Code::TopicUnknown) }
     }
 
     /// True if a queue has messages, groups, schedules or `Memo` records. Records left by a deleted
@@ -248,16 +255,32 @@ impl Queues {
         id: PolicyId,
         policy: Policy,
     ) {
-        let before = *self.queues[queue].policy();
+        let old_policy = *self.queues[queue].policy();
         let has_rows = self.with_subscriptions(queue).any(|queue| self.has_rows(queue));
 
         if self.queues[queue].partition.is_none() {
             // The plain queue may have deduplication ids, which last for its old window.
-            let dedup_ms_max = if has_rows { before.dedup_ms } else { 0 };
+            let dedup_ms_max = if has_rows { old_policy.dedup_ms } else { 0 };
             let new = Partition::new(registry.issue(), id, policy);
             self.make_partition(queue, Partition { dedup_ms_max, ..new });
         }
+        self.store_policy(registry, queue, id, policy);
 
+        // With more partitions, some of the keys that are here now belong to another one.
+        if has_rows && policy.partitions != old_policy.partitions {
+            self.note_unmigrated_key(registry, queue);
+        }
+    }
+
+    /// Writes the policy `id` into the state of an existing partition.
+    fn store_policy(
+        &mut self,
+        registry: &SessionRegistry,
+        queue: QueueId,
+        id: PolicyId,
+        policy: Policy,
+    ) {
+        // From feature level 14 on, every policy comes from the topic's coordinator.
         let is_managed = registry.rules().topic_incarnations;
         if is_managed && !self.partition(queue).is_managed {
             self.managed += 1;
@@ -275,11 +298,6 @@ impl Queues {
         // A policy without a circuit breaker also ends the pause of an open one.
         if policy.breaker_percent == 0 {
             partition.breaker = Breaker::CLOSED;
-        }
-
-        // With more partitions, some of the keys that are here now belong to another one.
-        if has_rows && policy.partitions != before.partitions {
-            self.note_unmigrated_key(registry, queue);
         }
     }
 

@@ -194,29 +194,31 @@ impl Queues {
         queue: QueueId,
         send: &mut impl FnMut(Control<'_>),
     ) {
-        let &Partition { incarnation, place, policy, due, .. } = self.partition(queue);
-        let is_empty = !self.is_in_use(queue);
+        let &Partition { place, due, .. } = self.partition(queue);
         assert!(place > 0 && due <= now, "another partition than the first is due");
-
-        let verb = match self.queues[queue].changes_missing_after() {
-            Some(after) => Verb::Fetch { incarnation, after },
-            None => Verb::Inquire { incarnation, is_empty, policy },
-        };
-
-        let name = &self.queues[queue].name;
-        let topic = partition::topic(name, place);
 
         // The topic's name is derived from the partition's name. That can fail, because below
         // feature level 14 a client could turn a queue of any name into a partition. There is then
         // no coordinator to ask, so stop inquiring.
+        let name = &self.queues[queue].name;
+        let topic = partition::topic(name, place);
         let has_topic = !topic.is_empty() && topic.len() < name.len();
         if !has_topic {
             return self.set_due(queue, Elapsed::MAX);
         }
 
         // The question is repeated until an answer sets another due time.
-        send(Control { topic, place, verb });
+        send(Control { topic, place, verb: self.question_for_coordinator(queue) });
         self.set_due(queue, now + millis(TOPIC_INQUIRY_MS));
+    }
+
+    /// Returns `Fetch` if the partition lacks changes of subscriptions, and otherwise `Inquire`.
+    fn question_for_coordinator(&self, queue: QueueId) -> Verb<'static> {
+        let &Partition { incarnation, policy, .. } = self.partition(queue);
+        match self.queues[queue].changes_missing_after() {
+            Some(after) => Verb::Fetch { incarnation, after },
+            None => Verb::Inquire { incarnation, is_empty: !self.is_in_use(queue), policy },
+        }
     }
 
     /// Answers a client's request to adopt a policy, without changing anything: only the

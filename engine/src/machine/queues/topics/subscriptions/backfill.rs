@@ -25,7 +25,7 @@ use crate::machine::queues::bodies::BodyAt;
 use crate::machine::queues::messages::{MessageExtras, MessageHandle, MessageState, QueueMessage};
 use crate::machine::queues::produce::expires;
 use crate::machine::sessions::{QueueId, SessionRegistry};
-use crate::time::millis;
+use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
@@ -172,43 +172,25 @@ impl Queues {
     /// Adds a copy of a message to a subscription, without a group. It keeps the tag, the TTL and
     /// any delay of its send.
     fn copy(&mut self, registry: &mut SessionRegistry, original: &QueueMessage, queue: QueueId) {
-        let backfill = self.backfill_mut(queue);
-        let id = backfill.next;
-        assert!(id <= backfill.last, "each copy has a reserved id");
-        backfill.next += 1;
+        // The id was reserved earlier, so a snapshot in progress would mistake the copy for a
+        // message that existed when the snapshot began.
+        let id = self.take_reserved_id(queue);
+        self.omit_from_snapshot((queue, id));
 
         let handle = MessageHandle { id, pushed: registry.clock(), group: NIL, ..original.handle };
-        let is_undelivered =
-            original.message_row.is_none_or(|it| self.message_rows[it].delivery == 0);
-        let state = self.state(original);
-        let mut extras =
-            self.extras(original).map_or_else(MessageExtras::default, |extras| MessageExtras {
-                expires: extras.expires,
-                tag: extras.tag.clone(),
-                inline: extras.inline.clone(),
-                ..MessageExtras::default()
-            });
-        let ttl_ms = self.queues[queue].policy().ttl_ms;
-
-        // The id was reserved earlier, so a snapshot in progress would take the copy for old.
-        self.omit_from_snapshot((queue, id));
         let mut message = self.insert(queue, handle);
 
-        // A delay after a delivery was a consumer's, and does not apply to the copy.
-        let mut ready_at = registry.expiry_clock();
-        if let MessageState::Delayed { deadline, .. } = state
-            && is_undelivered
-        {
+        let delayed_until = self.send_delay_deadline(original);
+        if let Some(deadline) = delayed_until {
             self.message_row(&mut message).state = self.delayed(queue, deadline);
-            ready_at = deadline;
         }
 
-        // If the original never expires, the subscription's own TTL applies.
-        extras.expires = extras.expires.or(expires(ready_at, ttl_ms));
-        if extras.expires.is_some() || !extras.tag.is_empty() || handle.body == BodyAt::INLINE {
-            self.message_row(&mut message).extras = Some(Box::new(extras));
+        let ready_at = delayed_until.unwrap_or(registry.expiry_clock());
+        if let Some(extras) = self.extras_for_copy(original, queue, ready_at) {
+            self.message_row(&mut message).extras = Some(extras);
         }
 
+        // A body in a page is shared with the original, so it needs another reference.
         if handle.body != BodyAt::INLINE {
             self.bodies.hold(handle.body, handle.bytes());
         }
@@ -219,6 +201,51 @@ impl Queues {
             let partition = self.queues[queue].name.to_vec();
             copies.push(BackfillCopy { partition, id, original: original.handle.id });
         }
+    }
+
+    /// Takes the id for a subscription's next copy from those that its backfill has reserved.
+    fn take_reserved_id(&mut self, queue: QueueId) -> u64 {
+        let backfill = self.backfill_mut(queue);
+        let id = backfill.next;
+        assert!(id <= backfill.last, "each copy has a reserved id");
+        backfill.next += 1;
+        id
+    }
+
+    /// Returns the end of the delay with which a message was sent, if it is still delayed. A delay
+    /// after a delivery comes from a consumer, and does not count.
+    fn send_delay_deadline(&self, original: &QueueMessage) -> Option<Elapsed> {
+        let is_undelivered =
+            original.message_row.is_none_or(|it| self.message_rows[it].delivery == 0);
+        match self.state(original) {
+            MessageState::Delayed { deadline, .. } if is_undelivered => Some(deadline),
+            _ => None,
+        }
+    }
+
+    /// Returns the expiry time, tag and inline body for a copy of `original` in the subscription
+    /// `queue`, or `None` if the copy has none of them. The copy becomes ready at `ready_at`.
+    fn extras_for_copy(
+        &self,
+        original: &QueueMessage,
+        queue: QueueId,
+        ready_at: Elapsed,
+    ) -> Option<Box<MessageExtras>> {
+        let mut extras =
+            self.extras(original).map_or_else(MessageExtras::default, |extras| MessageExtras {
+                expires: extras.expires,
+                tag: extras.tag.clone(),
+                inline: extras.inline.clone(),
+                ..MessageExtras::default()
+            });
+
+        // If the original never expires, the subscription's own TTL applies.
+        let ttl_ms = self.queues[queue].policy().ttl_ms;
+        extras.expires = extras.expires.or(expires(ready_at, ttl_ms));
+
+        let is_inline = original.handle.body == BodyAt::INLINE;
+        let is_needed = extras.expires.is_some() || !extras.tag.is_empty() || is_inline;
+        is_needed.then(|| Box::new(extras))
     }
 
     /// True for a copy to which the leader has yet to apply the subscription's filter.
@@ -254,41 +281,58 @@ impl Queues {
         backfill: Backfill,
         sealed: &impl Fn(BodyAt) -> Option<Body<'a>>,
     ) -> Result<Vec<u8>, u64> {
-        let row = &self.queues[queue];
-        let copies = row.backlog.from(backfill.from).take_while(|it| it.id <= backfill.last);
+        let (rows, next) = self.filter_next_copies(queue, backfill, sealed)?;
 
-        let mut rows = Vec::new();
-        let mut next = ALL_SORTED;
-        for (nth, MessageHandle { id, body: at, .. }) in copies.enumerate() {
-            // An inline body has neither headers nor a group, so an empty one can replace it.
-            let body = match at {
-                BodyAt::INLINE => Some(Draft::of(&[]).body(id)),
-                _ if at.page() == self.bodies.open_page() => self.bodies.open.body(at.place()),
-                _ => sealed(at),
-            };
-
-            // The entry ends when it is full, or at a body that is not in memory.
-            let body = match body {
-                Some(body) if nth < SORTED_MAX => body,
-                None if nth == 0 => return Err(at.page()),
-                _ => {
-                    next = id;
-                    break;
-                }
-            };
-
-            let is_selected = Headers::new(body.headers).satisfy(&self.subscriber(queue).filter);
-            id.write(&mut rows);
-            is_selected.write(&mut rows);
-            body.group.write(&mut rows);
-        }
-
-        let mut out = (&row.name[..]).to_bytes();
+        let mut out = (&self.queues[queue].name[..]).to_bytes();
         self.partition(queue).number.write(&mut out);
         backfill.from.write(&mut out);
         next.write(&mut out);
         out.extend(rows);
         Ok(out)
+    }
+
+    /// Applies a subscription's filter to its next copies. Returns their encoded rows, and the id
+    /// at which the following entry continues, or [`ALL_SORTED`] if no copy remains. `sealed` and
+    /// the error are as in [`Self::backfill_entry`].
+    fn filter_next_copies<'a>(
+        &'a self,
+        queue: QueueId,
+        backfill: Backfill,
+        sealed: &impl Fn(BodyAt) -> Option<Body<'a>>,
+    ) -> Result<(Vec<u8>, u64), u64> {
+        let backlog = &self.queues[queue].backlog;
+        let copies = backlog.from(backfill.from).take_while(|it| it.id <= backfill.last);
+
+        let mut rows = Vec::new();
+        for (rows_written, copy) in copies.enumerate() {
+            let Some(body) = self.body_to_filter(copy, sealed) else {
+                // The entry ends before this copy. If it would be empty, ask for the page instead.
+                return if rows.is_empty() { Err(copy.body.page()) } else { Ok((rows, copy.id)) };
+            };
+            if rows_written == SORTED_MAX {
+                return Ok((rows, copy.id));
+            }
+
+            let is_selected = Headers::new(body.headers).satisfy(&self.subscriber(queue).filter);
+            copy.id.write(&mut rows);
+            is_selected.write(&mut rows);
+            body.group.write(&mut rows);
+        }
+        Ok((rows, ALL_SORTED))
+    }
+
+    /// Returns a body with a copy's headers and group, or `None` if its page is not in memory.
+    fn body_to_filter<'a>(
+        &'a self,
+        copy: MessageHandle,
+        sealed: &impl Fn(BodyAt) -> Option<Body<'a>>,
+    ) -> Option<Body<'a>> {
+        match copy.body {
+            // An inline body has neither headers nor a group, so an empty one can replace it.
+            BodyAt::INLINE => Some(Draft::of(&[]).body(copy.id)),
+            at if at.page() == self.bodies.open_page() => self.bodies.open.body(at.place()),
+            at => sealed(at),
+        }
     }
 
     /// Applies a `BACKFILL` entry, unless an earlier one has covered its copies.
@@ -347,21 +391,34 @@ impl Queues {
 
         let has_group = !group_name.is_empty() && group_name.len() <= LABEL_BYTES_MAX;
         if has_group {
-            // Like a redriven message, the copy does not bring back a group that has moved to
-            // another partition.
-            let topic = self.topic_of(message.queue);
-            let has_moved = self.is_unmigrated_key(topic, group_name)
-                && !self.must_keep_group(topic, group_name);
-
-            let group = self.group(registry, message.queue, group_name);
-            self.group_state(group).is_detached = has_moved;
-            self.set_group(&mut message, group);
-            if !has_moved {
-                self.note_key(registry, topic, group_name);
-            }
+            self.put_copy_in_group(registry, &mut message, group_name);
         }
 
         self.link(registry, &message);
         self.record_event(registry, &message, Event::Pushed, 0);
+    }
+
+    /// Puts an unlinked copy into the subscription's message group `name`.
+    fn put_copy_in_group(
+        &mut self,
+        registry: &mut SessionRegistry,
+        copy: &mut QueueMessage,
+        name: &[u8],
+    ) {
+        // The group has moved if the policy assigns it to another partition, and no message keeps
+        // it here. Decide that first, because the copy itself would keep it here.
+        let topic = self.topic_of(copy.queue);
+        let has_moved = self.is_unmigrated_key(topic, name) && !self.must_keep_group(topic, name);
+
+        // Like a redriven message, the copy does not bring back a group that has moved: the new
+        // messages of a detached group still go to the other partition.
+        let group = self.group(registry, copy.queue, name);
+        self.group_state(group).is_detached = has_moved;
+        self.set_group(copy, group);
+
+        // In a group that is still here, the copy counts as an accepted message with that key.
+        if !has_moved {
+            self.note_key(registry, topic, name);
+        }
     }
 }
