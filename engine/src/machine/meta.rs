@@ -197,31 +197,13 @@ impl Meta {
         Meta { cluster, shards, epoch, nodes, settings, growth: None, ..self.clone() }
     }
 
-    /// Applies the next entry of the meta shard's log. A client's request always gets an outcome.
+    /// Applies the next entry of the meta shard's log, and returns its outcome.
+    ///
+    /// A client's request gets an outcome even if it is refused, except for an [`AuthWrite`] below
+    /// [`Level::PRINCIPALS`]. That request changes nothing and returns `None`. So does an entry of
+    /// an unknown kind, and one of the leader's own entries that is malformed or does not apply.
     pub fn apply(&mut self, kind: Kind, payload: &[u8]) -> Option<Outcome> {
         let changed = match kind {
-            // The leader's own entries. One that is malformed or does not apply returns `None`
-            // here.
-            kind::META_BOOTSTRAP => {
-                self.bootstrap(payload)?;
-                Ok(MetaChange::Made)
-            }
-            kind::META_NODE => {
-                self.record_node(payload)?;
-                Ok(MetaChange::Made)
-            }
-            kind::LEVEL => {
-                let level = Level::decode(payload).filter(|level| *level > self.level)?;
-                self.level = level;
-                Ok(MetaChange::Made)
-            }
-            kind::META_SETTINGS => Ok(self.record_settings(payload)?),
-            kind::META_PROFILE => Ok(self.record_profile(payload)?),
-            kind::META_SPLIT => Ok(self.record_split(payload)?),
-            kind::META_REDIRECT => Ok(self.record_redirect(payload)?),
-            kind::META_REBALANCE => Ok(self.record_rebalance(payload)?),
-
-            // Clients' requests.
             ClusterConfigure::KIND => match ClusterConfigure::view(payload) {
                 Ok(configure) => self.configure(configure.changes),
                 Err(_) => Err(Code::BadMessage),
@@ -251,7 +233,9 @@ impl Meta {
                 let done = self.replace_policy(payload).map(|token| Outcome::Done { token });
                 return Some(done.unwrap_or_else(Outcome::refused));
             }
-            _ => return None,
+            AuthWrite::KIND => return None,
+            // Any other entry is not a client's request.
+            _ => Ok(self.apply_leader_entry(kind, payload)?),
         };
 
         if changed == Ok(MetaChange::Made) {
@@ -259,6 +243,25 @@ impl Meta {
         }
         let done = changed.map(|_| Outcome::Done { token: self.epoch });
         Some(done.unwrap_or_else(Outcome::refused))
+    }
+
+    /// Applies an entry that the leader has proposed by itself. Returns `None`, and changes
+    /// nothing, if the entry is of an unknown kind, is malformed or does not apply.
+    fn apply_leader_entry(&mut self, kind: Kind, payload: &[u8]) -> Option<MetaChange> {
+        match kind {
+            kind::META_BOOTSTRAP => self.bootstrap(payload).map(|()| MetaChange::Made),
+            kind::META_NODE => self.record_node(payload).map(|()| MetaChange::Made),
+            kind::LEVEL => {
+                self.level = Level::decode(payload).filter(|level| *level > self.level)?;
+                Some(MetaChange::Made)
+            }
+            kind::META_SETTINGS => self.record_settings(payload),
+            kind::META_PROFILE => self.record_profile(payload),
+            kind::META_SPLIT => self.record_split(payload),
+            kind::META_REDIRECT => self.record_redirect(payload),
+            kind::META_REBALANCE => self.record_rebalance(payload),
+            _ => None,
+        }
     }
 
     /// Applies an [`AuthWrite`], and returns the new policy version. A retry whose policy is
@@ -286,6 +289,33 @@ impl Meta {
 
     /// Applies a [`NodeAdd`]: adds a node, or updates or replaces the node with the same id.
     fn add(&mut self, add: &NodeAdd<'_>) -> Result<MetaChange, Code> {
+        let new = self.node_to_add(add)?;
+        let node = new.node;
+
+        match self.nodes.get(&node) {
+            Some(known) if *known == new => return Ok(MetaChange::None),
+            // Another data directory may take over a known id only if the request says so.
+            Some(known) if known.incarnation != new.incarnation && add.replaces == 0 => {
+                return Err(Code::NodeKnown);
+            }
+            None if self.has_colliding_id(node) => return Err(Code::BadMessage),
+            None if self.nodes.len() >= NODES_MAX => return Err(Code::NodesFull),
+            // The request updates or replaces a known node, or adds one for which there is room.
+            Some(_) | None => {}
+        }
+
+        // A drained node can take replicas again at once. A new one must first announce its
+        // profile.
+        let before = self.nodes.insert(node, new);
+        if before.is_some_and(|known| known.standing == Standing::Drained) {
+            self.rebalance_unless_splitting();
+        }
+        Ok(MetaChange::Made)
+    }
+
+    /// Returns the node that a [`NodeAdd`] describes. Fails if one of the request's fields is
+    /// invalid, or the cluster is not bootstrapped yet.
+    fn node_to_add(&self, add: &NodeAdd<'_>) -> Result<Node, Code> {
         let node = NodeId(add.node);
         let address = core::str::from_utf8(add.address).map_err(|_| Code::BadMessage)?;
 
@@ -305,26 +335,7 @@ impl Meta {
 
         let incarnation = Incarnation(add.incarnation);
         let engines = add.engines;
-        let new =
-            Node { node, incarnation, engines, standing: Standing::In, address: address.into() };
-        match self.nodes.get(&node) {
-            Some(known) if *known == new => return Ok(MetaChange::None),
-            // Another data directory may take over a known id only if the request says so.
-            Some(known) if known.incarnation != incarnation && add.replaces == 0 => {
-                return Err(Code::NodeKnown);
-            }
-            None if self.has_colliding_id(node) => return Err(Code::BadMessage),
-            None if self.nodes.len() >= NODES_MAX => return Err(Code::NodesFull),
-            _ => {}
-        }
-
-        // A drained node can take replicas again at once. A new one must first announce its
-        // profile.
-        let before = self.nodes.insert(node, new);
-        if before.is_some_and(|known| known.standing == Standing::Drained) {
-            self.rebalance_unless_splitting();
-        }
-        Ok(MetaChange::Made)
+        Ok(Node { node, incarnation, engines, standing: Standing::In, address: address.into() })
     }
 
     /// True if `node` must be refused because it equals another member's id modulo `NODE_ID_SPAN`.
@@ -338,31 +349,38 @@ impl Meta {
 
     /// Applies a [`NodeDrain`]: marks a node as drained, and moves its replicas in the placement.
     fn drain(&mut self, node: NodeId) -> Result<MetaChange, Code> {
-        // Only a voting node can take over from a voting node. A node without a profile counts as
-        // voting.
-        let is_voting = |id: NodeId| self.profile(id).is_none_or(|profile| profile.is_voting);
-        let can_take_over =
-            |other: &NodeId| *other != node && (is_voting(*other) || !is_voting(node));
-        let successors = || self.members().filter(can_take_over);
-        let is_last = successors().next().is_none();
-
-        // No node has a profile until the settings are recorded.
-        let has_ready_successor =
-            !self.has_settings() || successors().any(|it| self.profile(it).is_some());
-
-        let known = self.nodes.get_mut(&node).ok_or(Code::NodeUnknown)?;
-        match known.standing {
-            Standing::Drained => Ok(MetaChange::None),
-            Standing::In if is_last => Err(Code::LastNode),
-            // Every node that could take over this node's replicas was only just added, and cannot
-            // be given replicas until it has announced its `Profile`. Ask the caller to retry.
-            Standing::In if !has_ready_successor => Err(Code::Busy),
-            Standing::In => {
-                known.standing = Standing::Drained;
-                self.rebalance();
-                Ok(MetaChange::Made)
-            }
+        let known = self.nodes.get(&node).ok_or(Code::NodeUnknown)?;
+        if known.standing == Standing::Drained {
+            return Ok(MetaChange::None);
         }
+        self.check_has_successor(node)?;
+
+        self.nodes.get_mut(&node).expect("it was just found").standing = Standing::Drained;
+        self.rebalance();
+        Ok(MetaChange::Made)
+    }
+
+    /// Checks that another member can take over a node's replicas now.
+    fn check_has_successor(&self, node: NodeId) -> Result<(), Code> {
+        let mut successors = self.members().filter(|id| self.can_take_over(*id, node)).peekable();
+        if successors.peek().is_none() {
+            return Err(Code::LastNode);
+        }
+
+        // Once the settings are recorded, a node that was only just added cannot be given replicas
+        // until it has announced its `Profile`. If that is true of every successor, ask the caller
+        // to retry.
+        if self.has_settings() && successors.all(|id| self.profile(id).is_none()) {
+            return Err(Code::Busy);
+        }
+        Ok(())
+    }
+
+    /// True if `successor` may take over the replicas of `node`. Only a voting node can take over
+    /// from a voting node. A node without a profile counts as voting.
+    fn can_take_over(&self, successor: NodeId, node: NodeId) -> bool {
+        let is_voting = |id: NodeId| self.profile(id).is_none_or(|profile| profile.is_voting);
+        successor != node && (is_voting(successor) || !is_voting(node))
     }
 
     fn forget(&mut self, node: NodeId) -> Result<MetaChange, Code> {

@@ -45,17 +45,21 @@ impl Machine {
         // A gateway's poll takes over the wait with the same idempotency key.
         let Op::Lock(op) = &command.op else { return false };
         let holder = command.owner().map_or(call.session, |owner| owner.id);
-        if command.key().is_some_and(|key| self.awaits(holder, key)) {
+        if command.key().is_some_and(|key| self.has_wait_with_key(holder, key)) {
             return true;
         }
 
         // An owner has at most one grant of a lock.
         let name = command.name.expect("a lock has a name");
-        match *op {
-            LockOp::Acquire(it) => self.holds(holder, it.transaction, it.begun_ms, name),
-            LockOp::CancelAcquire { transaction, .. } => self.holds(holder, transaction, 0, name),
-            _ => false,
-        }
+        let transaction = match *op {
+            LockOp::Acquire(it) => Transaction { id: it.transaction, begun_ms: it.begun_ms },
+            // A transaction's start time is no part of an owner's identity, so any value will do.
+            LockOp::CancelAcquire { transaction, .. } => {
+                Transaction { id: transaction, begun_ms: 0 }
+            }
+            _ => return false,
+        };
+        self.transaction_has_grant(holder, transaction, name)
     }
 
     /// True if a command is an acquire that the present state would grant without a wait.
@@ -65,13 +69,19 @@ impl Machine {
         self.locks.is_free_for(name, acquire.mode, acquire.weight)
     }
 
-    fn holds(&self, session: [u8; 16], id: u64, begun_ms: u64, name: &[u8]) -> bool {
-        self.registry.find_session(SessionId(session)).is_some_and(|session| {
-            self.locks.has_grant(name, Owner { session, transaction: Transaction { id, begun_ms } })
-        })
+    /// True if a session's transaction has a grant of the named lock.
+    fn transaction_has_grant(
+        &self,
+        session: [u8; 16],
+        transaction: Transaction,
+        name: &[u8],
+    ) -> bool {
+        let session = self.registry.find_session(SessionId(session));
+        session.is_some_and(|session| self.locks.has_grant(name, Owner { session, transaction }))
     }
 
-    fn awaits(&self, owner: [u8; 16], key: [u8; 16]) -> bool {
+    /// True if a gateway has started a wait for `owner` under this idempotency key.
+    fn has_wait_with_key(&self, owner: [u8; 16], key: [u8; 16]) -> bool {
         let owner = self.registry.find_session(SessionId(owner));
         owner.is_some_and(|owner| self.registry.proxied_wait(owner, key).is_some())
     }

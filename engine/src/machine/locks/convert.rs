@@ -30,7 +30,7 @@ impl Locks {
         convert: &LockConvert<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        let &LockConvert { fence, wait_ms, mode, name, .. } = convert;
+        let &LockConvert { fence, mode, name, .. } = convert;
         let slot = match self.grant_with_fence(registry, call.session, name, fence, context) {
             Ok(slot) => slot,
             Err(code) => {
@@ -66,6 +66,24 @@ impl Locks {
             return Verdict::Now(outcome);
         }
 
+        self.wait_to_upgrade(registry, call, slot, convert, context)
+    }
+
+    /// Makes an upgrade of the grant in `slot` wait until the lock's other holders have released
+    /// it. Refuses the upgrade if the wait would be a deadlock, or if the caller allows no wait.
+    fn wait_to_upgrade(
+        &mut self,
+        registry: &mut SessionRegistry,
+        call: SessionCall,
+        slot: u32,
+        convert: &LockConvert<'_>,
+        context: &ApplyContext<'_>,
+    ) -> Verdict {
+        let &LockConvert { wait_ms, name, .. } = convert;
+        let grant = &self.grants[slot];
+        let lock = grant.lock;
+        let owner = grant.owner();
+
         // Refuse if another holder is already waiting to upgrade, because each would wait for the
         // other to release. Such a wait is first in the waitlist.
         let first = registry.first_in(&self.locks[lock].waitlist);
@@ -80,7 +98,6 @@ impl Locks {
             return Verdict::Now(self.refusal(registry, lock, Code::LockHeld));
         }
 
-        // Wait for the other holders to release the lock.
         let ask = WaitRequest::Upgrade { transaction: owner.transaction };
         let note = self.grants[slot].note().to_vec();
         let deadline = context.now + millis(wait_ms);

@@ -238,21 +238,30 @@ impl Locks {
         let slots: Vec<u32> = if grants.len() <= most.max(FEW_GRANTS) {
             grants.iter(&self.grants).collect()
         } else {
-            // Continue after the cursor, and wrap around to the lock's first owner.
-            let first = (lock, (0, 0));
-            let last = (lock, (u32::MAX, u64::MAX));
-            let after_cursor = self.grant_index.range((Excluded((lock, *cursor)), Included(last)));
-            let up_to_cursor = self.grant_index.range(first..=(lock, *cursor));
-            let slots: Vec<u32> =
-                after_cursor.chain(up_to_cursor).map(|(_, slot)| *slot).take(most).collect();
-            *cursor = slots.last().map_or(*cursor, |slot| self.grants[*slot].owner().key());
-            slots
+            self.next_page_of_grants(lock, cursor, most)
         };
 
         // An owner that waits to upgrade is a holder too, but does not block itself.
         let holders =
             slots.iter().map(|slot| (self.grants[*slot].owner(), self.grants[*slot].fence()));
         holders.filter(|(holder, _)| !holder.is(waiting_owner)).collect()
+    }
+
+    /// Returns the slots of up to `most` grants of an indexed lock, and moves `cursor` to the owner
+    /// of the last one. The page starts after the owner whose key is `cursor`, and wraps around to
+    /// the lock's first owner.
+    fn next_page_of_grants(&self, lock: u32, cursor: &mut (u32, u64), most: usize) -> Vec<u32> {
+        let first = (lock, (0, 0));
+        let last = (lock, (u32::MAX, u64::MAX));
+        let after_cursor = self.grant_index.range((Excluded((lock, *cursor)), Included(last)));
+        let up_to_cursor = self.grant_index.range(first..=(lock, *cursor));
+        let slots: Vec<u32> =
+            after_cursor.chain(up_to_cursor).map(|(_, slot)| *slot).take(most).collect();
+
+        if let Some(slot) = slots.last() {
+            *cursor = self.grants[*slot].owner().key();
+        }
+        slots
     }
 }
 

@@ -5,6 +5,7 @@ use super::Locks;
 use crate::machine::ApplyContext;
 use crate::machine::collections::table::Probe;
 use crate::machine::sessions::{Owner, SessionRegistry};
+use crate::time::Elapsed;
 use wire::locks::history::EndReason;
 use wire::message::LockMode;
 
@@ -32,9 +33,12 @@ impl Locks {
         self.expire_due(registry, lock, name, context)
     }
 
-    /// Ends a lock's expired grants, oldest first, and serves its waiters. Stops at the first live
-    /// grant, because that grant alone keeps the lock held. For a semaphore, later grants are
-    /// checked too.
+    /// Does a lock's overdue work, until none is left or the step budget runs out. Each round
+    /// reopens the lock if its minimum hold time is over, ends one expired grant, and advances the
+    /// waitlist.
+    ///
+    /// Grants end oldest first, and only up to the first live grant, because that grant alone keeps
+    /// the lock held. For a semaphore, later grants are checked too.
     fn expire_due(
         &mut self,
         registry: &mut SessionRegistry,
@@ -43,15 +47,10 @@ impl Locks {
         context: &mut ApplyContext<'_>,
     ) -> LockLookup {
         loop {
-            // Four things may be due: the end of a grant, of the first wait or of a minimum hold
-            // time, and serving a waiter that an earlier entry has deferred.
-            let row = &self.locks[lock];
-            let expired = self.first_expired_grant(registry, lock);
-            let is_wait_over = registry.first_is_over(&row.waitlist, context.now);
             let is_hold_over = self.opens_at(lock).is_some_and(|until| until <= context.now);
-            let has_work =
-                expired.is_some() || is_wait_over || is_hold_over || row.waitlist.unserved() != 0;
-            if !has_work {
+            let expired = self.first_expired_grant(registry, lock);
+            let is_waitlist_due = self.is_waitlist_due(registry, lock, context.now);
+            if !is_hold_over && expired.is_none() && !is_waitlist_due {
                 return LockLookup::Held(lock);
             }
             if context.steps == 0 {
@@ -77,6 +76,13 @@ impl Locks {
                 return LockLookup::Free;
             }
         }
+    }
+
+    /// True if a lock's first wait is over, or an earlier entry has deferred serving a waiter.
+    #[inline]
+    fn is_waitlist_due(&self, registry: &SessionRegistry, lock: u32, now: Elapsed) -> bool {
+        let waitlist = &self.locks[lock].waitlist;
+        registry.first_is_over(waitlist, now) || waitlist.unserved() != 0
     }
 
     /// Returns a lock's oldest grant, if it has expired. For a semaphore, returns the first expired

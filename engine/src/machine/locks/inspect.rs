@@ -19,31 +19,9 @@ impl Locks {
     pub(in crate::machine) fn verify(&self, registry: &SessionRegistry, census: &mut Census) {
         let mut grants = 0;
         for (slot, lock) in self.locks.iter() {
-            // The ticket of the first waiter if it can be served now, and otherwise 0.
-            let servable = self.admitted(registry, slot);
-            registry.verify_waitlist(&lock.waitlist, Resource::Lock(slot), servable, census);
-
-            let is_free = servable == 0 && lock.grants.is_empty();
-            assert!(!is_free || lock.has_retained_state(), "a free lock has no record");
-            let is_exclusive = lock.mode == LockMode::Exclusive;
-            assert!(!is_exclusive || lock.grants.len() < 2, "an exclusive grant is the only grant");
-
-            if let Some(extras) = &lock.extras {
-                let is_closed = extras.closed.is_some();
-                census.timers += usize::from(is_closed);
-                let has_permits = lock.permits() != Permits::default();
-                assert!(lock.has_retained_state() || has_permits, "empty extras are freed");
-                assert!(!is_closed || lock.grants.is_empty(), "a closed lock is not held");
-            }
-
+            self.verify_lock(registry, slot, lock, census);
             grants += self.verify_grants(registry, slot, lock, census);
-
-            for waiter in registry.waiters_in(&lock.waitlist) {
-                assert_eq!(*waiter.wait.name, *lock.name, "a waiter stores its lock's name");
-                let holds = self.grant_of(slot, owner_of(waiter)).is_some();
-                let upgrades = matches!(waiter.wait.ask, WaitRequest::Upgrade { .. });
-                assert_eq!(holds, upgrades, "a holder waits only to upgrade");
-            }
+            self.verify_waiters(registry, slot, lock);
         }
 
         assert_eq!(grants, self.grants.len(), "every grant is in its lock's list");
@@ -53,6 +31,38 @@ impl Locks {
         let grant_counts = self.locks.iter().map(|(_, lock)| lock.grants.len());
         let indexed: usize = grant_counts.filter(|count| *count > FEW_GRANTS).sum();
         assert_eq!(self.grant_index.len(), indexed, "only locks with many grants are indexed");
+    }
+
+    /// Checks the waitlist of the lock in `slot`, and that the lock's row agrees with its grants.
+    fn verify_lock(&self, registry: &SessionRegistry, slot: u32, lock: &Lock, census: &mut Census) {
+        // The ticket of the first waiter if it can be served now, and otherwise 0.
+        let servable_ticket = self.admitted(registry, slot);
+        registry.verify_waitlist(&lock.waitlist, Resource::Lock(slot), servable_ticket, census);
+
+        // A lock without a holder or a servable waiter keeps its row only for a stored value or a
+        // minimum hold time.
+        let is_free = servable_ticket == 0 && lock.grants.is_empty();
+        assert!(!is_free || lock.has_retained_state(), "a free lock has no record");
+        let is_exclusive = lock.mode == LockMode::Exclusive;
+        assert!(!is_exclusive || lock.grants.len() < 2, "an exclusive grant is the only grant");
+
+        if let Some(extras) = &lock.extras {
+            let is_closed = extras.closed.is_some();
+            census.timers += usize::from(is_closed);
+            let has_permits = lock.permits() != Permits::default();
+            assert!(lock.has_retained_state() || has_permits, "empty extras are freed");
+            assert!(!is_closed || lock.grants.is_empty(), "a closed lock is not held");
+        }
+    }
+
+    /// Checks what each waiter of the lock in `slot` asks for.
+    fn verify_waiters(&self, registry: &SessionRegistry, slot: u32, lock: &Lock) {
+        for waiter in registry.waiters_in(&lock.waitlist) {
+            assert_eq!(*waiter.wait.name, *lock.name, "a waiter stores its lock's name");
+            let is_holder = self.grant_of(slot, owner_of(waiter)).is_some();
+            let is_upgrade = matches!(waiter.wait.ask, WaitRequest::Upgrade { .. });
+            assert_eq!(is_holder, is_upgrade, "a holder waits only to upgrade");
+        }
     }
 
     /// Checks the grants of the lock in `slot`, and returns their number.

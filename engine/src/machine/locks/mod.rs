@@ -273,14 +273,9 @@ impl Locks {
         let probe = self.locks.probe(name);
         let lookup = self.find_and_expire(registry, &probe, name, context);
 
-        // Grants and waits share one limit.
-        let claims = self.grants.len() + registry.lock_waiters() as usize;
-        let is_at_limit = claims >= self.claims_max && registry.rules().bounded_work;
-        let is_state_full = is_at_limit || registry.shortage.has(Shortage::LOCKS);
-
         // A lock without a row is free.
         let Some(lock) = lookup.lock() else {
-            if self.locks.len() >= self.locks_max || is_state_full {
+            if self.locks.len() >= self.locks_max || self.is_out_of_room(registry) {
                 return Verdict::Now(Outcome::refused(Code::StateFull));
             }
             let mut row = Lock::new(name, probe, mode);
@@ -293,13 +288,14 @@ impl Locks {
         if let Some(grant) = self.grant_of(lock, owner) {
             return Verdict::Now(self.grant_again(registry, grant, claim));
         }
-        if is_state_full {
+        if self.is_out_of_room(registry) {
             return Verdict::Now(Outcome::refused(Code::StateFull));
         }
         if self.admits_newcomer(lock, &claim) {
             return Verdict::Now(self.grant(registry, lock, owner, claim, note));
         }
 
+        // The lock cannot be granted now, so the call either is refused or waits.
         if wait_ms == 0 {
             return match lookup {
                 // The lock may turn out to be free once all its overdue grants and waits have
@@ -309,9 +305,7 @@ impl Locks {
             };
         }
 
-        // The caller accepts `ahead_max` waiters before it, so a list with one more is too long.
-        let waiters_max = self.waiters_max.min((ahead_max as usize).saturating_add(1));
-        if self.locks[lock].waitlist.len() >= waiters_max || registry.is_at_wait_limit(owner) {
+        if self.is_waitlist_full(lock, ahead_max) || registry.is_at_wait_limit(owner) {
             return Verdict::Now(Outcome::refused(Code::WaitersFull));
         }
 
@@ -319,6 +313,23 @@ impl Locks {
         let deadline = context.now + millis(wait_ms);
         let waiter = self.start_wait(registry, lock, call, ask, deadline, note);
         Verdict::Later(waiter)
+    }
+
+    /// True if the shard can store no further grant or wait: the two have reached their shared
+    /// limit, or the log has recorded a shortage that affects locks.
+    #[inline(always)]
+    fn is_out_of_room(&self, registry: &SessionRegistry) -> bool {
+        let claims = self.grants.len() + registry.lock_waiters() as usize;
+        let is_at_limit = claims >= self.claims_max && registry.rules().bounded_work;
+        is_at_limit || registry.shortage.has(Shortage::LOCKS)
+    }
+
+    /// True if a lock's waitlist is at the shard's limit, or has more than the `ahead_max` waiters
+    /// that a caller accepts before it.
+    #[inline]
+    fn is_waitlist_full(&self, lock: u32, ahead_max: u32) -> bool {
+        let waiters_max = self.waiters_max.min((ahead_max as usize).saturating_add(1));
+        self.locks[lock].waitlist.len() >= waiters_max
     }
 
     /// True if nobody waits for a lock, and it can grant `claim` now.
@@ -724,6 +735,7 @@ impl Locks {
         context: &mut ApplyContext<'_>,
     ) {
         for waiter in registry.waits_by(owner) {
+            // Consider only this owner's acquires of this lock.
             let row = registry.waiter(waiter);
             let WaitRequest::Lock { claim, .. } = row.wait.ask else { continue };
             if row.resource != Resource::Lock(lock) || !owner_of(row).is(owner) {
@@ -734,15 +746,27 @@ impl Locks {
                 Some(code) => Outcome::refused(code),
                 None => {
                     let grant = self.grant_of(lock, owner).expect("it was just granted");
-                    // A wait that is between two polls has no caller. Its next poll raises the
-                    // count.
-                    match registry.provisional_until(waiter) {
-                        Some(until) => self.await_claim(registry, grant, until),
-                        None => self.grant_again(registry, grant, claim),
-                    }
+                    self.grant_again_to_waiter(registry, grant, waiter, claim)
                 }
             };
             registry.end_wait(self.waitlist(lock), waiter, outcome, context);
+        }
+    }
+
+    /// Serves a waiter from the grant that its owner already has, and returns the wait's outcome.
+    #[inline]
+    fn grant_again_to_waiter(
+        &mut self,
+        registry: &mut SessionRegistry,
+        grant: u32,
+        waiter: u32,
+        claim: Claim,
+    ) -> Outcome {
+        match registry.provisional_until(waiter) {
+            // The wait is between two polls of a gateway, so no call can receive the grant now. The
+            // next poll claims the grant, and raises its acquire count then.
+            Some(until) => self.await_claim(registry, grant, until),
+            None => self.grant_again(registry, grant, claim),
         }
     }
 

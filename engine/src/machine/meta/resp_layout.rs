@@ -48,6 +48,40 @@ impl RespLayout {
         let refusal = core::str::from_utf8(from.take(length)?).map_err(|_| Corrupt::Malformed)?;
         Ok(RespLayout { epoch, wanted, refusal: refusal.into() })
     }
+
+    /// Records that an operator asks for a layout.
+    fn record_request(&mut self, wanted: KeyLayout) {
+        self.wanted = wanted;
+        self.refusal = String::new();
+    }
+
+    /// Records a server's next step in a conversion. Repeating the recorded step changes nothing.
+    fn record_step(&mut self, epoch: Epoch) -> Result<(), Refusal> {
+        if epoch == self.epoch {
+            return Ok(());
+        }
+
+        // If the layout is settled, the step would begin a conversion that is no longer wanted.
+        if !self.epoch.leads_to(epoch) || self.is_settled() {
+            return Err(at_another_step());
+        }
+        self.epoch = epoch;
+        Ok(())
+    }
+
+    /// Records that a server refuses a conversion, which it may do only while the databases are
+    /// served. That withdraws the operator's request, if one is pending.
+    fn record_refusal(&mut self, why: &str) -> Result<(), Refusal> {
+        if !self.epoch.is_serving() {
+            return Err(at_another_step());
+        }
+
+        if !self.is_settled() {
+            self.wanted = self.epoch.layout();
+            self.refusal = why.into();
+        }
+        Ok(())
+    }
 }
 
 impl Meta {
@@ -76,47 +110,44 @@ impl Meta {
         state: &mut RespLayout,
         change: &Change,
     ) -> Result<bool, Refusal> {
-        match *change {
-            Change::RespLayout(_) | Change::RespEpoch(_) | Change::RespRefusal(_)
-                if !self.level.rules().layouts =>
-            {
-                let text = format!(
-                    "resp-layout needs feature level {}, and the cluster is at {}. Upgrade every node, and remove any --level-max",
-                    Level::LAYOUTS,
-                    self.level
-                );
-                return Err(Refusal::new(Code::SettingInvalid, text));
-            }
-            // An operator asks for a layout.
+        match change {
             Change::RespLayout(wanted) => {
-                if wanted != state.wanted {
+                self.check_layouts_level()?;
+                if *wanted != state.wanted {
                     self.check_not_splitting("a change of resp-layout")?;
                 }
-                state.wanted = wanted;
-                state.refusal = String::new();
+                state.record_request(*wanted);
             }
-            // A server repeats the step that is recorded already.
-            Change::RespEpoch(epoch) if epoch == state.epoch => {}
-            // A server takes the next step. It must not begin a conversion that is no longer
-            // wanted.
-            Change::RespEpoch(epoch) if state.epoch.leads_to(epoch) && !state.is_settled() => {
-                state.epoch = epoch
+            Change::RespEpoch(epoch) => {
+                self.check_layouts_level()?;
+                state.record_step(*epoch)?;
             }
-            // A server refuses a conversion while the databases are served, which withdraws the
-            // request.
-            Change::RespRefusal(ref why) if state.epoch.is_serving() => {
-                if !state.is_settled() {
-                    state.wanted = state.epoch.layout();
-                    state.refusal = why.clone();
-                }
-            }
-            Change::RespEpoch(_) | Change::RespRefusal(_) => {
-                let text = "the conversion is at another step";
-                return Err(Refusal::new(Code::VersionMismatch, text.into()));
+            Change::RespRefusal(why) => {
+                self.check_layouts_level()?;
+                state.record_refusal(why)?;
             }
             _ => return Ok(false),
         }
 
         Ok(true)
     }
+
+    /// Checks that the cluster's feature level allows changes of the layout.
+    fn check_layouts_level(&self) -> Result<(), Refusal> {
+        if self.level.rules().layouts {
+            return Ok(());
+        }
+
+        let text = format!(
+            "resp-layout needs feature level {}, and the cluster is at {}. Upgrade every node, and remove any --level-max",
+            Level::LAYOUTS,
+            self.level
+        );
+        Err(Refusal::new(Code::SettingInvalid, text))
+    }
+}
+
+/// The refusal of a server's change that does not fit the conversion's present step.
+fn at_another_step() -> Refusal {
+    Refusal::new(Code::VersionMismatch, "the conversion is at another step".into())
 }

@@ -390,38 +390,50 @@ impl Bodies {
     pub(super) fn release(&mut self, at: BodyAt, bytes: u32) {
         let is_in_open_page = at.page() > self.count;
         if is_in_open_page {
-            let was_shared = self.open_use.unshare(at.place());
-            if was_shared {
-                self.shared_bytes -= u64::from(bytes);
-                return;
-            }
-
-            self.open_use.take(at.place(), bytes);
-
-            // An open page with no body in use starts again from its first place.
-            if self.open_use.bytes == 0 {
-                self.open.bytes.clear();
-                self.open.starts.clear();
-            }
+            self.release_in_open_page(at, bytes);
         } else if at != BodyAt::INLINE {
-            let usage = self.sealed.get_mut(&at.page()).expect("a body's page is in use");
-            let was_shared = usage.unshare(at.place());
-            if was_shared {
-                self.shared_bytes -= u64::from(bytes);
-                return;
-            }
+            self.release_in_sealed_page(at, bytes);
+        }
+    }
 
-            // Tell the storage layer each time that the bytes in use drop below a power of two,
-            // which is when their number gains a leading zero.
-            let zeros_before = usage.bytes.leading_zeros();
-            usage.take(at.place(), bytes);
-            if usage.bytes.leading_zeros() > zeros_before {
-                self.events.push(PageEvent::Shrunk(at.page()));
-            }
+    /// Removes a reference to a body in the open page, and empties the page if no body in it
+    /// remains in use.
+    #[inline(always)]
+    fn release_in_open_page(&mut self, at: BodyAt, bytes: u32) {
+        let has_other_references = self.open_use.unshare(at.place());
+        if has_other_references {
+            self.shared_bytes -= u64::from(bytes);
+            return;
+        }
 
-            if usage.bytes == 0 {
-                self.sealed.remove(&at.page());
-            }
+        self.open_use.take(at.place(), bytes);
+        if self.open_use.bytes == 0 {
+            self.open.bytes.clear();
+            self.open.starts.clear();
+        }
+    }
+
+    /// Removes a reference to a body in a sealed page, and forgets the page if no body in it
+    /// remains in use.
+    #[inline(always)]
+    fn release_in_sealed_page(&mut self, at: BodyAt, bytes: u32) {
+        let usage = self.sealed.get_mut(&at.page()).expect("a body's page is in use");
+        let has_other_references = usage.unshare(at.place());
+        if has_other_references {
+            self.shared_bytes -= u64::from(bytes);
+            return;
+        }
+
+        // Notify the storage layer each time that the bytes in use drop below a power of two, which
+        // is when their number gains a leading zero.
+        let zeros_before = usage.bytes.leading_zeros();
+        usage.take(at.place(), bytes);
+        if usage.bytes.leading_zeros() > zeros_before {
+            self.events.push(PageEvent::Shrunk(at.page()));
+        }
+
+        if usage.bytes == 0 {
+            self.sealed.remove(&at.page());
         }
     }
 
