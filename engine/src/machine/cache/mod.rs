@@ -504,32 +504,28 @@ impl Cache {
         registry.fills.note_write(key);
         let version = registry.issue();
         let pool = self.pool_of(key, version);
-
-        // Before eviction control, a write does not change how an entry is charged.
         let length = key.len() + kept + value.len();
-        let next_charge = |before: Charge| {
-            if registry.rules().eviction_control { before.after_write(length) } else { before }
-        };
 
-        // An overwritten entry is unlinked first, so that linking puts it last in the eviction
-        // order, and charges its new cost.
+        // Store the value in an entry that is in no pool. `resized` reports a reallocation.
         let (slot, entry, resized) = match found {
             Some(slot) => {
                 self.save_entry(slot);
                 let entry = self.entries.row_mut(slot);
-                let charge = next_charge(entry.charge);
-                self.pools[usize::from(entry.pool)].unlink(registry, slot, entry);
+                let charge = charge_after_write(registry, entry.charge, length);
 
+                // Unlink the entry before it changes, so that its pool subtracts the old cost.
+                self.pools[usize::from(entry.pool)].unlink(registry, slot, entry);
                 entry.version = version;
                 entry.charge = charge;
                 entry.deadline = deadline;
                 let resized = entry.set_value(kept, value);
+
                 // For the eviction policy, an overwrite counts as a read.
                 self.pools[pool].note_read(entry);
                 (slot, entry, resized)
             }
             None => {
-                let charge = next_charge(Charge::FLAT);
+                let charge = charge_after_write(registry, Charge::FLAT, length);
                 let insert =
                     |blocks: &mut Blocks| blocks.insert(key, value, version, deadline, charge);
                 let slot = self.entries.insert_by(probe, insert);
@@ -539,6 +535,7 @@ impl Cache {
             }
         };
 
+        // Charge the new cost, arm the timer, and put the entry last in the eviction order.
         let cost = self.pools[pool].link(pool, registry, slot, entry);
 
         // A reallocation is reported only now, because the compaction that it may cause can move
@@ -547,15 +544,9 @@ impl Cache {
             self.entries.rows_mut().on_resized(slot, resized);
         }
 
-        // Overwrites leave gaps in the eviction order. If there are many, close some.
-        let Pool { by_version, bytes_max, .. } = &mut self.pools[pool];
-        if by_version.is_sparse(*bytes_max) {
-            // Merging changes only the entries' `rank`, which snapshots do not store, so
-            // `save_entry` is not needed.
-            let entries = self.entries.rows_mut();
-            by_version.merge_next(|slot, rank| entries[slot].rank = rank);
-        }
+        self.compact_order_if_sparse(pool);
 
+        // Report the write to the simulation of the other eviction policy, and to watchers.
         self.pools[pool].replacement.update_shadow(|shadow| shadow.on_written(&probe, cost));
         if registry.rules().cache_watches {
             self.changes.note(version, ChangeKind::Written, key);
@@ -566,6 +557,18 @@ impl Cache {
             self.make_room(registry, pool, cost);
         }
         version
+    }
+
+    /// Closes some of the gaps that overwrites leave in a pool's eviction order, if there are many.
+    #[inline(always)]
+    fn compact_order_if_sparse(&mut self, pool: usize) {
+        let Pool { by_version, bytes_max, .. } = &mut self.pools[pool];
+        if by_version.is_sparse(*bytes_max) {
+            // Merging changes only the entries' `rank`, which snapshots do not store, so
+            // `save_entry` is not needed.
+            let entries = self.entries.rows_mut();
+            by_version.merge_next(|slot, rank| entries[slot].rank = rank);
+        }
     }
 
     /// Sets a new TTL on an entry.
@@ -787,6 +790,14 @@ impl Cache {
         self.entries.trim(&probe);
         version
     }
+}
+
+/// The way in which an entry is charged to its pool after a write that leaves `length` bytes of key
+/// and value. For a new entry, `before` is [`Charge::FLAT`]. Below the feature level of eviction
+/// control, a write does not change the charge.
+#[inline(always)]
+fn charge_after_write(registry: &SessionRegistry, before: Charge, length: usize) -> Charge {
+    if registry.rules().eviction_control { before.after_write(length) } else { before }
 }
 
 /// The expiry time of an entry that is written `now`. A TTL of 0 means no expiry.

@@ -57,6 +57,33 @@ pub(super) struct Namespace {
     pub reads: HitCounts,
 }
 
+/// The fields of a [`Namespace`] that outlast a change of its policy. The default is for a
+/// namespace that had no row.
+struct Inherited {
+    setter: Setter,
+    divisor: u32,
+    reads: HitCounts,
+}
+
+impl Default for Inherited {
+    fn default() -> Inherited {
+        Inherited { setter: Setter::NOBODY, divisor: 1, reads: HitCounts::default() }
+    }
+}
+
+impl Namespace {
+    /// Returns what this row passes on to the row that replaces it.
+    fn into_inherited(self, new_policy: Policy) -> Inherited {
+        // Only a namespace with its own pool has a limit that somebody may have set.
+        let setter = if self.pool == COMMON { Setter::NOBODY } else { self.setter };
+
+        // A changed budget has not been divided by any split.
+        let divisor = if self.policy.bytes_max == new_policy.bytes_max { self.divisor } else { 1 };
+
+        Inherited { setter, divisor, reads: self.reads }
+    }
+}
+
 impl Row for Namespace {
     type Key = [u8];
     fn key(&self) -> &[u8] {
@@ -148,61 +175,43 @@ impl Cache {
     ) -> Outcome {
         let found = self.namespaces.find(name);
 
-        // A pool needs no budget if the request itself forbids eviction, or sets `OnFull` for a
-        // Redis database.
-        let is_unbudgeted = registry.rules().lending
+        // With lending, the namespace gets its own pool even without a budget, if the request
+        // itself forbids eviction, or sets `OnFull` for a Redis database.
+        let forces_pool = registry.rules().lending
             && on_full.is_some_and(|it| !evicts(it) || redis::is_database(name));
 
         let present_on_full = found.map_or(OnFull::Evict, |slot| self.namespaces[slot].on_full);
         let on_full = on_full.unwrap_or(present_on_full);
-        if let Err(code) = self.validate_policy(name, policy, on_full, found, is_unbudgeted) {
+        if let Err(code) = self.validate_policy(name, policy, on_full, found, forces_pool) {
             return Outcome::refused(code);
         }
 
         // The namespace's row is replaced as a whole.
-        let mut before = None;
-        if let Some(slot) = found {
-            self.save_namespace(slot);
-            before = Some(self.namespaces.remove(slot));
-        }
+        let old_row = found.map(|slot| self.take_namespace(slot));
 
-        // A namespace keeps its pool for good. A new pool takes the entries that are written from
-        // now on.
-        let (pool, pooled_above) = match &before {
-            Some(before) if before.pool != COMMON => (before.pool, before.pooled_above),
-            _ if policy.bytes_max > 0 || is_unbudgeted => (self.pools.len(), registry.issued()),
+        let (pool, pooled_above) = match &old_row {
+            // A namespace never gives up its own pool.
+            Some(old) if old.pool != COMMON => (old.pool, old.pooled_above),
+            // A new pool, which `add_namespace` creates, takes the entries written from now on.
+            _ if policy.bytes_max > 0 || forces_pool => (self.pools.len(), registry.issued()),
             _ => (COMMON, 0),
         };
 
         // A namespace with the default policy and no pool needs no row.
         if policy != Policy::DEFAULT || pool != COMMON {
-            // A new budget has not been divided by any split.
-            let divisor = match &before {
-                Some(before) if before.policy.bytes_max == policy.bytes_max => before.divisor,
-                _ => 1,
-            };
-            // Only a namespace with a pool has a limit that somebody may have set.
-            let previous_setter = match &before {
-                Some(before) if before.pool != COMMON => before.setter,
-                _ => Setter::NOBODY,
-            };
-            let setter = previous_setter.followed_by(setter, registry.level());
-            let reads = before.map(|before| before.reads).unwrap_or_default();
-
-            // Entries with versions up to `pooled_above` may still be in the common pool.
-            let adopts = registry.rules().eviction_control && pooled_above > 0;
-
+            let inherited = old_row.map(|old| old.into_inherited(policy)).unwrap_or_default();
             self.add_namespace(Namespace {
                 name: name.into(),
                 policy,
-                setter,
+                setter: inherited.setter.followed_by(setter, registry.level()),
                 on_full,
                 since: registry.clock(),
                 pool,
                 pooled_above,
-                adopts,
-                divisor,
-                reads,
+                // Entries with versions up to `pooled_above` may still be in the common pool.
+                adopts: registry.rules().eviction_control && pooled_above > 0,
+                divisor: inherited.divisor,
+                reads: inherited.reads,
             });
         }
 
@@ -211,6 +220,12 @@ impl Cache {
         self.on_budget_changed(registry, pool);
         assert!(self.namespaces.len() <= NAMESPACES_MAX, "namespaces are bounded");
         Outcome::Done { token: 0 }
+    }
+
+    /// Removes and returns a namespace's row, after saving it for a running snapshot.
+    fn take_namespace(&mut self, slot: u32) -> Namespace {
+        self.save_namespace(slot);
+        self.namespaces.remove(slot)
     }
 
     /// Tolerates a pool's present size after a policy may have changed its budget.
@@ -281,7 +296,7 @@ impl Cache {
         policy: Policy,
         on_full: OnFull,
         found: Option<u32>,
-        is_unbudgeted: bool,
+        forces_pool: bool,
     ) -> Result<(), Code> {
         if name.contains(&b'/') {
             return Err(Code::BadMessage);
@@ -293,7 +308,7 @@ impl Cache {
         let before = found.map_or(0, |slot| self.namespaces[slot].policy.bytes_max);
         let spare = (self.assignable() + before).saturating_sub(self.assigned());
         let fits = match policy.bytes_max {
-            0 if is_unbudgeted => true,
+            0 if forces_pool => true,
             // Otherwise, a namespace that has a pool cannot give up its budget.
             0 if found.is_some_and(|slot| self.namespaces[slot].pool != COMMON) => before == 0,
             // The common pool always evicts, by S3-FIFO.
@@ -358,6 +373,7 @@ impl Cache {
     fn size_pools(&mut self) {
         let assignable = self.assignable();
         let assigned = self.assigned();
+        let granted = assignable.min(assigned);
 
         // Budgets are doubled while the pools contain entries that a split has moved away.
         let factor: u64 = if self.is_doubled { 2 } else { 1 };
@@ -365,11 +381,14 @@ impl Cache {
         // The common pool gets what the namespaces' shares leave.
         let mut common = self.bytes_max;
         for (_, namespace) in self.namespaces.iter().filter(|(_, it)| it.pool != COMMON) {
-            let share = scale(namespace.policy.bytes_max, assignable.min(assigned), assigned);
+            // The share is `budget * granted / assigned`: the whole budget, if all budgets fit.
+            let share = scale(namespace.policy.bytes_max, granted, assigned);
             common = common.saturating_sub(share);
 
-            // After splits, a pool may still grow to its undivided budget.
+            // Splits have divided the budget by `divisor`, but keys with one hash tag stay in one
+            // shard. So the pool may grow to `divisor` times its share, unless `factor` is larger.
             let growth_factor = factor.max(namespace.divisor.into());
+
             let pool = &mut self.pools[namespace.pool];
             if namespace.policy.bytes_max == 0 {
                 // A pool without a budget reserves nothing, and may use all that is assignable.

@@ -14,7 +14,7 @@
 //!   common pool, which could evict a key that a Redis client uses as a lock.
 
 use super::budget::Growth;
-use super::{COMMON, Cache, ChangeKind, Lookup};
+use super::{COMMON, Cache, CacheEntry, ChangeKind, Lookup};
 use crate::machine::collections::table::Probe;
 use crate::machine::context::Verdict;
 use crate::machine::sessions::SessionRegistry;
@@ -114,20 +114,17 @@ impl Cache {
         let probes = self.prefetch_all(ops.iter().map(|it| it.key));
 
         for group in ops.chunk_by(|_, next| next.joins) {
-            // Skip the probes and conditions of the earlier groups.
+            // Each earlier operation has one result, so this is the group's index in the list.
             let start = results.len();
+
+            // Skip the probes and conditions of the earlier groups.
             let probed = group.iter().zip(&probes[start..]);
             let skipped = conditions.iter().take_while(|it| usize::from(it.index) < start).count();
             conditions = &conditions[skipped..];
 
             // Evaluate the group on drafts, and check that the cache has room for them.
-            let mut checked =
-                self.evaluate(registry, probed, conditions, &mut drafts, &mut results);
-            if checked.is_ok() {
-                // A single write needs no running total of the group's growth.
-                let mut growth = if drafts.len() > 1 { Some(Growth::default()) } else { None };
-                checked = self.find_room(registry, &drafts, growth.as_mut());
-            }
+            let evaluated = self.evaluate(registry, probed, conditions, &mut drafts, &mut results);
+            let checked = evaluated.and_then(|()| self.find_room_for_group(registry, &drafts));
 
             match checked {
                 Ok(()) => {
@@ -135,7 +132,7 @@ impl Cache {
                         self.store(registry, &draft);
                     }
                 }
-                // Every operation of a failed group reports the failure.
+                // A failed group stores nothing, and the failure replaces all of its results.
                 Err(failure) => {
                     drafts.clear();
                     results.truncate(start);
@@ -158,47 +155,60 @@ impl Cache {
     ) -> Result<(), Failure> {
         assert!(drafts.is_empty(), "a group starts from the stored entries");
 
-        // A conditional operation runs only if the previous one has not failed.
-        let mut previous = Ok(0);
+        let mut previous_outcome = Ok(0);
         for (&Keyed { key, op, .. }, &probe) in group {
-            // Operations on one key share a draft, so that each sees the effects of the earlier
-            // ones.
-            let at = match drafts.iter().position(|it| it.key == key) {
-                Some(at) => at,
-                None => {
-                    drafts.push(self.draft(registry, probe, key));
-                    drafts.len() - 1
-                }
-            };
+            let at = self.find_or_add_draft(registry, drafts, probe, key);
+            let draft = &mut drafts[at];
 
             // A check refers to the stored entry, not to the draft.
-            let cached = drafts[at].found.map(|slot| &self.entries[slot]);
-            let passes_check = match op {
-                // An absent key has version 0.
-                Op::Check(expected) => expected == cached.map_or(0, |cached| cached.version),
-                Op::AbsentSince(mark) => {
-                    cached.is_none() && !self.removals.may_have_removed(key, mark)
-                }
-                _ => true,
-            };
-            if !passes_check {
+            let cached = draft.found.map(|slot| &self.entries[slot]);
+            if !self.passes_check(key, op, cached) {
                 return Err(Failure::Conflict);
             }
 
-            // A condition names its operation by the index in the whole list, which is the number
-            // of results so far.
             let stored = cached.map_or(&[][..], |cached| cached.value());
+            let index_in_list = results.len();
             let outcome = match conditions {
-                [condition, rest @ ..] if usize::from(condition.index) == results.len() => {
+                // An operation with a condition runs only if the previous one has not failed.
+                [condition, rest @ ..] if usize::from(condition.index) == index_in_list => {
                     conditions = rest;
-                    drafts[at].entry.apply_if(stored, op, *condition, previous)
+                    draft.entry.apply_if(stored, op, *condition, previous_outcome)
                 }
-                _ => drafts[at].apply(stored, op),
+                _ => draft.apply(stored, op),
             };
             results.push(ops::to_receipt(outcome));
-            previous = outcome;
+            previous_outcome = outcome;
         }
         Ok(())
+    }
+
+    /// Returns the index of a key's draft, which is added if there is none. Operations on one key
+    /// share a draft, so that each sees the effects of the earlier ones.
+    #[inline(always)]
+    fn find_or_add_draft<'a>(
+        &mut self,
+        registry: &mut SessionRegistry,
+        drafts: &mut Vec<Draft<'a>>,
+        probe: Probe,
+        key: &'a [u8],
+    ) -> usize {
+        if let Some(at) = drafts.iter().position(|it| it.key == key) {
+            return at;
+        }
+        drafts.push(self.draft(registry, probe, key));
+        drafts.len() - 1
+    }
+
+    /// Tests a `Check` or an `AbsentSince` against `cached`, the key's stored entry. Any other
+    /// operation passes.
+    #[inline(always)]
+    fn passes_check(&self, key: &[u8], op: Op<&[u8]>, cached: Option<&CacheEntry>) -> bool {
+        match op {
+            // An absent key has version 0.
+            Op::Check(expected) => expected == cached.map_or(0, |cached| cached.version),
+            Op::AbsentSince(mark) => cached.is_none() && !self.removals.may_have_removed(key, mark),
+            _ => true,
+        }
     }
 
     fn draft<'a>(
@@ -227,6 +237,18 @@ impl Cache {
         let mut draft = self.draft(registry, self.probe(keyed.key), keyed.key);
         draft.apply(&[], keyed.op).expect("only an addition or an append can fail");
         draft
+    }
+
+    /// Like `find_room`, with the running total of the growth starting at 0.
+    #[inline(always)]
+    fn find_room_for_group(
+        &mut self,
+        registry: &mut SessionRegistry,
+        drafts: &[Draft<'_>],
+    ) -> Result<(), Failure> {
+        // A single write needs no running total of the group's growth.
+        let mut growth = if drafts.len() > 1 { Some(Growth::default()) } else { None };
+        self.find_room(registry, drafts, growth.as_mut())
     }
 
     /// Checks that the cache budgets have room for all writes of one atomic group. `earlier` sums
@@ -270,27 +292,28 @@ impl Cache {
         let &Draft { key, probe, found, ref entry, is_deleted } = draft;
         assert!(entry.kept == 0 || found.is_some(), "only a stored value can be kept");
 
-        // A deletion cancels a running fill even if the key was absent.
-        if !entry.exists() && (entry.is_changed || is_deleted) {
-            registry.fills.note_write(key);
-        }
-
-        if !entry.is_changed {
-            return;
-        }
-
-        // A remaining time of 0 means that the key does not exist after the group.
-        let deadline = match (found, entry.left_ms) {
-            (None, 0) => return,
-            (Some(slot), 0) => {
-                self.remove_entry(registry, slot, ChangeKind::Deleted);
-                return;
+        match (entry.is_changed, entry.exists()) {
+            // The key was written.
+            (true, true) => {
+                let deadline = match (found, entry.left_ms) {
+                    (Some(slot), _) if !entry.has_new_ttl => self.entries[slot].deadline,
+                    (_, NO_EXPIRY) => Elapsed::MAX,
+                    (_, ttl_ms) => registry.expiry_clock() + Duration::from_millis(ttl_ms),
+                };
+                let lookup = Lookup { key, probe, found };
+                self.write(registry, lookup, entry.kept, &entry.tail, deadline);
             }
-            (Some(slot), _) if !entry.has_new_ttl => self.entries[slot].deadline,
-            (_, NO_EXPIRY) => Elapsed::MAX,
-            (_, ttl_ms) => registry.expiry_clock() + Duration::from_millis(ttl_ms),
-        };
-        self.write(registry, Lookup { key, probe, found }, entry.kept, &entry.tail, deadline);
+            // The key was removed. It has no stored entry if the same group had created it.
+            (true, false) => {
+                registry.fills.note_write(key);
+                if let Some(slot) = found {
+                    self.remove_entry(registry, slot, ChangeKind::Deleted);
+                }
+            }
+            // Deleting an absent key changes no entry, but still cancels a running fill.
+            (false, false) if is_deleted => registry.fills.note_write(key),
+            (false, _) => {}
+        }
     }
 
     /// Atomically reads the entries of the requested keys, in order: as many as fit into a reply,

@@ -174,7 +174,7 @@ impl EntryOrder {
     /// successor, if their entries fit in one run. Calls `moved` with each entry's slot and new
     /// rank. The entries stay in the same order.
     #[cold]
-    pub(super) fn merge_next(&mut self, mut moved: impl FnMut(u32, Rank)) {
+    pub(super) fn merge_next(&mut self, moved: impl FnMut(u32, Rank)) {
         let Some(first) = self.list.first() else { return };
         let is_cursor_freed = self.live[self.merged as usize] == 0;
         let run = if is_cursor_freed { first } else { self.merged };
@@ -190,26 +190,33 @@ impl EntryOrder {
             return;
         }
 
-        // Pack the entries of both runs into the front of `run`.
-        let mut place = 0;
+        self.merge_runs(run, next, moved);
+
+        // The cursor stays at the merged run, because the following run may fit into it too.
+        self.merged = run;
+    }
+
+    /// Packs the entries of `run` and of its successor `next` into the front of `run`, and frees
+    /// `next`. Calls `moved` with each entry's slot and new rank.
+    #[inline]
+    fn merge_runs(&mut self, run: u32, next: u32, mut moved: impl FnMut(u32, Rank)) {
+        let mut packed = 0;
         for from in [run, next] {
             let live = self.live[from as usize];
             let slots = self.runs[from].slots;
             for at in (0..RUN as usize).filter(|at| live & (1 << at) != 0) {
-                self.runs[run].slots[place as usize] = slots[at];
-                moved(slots[at], Rank(run * RUN + place));
-                place += 1;
+                self.runs[run].slots[packed as usize] = slots[at];
+                moved(slots[at], Rank(run * RUN + packed));
+                packed += 1;
             }
         }
-        assert!((2..=RUN).contains(&place), "neither run was empty, and both fit in one");
+        assert!((2..=RUN).contains(&packed), "neither run was empty, and both fit in one");
 
-        // Mark the first `place` places as occupied, and free the other run. The cursor stays,
-        // because the following run may fit too.
-        self.live[run as usize] = u16::MAX >> (RUN - place);
+        // The first `packed` places of `run` are now occupied, and `next` is empty.
+        self.live[run as usize] = u16::MAX >> (RUN - packed);
         self.live[next as usize] = 0;
         self.list.unlink(&mut self.runs, next);
         self.runs.remove(next);
-        self.merged = run;
     }
 
     /// Prefetches the bitmap that [`EntryOrder::remove`] changes. The result only keeps the load

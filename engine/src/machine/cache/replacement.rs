@@ -233,6 +233,12 @@ impl Replacement {
         (place & (self.ghosts.len() - 1), part | 1)
     }
 
+    /// Remembers a key that is evicted young, so that writing it again counts as a read.
+    fn add_ghost(&mut self, key: &Probe) {
+        let (place, fingerprint) = self.ghost(key);
+        self.ghosts[place] = fingerprint;
+    }
+
     /// Removes a key from the ghost table, which remembers keys that were evicted soon after being
     /// written. Returns true if the key was there.
     fn take_ghost(&mut self, key: &Probe) -> bool {
@@ -287,14 +293,7 @@ impl Pool {
         is_protected: impl Fn(&[u8]) -> bool,
         choice: &mut EvictionRound,
     ) {
-        // Tracking starts when the pool first runs out of room.
-        if !self.replacement.is_on() {
-            let newest = self.by_version.last().map_or(0, |slot| entries[slot].version);
-            self.replacement.begin(self.by_version.len(), newest, self.limit);
-        }
-        if let Some(census) = &mut self.replacement.census {
-            census.update(&self.ages);
-        }
+        self.prepare_round(entries);
 
         let mut freed = 0;
         let mut inspected = 0;
@@ -305,7 +304,8 @@ impl Pool {
             }
             inspected += 1;
 
-            // The hand pauses after a probe, until near caches have fetched again what they use.
+            // The hand pauses at the end of a probe (a lap that invalidates the near caches'
+            // copies), until near caches have fetched again what they use.
             let awaits_readers = choice.awaits_readers || !choice.probed.is_empty();
             let is_hand_paused = awaits_readers && self.replacement.rests(entries);
 
@@ -316,16 +316,10 @@ impl Pool {
             let Some((slot, is_young)) = candidate else { return };
 
             let entry = &entries[slot];
-            let is_spared = if !is_young {
-                self.hand_spares(entry, is_copied(entry.key()), choice)
-            } else if self.replacement.is_lru {
-                // Under LRU, only the hand evicts.
-                true
+            let is_spared = if is_young {
+                self.spares_young(entry, &is_copied)
             } else {
-                // Keep a young entry if it was read or is in a near cache. It joins the old
-                // entries, with its read count reset to 0.
-                let (reads, _) = self.recency.pass(entry, READS_MAX);
-                reads > 0 || is_copied(entry.key())
+                self.hand_spares(entry, is_copied(entry.key()), choice)
             };
             if is_spared || is_protected(entry.key()) {
                 continue;
@@ -334,17 +328,44 @@ impl Pool {
             freed += entry.cost();
             put_victim(&mut choice.victims, entry);
             if is_young {
-                // Remember the key as a ghost, so that writing it again counts as a read.
-                let (place, fingerprint) = self.replacement.ghost(&entries.probe(entry.key()));
-                self.replacement.ghosts[place] = fingerprint;
+                self.replacement.add_ghost(&entries.probe(entry.key()));
             } else {
                 self.replacement.lap.without_victim = 0;
             }
         }
     }
 
-    /// Advances the eviction scan (the clock hand) past an old entry. Returns true if the entry is
-    /// kept.
+    /// Brings the replacement state up to date for a round of eviction.
+    fn prepare_round(&mut self, entries: &EntryTable) {
+        // Tracking starts when the pool first runs out of room.
+        if !self.replacement.is_on() {
+            let newest = self.by_version.last().map_or(0, |slot| entries[slot].version);
+            self.replacement.begin(self.by_version.len(), newest, self.limit);
+        }
+
+        // Under LRU, the entries may have aged since the last round, so recompute the age at which
+        // an entry is evicted.
+        if let Some(census) = &mut self.replacement.census {
+            census.update(&self.ages);
+        }
+    }
+
+    /// Inspects an entry that has just stopped being young. Returns true if the entry is kept.
+    #[inline]
+    fn spares_young(&self, entry: &CacheEntry, is_copied: impl Fn(&[u8]) -> bool) -> bool {
+        // Under LRU, only the hand evicts.
+        if self.replacement.is_lru {
+            return true;
+        }
+
+        // Keep the entry if it was read or is in a near cache. Lowering its read count by
+        // `READS_MAX` makes it join the old entries with a count of 0.
+        let (reads, _) = self.recency.pass(entry, READS_MAX);
+        reads > 0 || is_copied(entry.key())
+    }
+
+    /// Inspects an old entry that the eviction scan (the clock hand) has reached, and records the
+    /// visit. Returns true if the entry is kept.
     fn hand_spares(
         &mut self,
         entry: &CacheEntry,
@@ -353,31 +374,37 @@ impl Pool {
     ) -> bool {
         let Replacement { lap, census, .. } = &mut self.replacement;
 
-        // A probe invalidates the copy. The total of the copies decides whether the next lap is
-        // one.
         if is_copied {
+            // This total decides whether the next lap is a probe.
             lap.copied_bytes += entry.cost();
+            // A probe invalidates each copy, to see whether a near cache fetches it again.
             if lap.probes {
                 choice.probed.push(entry.key().into());
             }
         }
         let spares_copy = is_copied && lap.spares_copies;
 
-        // S3-FIFO has no census, and decides by the read count, which each lap lowers by 1.
-        let Some(census) = census else {
-            let (reads, is_recent) = self.recency.pass(entry, 1);
-            return reads > 0 || spares_copy || (is_recent && lap.spares_recent);
-        };
+        match census {
+            // S3-FIFO has no census, and decides by the read count, which each lap lowers by 1.
+            None => {
+                let (reads, is_recent) = self.recency.pass(entry, 1);
+                reads > 0 || spares_copy || (is_recent && lap.spares_recent)
+            }
+            // LRU decides by age, and counts a copy in a near cache as a use.
+            Some(census) => {
+                if spares_copy {
+                    self.ages.on_used(entry);
+                }
+                let is_kept =
+                    spares_copy || (lap.spares_recent && !census.is_due(&self.ages, entry));
 
-        // LRU decides by age, and counts a copy in a near cache as a use.
-        if spares_copy {
-            self.ages.on_used(entry);
+                // The ages of the kept entries determine the age at which others are evicted.
+                if is_kept {
+                    census.count(entry);
+                }
+                is_kept
+            }
         }
-        let spares = spares_copy || (lap.spares_recent && !census.is_due(&self.ages, entry));
-        if spares {
-            census.count(entry);
-        }
-        spares
     }
 
     /// Returns the slot of the next eviction candidate, and whether it comes from the young

@@ -389,7 +389,13 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
             return false;
         }
 
-        // Free the spare buckets and then the others, and keep the rest for the next call.
+        self.free_buckets(slice)
+    }
+
+    /// Frees as many hash buckets as the work budget `slice` allows. Returns true once none is
+    /// left.
+    fn free_buckets(&mut self, slice: &mut Slice) -> bool {
+        // A boxed slice cannot shrink, so the buckets are moved into a vector meanwhile.
         let mut buckets = core::mem::take(&mut self.buckets).into_vec();
         while let Some(bucket) = self.spare.pop().or_else(|| buckets.pop()) {
             slice.spend_freed(bucket.allocation_size());
@@ -399,6 +405,8 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
             }
         }
         self.buckets = buckets.into_boxed_slice();
+
+        // The spare buckets are freed first, so they are gone if the others are.
         self.buckets.is_empty()
     }
 }

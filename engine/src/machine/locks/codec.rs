@@ -61,6 +61,29 @@ pub(super) struct PartialLock {
     at: usize,
 }
 
+impl PartialLock {
+    /// Encodes the grants that are not written yet, if there are any, into `saved`. The snapshot
+    /// then continues from those bytes, and not from the table.
+    fn save_unwritten_grants(
+        &mut self,
+        grants: &Slab<Grant>,
+        registry: &SessionRegistry,
+        level: Level,
+    ) {
+        if self.next.is_none() {
+            return;
+        }
+
+        let mut rest = Vec::new();
+        while let Some(slot) = self.next {
+            let grant = &grants[slot];
+            put_grant(&mut rest, grant, registry, level);
+            self.next = grant.links.next();
+        }
+        self.saved = rest.into_boxed_slice();
+    }
+}
+
 /// A lock that has been only partly read from a snapshot.
 #[derive(Clone, Copy)]
 pub(super) struct LoadingLock {
@@ -180,30 +203,21 @@ impl Locks {
     fn save_for_snapshot(&mut self, registry: &SessionRegistry, slot: u32) {
         let level = self.walk_level;
 
-        // Of a partly written lock, only the grants that are not written yet are saved.
-        if let Some(open) = &mut self.open
-            && open.lock == slot
-        {
-            let mut rest = Vec::new();
-            while let Some(grant) = open.next {
-                let grant = &self.grants[grant];
-                put_grant(&mut rest, grant, registry, level);
-                open.next = grant.links.next();
+        match &mut self.open {
+            // The lock is partly written.
+            Some(open) if open.lock == slot => {
+                open.save_unwritten_grants(&self.grants, registry, level);
+                // The snapshot no longer depends on the table's row.
+                self.locks.set_open(None);
             }
-
-            if !rest.is_empty() {
-                open.saved = rest.into_boxed_slice();
+            // The snapshot has not reached the lock yet, so its whole row is saved.
+            _ => {
+                let bytes = saved_row(|out| {
+                    put_lock_with_grants(out, &self.locks[slot], &self.grants, registry, level)
+                });
+                self.locks.save(slot, bytes);
             }
-
-            // The snapshot no longer depends on the table's row.
-            self.locks.set_open(None);
-            return;
         }
-
-        let bytes = saved_row(|out| {
-            put_lock_with_grants(out, &self.locks[slot], &self.grants, registry, level)
-        });
-        self.locks.save(slot, bytes);
     }
 
     /// Reads the next part of a lock's row: the fields before its grants, or one grant.

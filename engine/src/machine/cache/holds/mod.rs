@@ -110,14 +110,15 @@ impl Holds {
 }
 
 impl Cache {
-    /// Applies a step of a hold.
+    /// Applies a step of a hold. The result of a successful step is the hold's id, except that
+    /// staged writes have one result each.
     #[cold]
     pub(in crate::machine) fn step_hold(
         &mut self,
         registry: &mut SessionRegistry,
         request: &CacheHold<'_>,
     ) -> Verdict {
-        let &CacheHold { call, epoch, hold: id, step, name, ops } = request;
+        let &CacheHold { call, epoch, step, name, ops, .. } = request;
         let has_stray_ops = step != HoldStep::Stage && !ops.is_empty();
         if redis::database_of(name).is_none() || has_stray_ops {
             return Verdict::Now(Outcome::refused(Code::BadMessage));
@@ -128,14 +129,24 @@ impl Cache {
 
         let session = SessionId(call.session);
         if step == HoldStep::Begin {
-            return self.begin_hold(registry, session, name);
+            self.begin_hold(registry, session, name)
+        } else {
+            self.continue_hold(registry, session, request)
         }
+    }
 
-        // Any other step needs the caller's own hold, which must not be committed yet.
-        let is_own = |Hold { head, .. }: &Hold| {
+    /// Applies any step but `Begin`. The hold must belong to `session`, and not be committed yet.
+    fn continue_hold(
+        &mut self,
+        registry: &mut SessionRegistry,
+        session: SessionId,
+        request: &CacheHold<'_>,
+    ) -> Verdict {
+        let &CacheHold { hold: id, step, name, ops, .. } = request;
+        let is_requested = |Hold { head, .. }: &Hold| {
             head.id == id && head.session == session && head.covers(name) && !head.is_committed
         };
-        let Some(at) = self.holds.all.iter().position(is_own) else {
+        let Some(at) = self.holds.all.iter().position(is_requested) else {
             return Verdict::refused(Code::HoldEnded);
         };
 
@@ -144,18 +155,21 @@ impl Cache {
         head.until = head.until_max.min(registry.clock() + millis(HOLD_IDLE_MS));
 
         match step {
-            HoldStep::Stage if !ops.is_empty() => return self.stage(registry, at, ops),
-            // Staging nothing only renews the hold. `Begin` was handled above.
-            HoldStep::Begin | HoldStep::Stage => {}
+            // Staging nothing only renews the hold.
+            HoldStep::Stage if ops.is_empty() => results([id]),
+            HoldStep::Stage => self.stage(registry, at, ops),
             HoldStep::Commit => {
                 head.is_committed = true;
+                // Start applying the staged writes now. Ticks apply any that remain.
                 self.advance_holds(registry);
+                results([id])
             }
             HoldStep::Abort => {
                 self.holds.all.remove(at);
+                results([id])
             }
+            HoldStep::Begin => unreachable!("`begin_hold` applies this step"),
         }
-        results([id])
     }
 
     fn begin_hold(
