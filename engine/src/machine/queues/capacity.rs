@@ -179,11 +179,12 @@ impl Queues {
         let count = pushed.count as u64;
         let policy = row.map_or(&Policy::PLAIN, |row| row.policy());
 
-        // No message is accepted during a change of the topic. A subscription gets its messages
-        // only through its topic.
+        // A queue is held while a change of its topic is in progress, and accepts no message.
         if row.is_some_and(|row| row.is_held) {
             return Err(Code::Busy);
         }
+
+        // A subscription gets its messages only through its topic.
         if row.is_some_and(|row| row.subscription().is_some()) {
             return Err(Code::SubscriptionUnfit);
         }
@@ -191,13 +192,16 @@ impl Queues {
         // A policy may ask producers to wait for room instead of being refused.
         let full = |code| Err(if policy.when_full == WhenFull::Wait { Code::Busy } else { code });
 
-        // The namespace's quota. Unless it `creates` queues, only topics accept messages, and a
-        // policy version of 0 means that the queue is no topic.
+        // The namespace's quota, if it has one.
         if let Some(at) = row.map_or_else(|| self.quota_of(name), |row| row.quota) {
             let QuotaRow { quota, messages, bytes, .. } = &self.quotas[at];
+
+            // If the quota forbids creating queues on first use, only a configured topic accepts
+            // messages. Any other queue has the policy version 0.
             if !quota.creates && self.version(queue) == 0 {
                 return Err(Code::TopicUnknown);
             }
+
             if messages + count > quota.messages_max || bytes + pushed.bytes > quota.bytes_max {
                 return full(Code::NamespaceFull);
             }

@@ -25,6 +25,17 @@ pub(super) struct MessageFilter<'a> {
     pub(super) tag: &'a [u8],
 }
 
+/// The message group that a redriven dead letter joins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RedriveGroup {
+    /// The message's former group, which is still in this partition.
+    Former,
+    /// A detached group, which keeps the redriven messages of a group in order after that group has
+    /// moved to another partition.
+    Detached,
+    Ungrouped,
+}
+
 impl Queues {
     /// Returns a page of matching messages, and the message id at which the next page starts (0 if
     /// this page is the last).
@@ -199,26 +210,18 @@ impl Queues {
         assert!(live != message.queue, "it is a dead letter");
 
         self.unlink(registry, message);
-        let MessageExtras { tag, group: group_name, keeps_group, inline, .. } =
-            *self.take(message).unwrap_or_default();
+        let old_extras = *self.take(message).unwrap_or_default();
 
-        // The message rejoins its message group, unless the group has moved to another partition
-        // since the topic grew. A dead letter with `keeps_group` has prevented that move. One from
-        // below feature level 14 lacks the flag.
-        let topic = self.topic_of(live);
-        let had_group = !group_name.is_empty();
-        let rejoins = had_group
-            && (keeps_group
-                || !self.is_unmigrated_key(topic, &group_name)
-                || self.must_keep_group(topic, &group_name));
-
-        // If the group has moved, a managed partition puts the message into a detached group, which
-        // keeps redriven messages in order. Any other partition leaves it ungrouped.
-        let mut group = NIL;
-        if rejoins || (had_group && self.partition(live).is_managed) {
-            group = self.group(registry, live, &group_name);
-            self.group_state(group).is_detached = !rejoins;
-        }
+        let choice = self.choose_redrive_group(live, &old_extras);
+        let MessageExtras { tag, group: group_name, inline, .. } = old_extras;
+        let group = match choice {
+            RedriveGroup::Former | RedriveGroup::Detached => {
+                let group = self.group(registry, live, &group_name);
+                self.group_state(group).is_detached = choice == RedriveGroup::Detached;
+                group
+            }
+            RedriveGroup::Ungrouped => NIL,
+        };
 
         // The message starts afresh, with no failures and the policy's time to live. It keeps its
         // tag and any inline payload.
@@ -229,9 +232,35 @@ impl Queues {
             .then(|| Box::new(MessageExtras { expires, tag, inline, ..MessageExtras::default() }));
         let id = self.append(registry, live, MessageHandle { group, ..message.handle }, extras);
 
-        if rejoins {
-            self.note_key(registry, topic, &group_name);
+        // If the policy assigns the group to another partition, record that this partition has
+        // accepted another message of it.
+        if choice == RedriveGroup::Former {
+            self.note_key(registry, self.topic_of(live), &group_name);
         }
         self.record_event(registry, message, Event::Redriven, id);
+    }
+
+    /// Chooses the group that a dead letter with these `extras` joins in the queue `live`. Its
+    /// former group may have moved to another partition, if the topic has grown.
+    fn choose_redrive_group(&self, live: QueueId, extras: &MessageExtras) -> RedriveGroup {
+        if extras.group.is_empty() {
+            return RedriveGroup::Ungrouped;
+        }
+
+        // A dead letter with `keeps_group` has prevented the move, but one from below feature level
+        // 14 lacks the flag. The group has not moved either if the policy still assigns it to this
+        // partition, or if other messages or dead letters keep it here.
+        let topic = self.topic_of(live);
+        let has_moved = !extras.keeps_group
+            && self.is_unmigrated_key(topic, &extras.group)
+            && !self.must_keep_group(topic, &extras.group);
+
+        if !has_moved {
+            RedriveGroup::Former
+        } else if self.partition(live).is_managed {
+            RedriveGroup::Detached
+        } else {
+            RedriveGroup::Ungrouped
+        }
     }
 }

@@ -91,29 +91,53 @@ impl Queues {
 
         self.drop_schedules(live, context);
         for side in self.sub_queues_of(name).into_iter().flatten() {
-            while context.steps > 0
-                && let Some(handle) = self.queues[side].backlog.first()
-            {
-                context.step();
-                let message = self.message_of(side, handle);
-                self.unlink(registry, &message);
-                self.discard(&message);
-            }
+            self.drop_messages(registry, side, context);
         }
 
-        // Remove the policy and the rows, without serving any waiter. A held queue would keep its
-        // row.
-        self.set_held(live, false);
-        let context = &mut context.without_steps();
-        let is_partition = self.queues[live].sub_queues.is_some();
-        if is_partition {
-            // This fails while messages or schedules are left. A later entry continues with those.
-            let deleted = self.delete(registry, live, context);
-            if deleted.is_ok() {
-                return;
-            }
+        // With a budget of zero steps, no waiter is served.
+        self.drop_policy_and_rows(registry, live, &mut context.without_steps());
+    }
+
+    /// Drops as many messages of one sub-queue as the step budget allows.
+    fn drop_messages(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: QueueId,
+        context: &mut ApplyContext<'_>,
+    ) {
+        while context.steps > 0
+            && let Some(handle) = self.queues[queue].backlog.first()
+        {
+            context.step();
+            let message = self.message_of(queue, handle);
+            self.unlink(registry, &message);
+            self.discard(&message);
         }
-        self.advance(registry, live, context);
+    }
+
+    /// Removes a queue's policy, and those of its rows that are unused. If the queue still has
+    /// messages or schedules, a later entry continues the work.
+    fn drop_policy_and_rows(
+        &mut self,
+        registry: &mut SessionRegistry,
+        live: QueueId,
+        context: &mut ApplyContext<'_>,
+    ) {
+        // A queue that is held for a change of its topic would keep its row, so release it.
+        self.set_held(live, false);
+
+        let is_partition = self.queues[live].sub_queues.is_some();
+        if !is_partition {
+            // A plain queue has no policy, and `advance` removes its row if that is unused.
+            return self.advance(registry, live, context);
+        }
+
+        // `delete` removes the policy and the unused rows, but refuses a partition that is still in
+        // use. That partition may have lost messages, so `advance` brings its state up to date.
+        let deleted = self.delete(registry, live, context);
+        if deleted.is_err() {
+            self.advance(registry, live, context);
+        }
     }
 
     /// Ends any pause of a message group, so that the group is removed as soon as it has no

@@ -242,42 +242,50 @@ impl Queues {
             places.put(*slot);
         }
 
-        // The first two tables refer to no queue and need no more sorting, so they are written at
-        // once.
-        let mut rows: Vec<Vec<u8>> = match table {
+        match table {
             QueueTable::Common => {
                 if let Some(row) = self.common(registry) {
                     put_bytes(out, &row);
                 }
-                return;
             }
             QueueTable::Queues => {
                 for (row, _) in &queues {
                     out.extend(row);
                 }
-                return;
             }
             QueueTable::Groups => {
-                self.groups.iter().map(|(_, it)| row(|out| put_group(out, it))).collect()
+                put_sorted_rows(out, &places, self.groups.iter(), |out, (_, it)| {
+                    put_group(out, it)
+                });
             }
-            QueueTable::Messages => self
-                .all_messages()
-                .map(|it| row(|out| self.put_message(out, &it, registry, level)))
-                .collect(),
+            QueueTable::Messages => {
+                put_sorted_rows(out, &places, self.all_messages(), |out, message| {
+                    self.put_message(out, &message, registry, level);
+                });
+            }
             QueueTable::Memos => {
-                self.memos.iter().map(|(_, it)| row(|out| put_memo(out, it))).collect()
+                put_sorted_rows(out, &places, self.memos.iter(), |out, (_, it)| put_memo(out, it));
             }
-            QueueTable::Schedules => self
-                .schedules
-                .table
-                .iter()
-                .map(|(_, it)| row(|out| put_schedule(out, it)))
-                .collect(),
-        };
-
-        for row in &mut rows {
-            places.slot_to_position(&mut row[LENGTH_BYTES..]);
+            QueueTable::Schedules => {
+                let schedules = self.schedules.table.iter();
+                put_sorted_rows(out, &places, schedules, |out, (_, it)| put_schedule(out, it));
+            }
         }
-        put_sorted(out, rows.into_iter());
     }
+}
+
+/// Encodes each of `items` as a row with `put`, replaces the queue's slot in that row by the
+/// queue's position, and appends the rows in bytewise order.
+fn put_sorted_rows<T>(
+    out: &mut Vec<u8>,
+    places: &Places,
+    items: impl Iterator<Item = T>,
+    put: impl Fn(&mut Vec<u8>, T),
+) {
+    let rows = items.map(|item| {
+        let mut bytes = row(|out| put(out, item));
+        places.slot_to_position(&mut bytes[LENGTH_BYTES..]);
+        bytes
+    });
+    put_sorted(out, rows);
 }

@@ -7,7 +7,7 @@
 
 use super::BodyAt;
 use crate::machine::ApplyContext;
-use crate::machine::queues::Queues;
+use crate::machine::queues::{Queue, Queues};
 use crate::machine::sessions::{QueueId, SessionRegistry};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -115,30 +115,50 @@ pub struct LossCursor {
     id: u64,
 }
 
+impl Queue {
+    /// Scans the messages from the id `from` on, and subtracts each one from `scans_left`. Returns
+    /// the ids of up to `REMOVED_MAX` messages whose bodies are in `page`, and the id at which to
+    /// continue if the scan stopped before the queue's end.
+    fn scan_for_page(
+        &self,
+        page: u64,
+        from: u64,
+        scans_left: &mut usize,
+    ) -> (Vec<u64>, Option<u64>) {
+        let mut ids = Vec::new();
+        for handle in self.backlog.from(from) {
+            if *scans_left == 0 || ids.len() == REMOVED_MAX {
+                return (ids, Some(handle.id));
+            }
+
+            *scans_left -= 1;
+            if handle.body.page() == page {
+                ids.push(handle.id);
+            }
+        }
+        (ids, None)
+    }
+}
+
 impl Queues {
     /// Scans up to `SCANNED_MAX` queues and messages from cursor `at`, and advances the cursor.
     /// Returns messages of one queue whose bodies are in `page`, or `None` if this call found none.
     pub(in crate::machine) fn find_lost(&self, page: u64, at: &mut LossCursor) -> Option<PageLoss> {
         let mut scans_left = SCANNED_MAX;
         while scans_left > 0 && at.slot < self.queues.slots() {
-            // Move the cursor to the next queue. It is set back below if this one is not finished.
-            let LossCursor { slot, id: from } = *at;
-            *at = LossCursor { slot: slot + 1, id: 0 };
+            // Each slot counts towards the limit, even if it is empty.
             scans_left -= 1;
-            let Some(row) = self.queues.get(QueueId(slot)) else { continue };
+            let next_queue = LossCursor { slot: at.slot + 1, id: 0 };
+            let Some(row) = self.queues.get(QueueId(at.slot)) else {
+                *at = next_queue;
+                continue;
+            };
 
-            let mut ids = Vec::new();
-            for handle in row.backlog.from(from) {
-                if scans_left == 0 || ids.len() == REMOVED_MAX {
-                    *at = LossCursor { slot, id: handle.id };
-                    break;
-                }
-
-                scans_left -= 1;
-                if handle.body.page() == page {
-                    ids.push(handle.id);
-                }
-            }
+            let (ids, stopped_at) = row.scan_for_page(page, at.id, &mut scans_left);
+            *at = match stopped_at {
+                Some(id) => LossCursor { slot: at.slot, id },
+                None => next_queue,
+            };
 
             if !ids.is_empty() {
                 return Some(PageLoss { page, side: row.side, queue: row.name.to_vec(), ids });

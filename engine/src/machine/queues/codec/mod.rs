@@ -270,8 +270,8 @@ impl Queues {
         SliceProgress::Done
     }
 
-    /// Writes one queue's messages from `walk.at` up to, but excluding, the id `end`. If `slice` is
-    /// used up, returns the id at which to continue.
+    /// Writes one queue's messages from `walk.at` up to, but excluding, the id `end`. Returns the
+    /// id at which to continue if `slice` is used up, or `None` if all of them are written.
     fn put_unchanged(
         &self,
         registry: &SessionRegistry,
@@ -301,10 +301,8 @@ impl Queues {
             end_row(out, at);
             self.walk.places.slot_to_position(&mut out[at..]);
 
-            // The budget is charged one row for each `MESSAGES_PER_ROW` messages that are begun.
-            let rows_before = written.div_ceil(MESSAGES_PER_ROW);
+            let rows = rows_to_charge(written, count);
             written += count;
-            let rows = written.div_ceil(MESSAGES_PER_ROW) - rows_before;
             let has_budget = slice.spend(rows, out.len() - at + LENGTH_BYTES);
             if !has_budget {
                 return Some(last_id + 1);
@@ -443,6 +441,14 @@ impl Queues {
             put_bytes(out, &extras.group);
         }
     }
+}
+
+/// Returns the number of rows to charge to the work budget for `count` messages that follow
+/// `written` earlier ones. The first of every `MESSAGES_PER_ROW` messages costs one row, and the
+/// others cost nothing.
+#[inline]
+fn rows_to_charge(written: usize, count: usize) -> usize {
+    (written + count).div_ceil(MESSAGES_PER_ROW) - written.div_ceil(MESSAGES_PER_ROW)
 }
 
 /// Writes a queue's row in the format of a feature level. Only the row of a partition's live
@@ -718,43 +724,27 @@ impl Queues {
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
         let priority = from.u8()?;
-        let mut handle = None;
-        if from.version >= VERSION_TOPICS {
-            let body = BodyAt(from.u64()?);
-            let bytes = from.u32()?;
-            let pushed = from.time()?;
-            let group = self.group_named(queue, from.bytes()?)?;
-
-            if body != BodyAt::INLINE {
-                self.bodies.hold(body, bytes);
-            }
-            let packed = MessageHandle::pack(bytes as usize, priority);
-            handle = Some(MessageHandle { id, body, pushed, group, packed });
-        }
+        let stored_handle = if from.version >= VERSION_TOPICS {
+            Some(self.load_handle(queue, id, priority, from)?)
+        } else {
+            None
+        };
 
         // A message without a `MessageRow` ends here, and one without extras after its state.
         let delivery_state =
             if from.left() > 0 { Some((from.u32()?, read_state(registry, from)?)) } else { None };
         let extras = if from.left() > 0 { Some(read_extras(from)?) } else { None };
 
-        // Before `VERSION_TOPICS`, the handle is derived from the inline payload.
-        let handle = match (handle, &extras) {
-            (Some(handle), _) => handle,
-            (None, Some(extras)) => MessageHandle::inline(id, priority, &extras.inline),
-            (None, None) => return Err(Corrupt::Malformed),
-        };
+        // Before `VERSION_TOPICS`, no handle is stored, so it is derived from the inline payload.
+        let inline_handle = |it: &MessageExtras| MessageHandle::inline(id, priority, &it.inline);
+        let handle = stored_handle
+            .or_else(|| extras.as_deref().map(inline_handle))
+            .ok_or(Corrupt::Malformed)?;
 
         let mut message = self.insert(queue, handle);
         if let Some((delivery, state)) = delivery_state {
-            if let Some(extras) = &extras {
-                self.count_dead(queue, extras, 1);
-            }
-            let message_row = self.message_row(&mut message);
-            message_row.delivery = delivery;
-            message_row.state = state;
-            message_row.extras = extras;
+            self.restore_message_row(&mut message, delivery, state, extras);
         }
-
         self.link(registry, &message);
 
         // An ended session that still owns a message needs the deferred job that releases it.
@@ -762,6 +752,49 @@ impl Queues {
             registry.note_if_ended(session);
         }
         Ok(Part::Last)
+    }
+
+    /// Reads the fields of a message's handle that follow its priority, and adds a reference to the
+    /// message's body if that is in a page.
+    #[inline]
+    fn load_handle(
+        &mut self,
+        queue: QueueId,
+        id: u64,
+        priority: u8,
+        from: &mut RowReader<'_>,
+    ) -> Result<MessageHandle, Corrupt> {
+        let body = BodyAt(from.u64()?);
+        let bytes = from.u32()?;
+        let pushed = from.time()?;
+        let group = self.group_named(queue, from.bytes()?)?;
+
+        if body != BodyAt::INLINE {
+            self.bodies.hold(body, bytes);
+        }
+
+        let packed = MessageHandle::pack(bytes as usize, priority);
+        Ok(MessageHandle { id, body, pushed, group, packed })
+    }
+
+    /// Gives an unlinked message the `MessageRow` that a snapshot stored for it.
+    #[inline]
+    fn restore_message_row(
+        &mut self,
+        message: &mut QueueMessage,
+        delivery: u32,
+        state: MessageState,
+        extras: Option<Box<MessageExtras>>,
+    ) {
+        // If the message is a dead letter, add 1 to its partition's counts of dead letters.
+        if let Some(extras) = &extras {
+            self.count_dead(message.queue, extras, 1);
+        }
+
+        let message_row = self.message_row(message);
+        message_row.delivery = delivery;
+        message_row.state = state;
+        message_row.extras = extras;
     }
 
     /// Adds a wait that was read from a snapshot to its queue's waitlist.

@@ -172,23 +172,28 @@ impl Queues {
             return Err(if is_retained { Code::MessageUnknown } else { Code::StaleDelivery });
         };
 
-        // The first two cases do the work of a timer that is late.
+        // Do the work of a timer that is late: fail the delivery, and then serve the waiters, one
+        // of which may now get the message.
         if deadline <= context.now {
             self.fail(registry, message, Event::TimedOut, 0);
-        } else if registry.is_session_over(session, context.now) {
+            self.advance(registry, message.queue, context);
+            return Err(Code::StaleDelivery);
+        }
+        if registry.is_session_over(session, context.now) {
             assert!(registry.rules().bounded_work, "older levels have already ended the session");
             self.orphan(registry, id);
-        } else if delivery != message_row.delivery {
+            self.advance(registry, message.queue, context);
             return Err(Code::StaleDelivery);
-        } else if by.is_some_and(|by| by != session && is_foreign(registry, by, session)) {
-            return Err(Code::NotConsumer);
-        } else {
-            return Ok(message);
         }
 
-        // The delivery has just been failed, so a waiter may now get the message.
-        self.advance(registry, message.queue, context);
-        Err(Code::StaleDelivery)
+        // The current delivery is still valid. Check that the caller means it, and may end it.
+        if delivery != message_row.delivery {
+            return Err(Code::StaleDelivery);
+        }
+        if by.is_some_and(|by| by != session && is_foreign(registry, by, session)) {
+            return Err(Code::NotConsumer);
+        }
+        Ok(message)
     }
 
     /// Fails a delivery whose consumer's session has ended. Returns the queue's slot. The caller
@@ -293,29 +298,36 @@ impl Queues {
         let counts_as_failure = registry.rules().topics
             && self.queues[queue].side == SubQueue::Live
             && event != Event::GivenBack;
-
-        // A failure does not count against the message while the circuit breaker is open. A
-        // rejection asks to dead-letter the message at once, so the breaker neither counts it nor
-        // excuses it.
-        let is_rejected = event == Event::Rejected;
-        let mut is_excused = false;
-        if counts_as_failure && !is_rejected {
-            is_excused = self.count_for_breaker(registry, queue, DeliveryResult::Failed);
+        if !counts_as_failure {
+            return self.requeue(registry, &mut message, delay_ms);
         }
 
-        if counts_as_failure && !is_excused {
-            let has_failed_too_often = self.count_failure(registry, &mut message, event, is_sole);
-            if has_failed_too_often || is_rejected {
-                // With `OnFailure::Bury`, the rest of the message's group follows it.
-                let group = message.handle.group;
-                if group != NIL && self.queues[queue].policy().on_failure == OnFailure::Bury {
-                    self.dead_letter_group(registry, group);
-                }
-                return self.dead_letter(registry, &message);
+        // A failure does not count against the message while the circuit breaker is open. A
+        // rejection asks to dead-letter the message at once, so it bypasses the breaker.
+        let is_rejected = event == Event::Rejected;
+        if !is_rejected {
+            let is_breaker_open = self.count_for_breaker(registry, queue, DeliveryResult::Failed);
+            if is_breaker_open {
+                return self.requeue(registry, &mut message, delay_ms);
             }
         }
 
-        self.requeue(registry, &mut message, delay_ms);
+        let has_failed_too_often = self.count_failure(registry, &mut message, event, is_sole);
+        if is_rejected || has_failed_too_often {
+            self.dead_letter_failed(registry, &message);
+        } else {
+            self.requeue(registry, &mut message, delay_ms);
+        }
+    }
+
+    /// Dead-letters an unlinked message whose delivery has failed. With `OnFailure::Bury`, the rest
+    /// of the message's group follows it.
+    fn dead_letter_failed(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
+        let group = message.handle.group;
+        if group != NIL && self.queues[message.queue].policy().on_failure == OnFailure::Bury {
+            self.dead_letter_group(registry, group);
+        }
+        self.dead_letter(registry, message);
     }
 
     /// Counts a failed delivery against an unlinked message. Returns true if the message has now

@@ -285,24 +285,11 @@ impl Queues {
 
         depths.iter().filter_map(move |&Depth { priority, ready }| {
             let head = self.head_from(queue, priority)?.handle;
-            let number = u64::from(priority);
-            let mut messages = ready.min(most);
-
-            // A ready message may be held back by its group. So count the ungrouped messages, whose
-            // sort keys have the priority above the id, and the groups that can deliver.
-            if row.groups > 0 {
-                let keys = row.ungrouped.from(number << ID_BITS).take(messages as usize);
-                let ungrouped = keys.take_while(|key| key >> ID_BITS == number).count() as u64;
-
-                let turns = row.turns.range((priority, 0)..=(priority, u64::MAX));
-                let groups = turns.take(messages as usize).count() as u64;
-                let grouped = groups * u64::from(row.policy().group_flights);
-
-                messages = messages.min(ungrouped + grouped);
-            }
-
             let oldest_ms = head.age_us(now) / 1_000;
-            (messages > 0).then_some(Tally { number, messages, oldest_ms, ..Tally::NONE })
+
+            let messages = estimate_deliverable(row, priority, ready.min(most));
+            let tally = Tally { number: priority.into(), messages, oldest_ms, ..Tally::NONE };
+            (messages > 0).then_some(tally)
         })
     }
 
@@ -397,27 +384,25 @@ impl Queues {
             return Outcome::refused(Code::CreditExceeded);
         }
 
-        // A suspect message is delivered alone, and is never prefetched (`is_ahead`).
-        let most = match self.is_suspect(&first) {
-            true if options.is_ahead => 0,
-            true => options.most.min(1).into(),
-            false => credit.min(options.most.into()),
-        };
+        let most = self.reply_messages_max(&first, options, credit);
 
-        let in_flight = |is_sole| MessageState::InFlight { session, deadline, is_sole };
+        // The size of the reply is not known yet, so no message is marked as delivered alone.
+        let state = MessageState::InFlight { session, deadline, is_sole: false };
         let receipts = self.gather(|queues, receipts| {
+            if most == 0 {
+                return;
+            }
+
             let mut budget = ReplyBudget::default();
             let mut message = first;
-            while receipts.len() < most {
+            loop {
                 let fits = budget.try_add(&message);
                 if !fits {
                     break;
                 }
 
                 context.step();
-                receipts.push(queues.start_delivery(registry, message, in_flight(false)));
-
-                // Spare the search for a next message if the reply has enough.
+                receipts.push(queues.start_delivery(registry, message, state));
                 if receipts.len() >= most {
                     break;
                 }
@@ -425,22 +410,45 @@ impl Queues {
                 // The reply ends at the first message that cannot join it. No message is skipped.
                 let Some(next) = queues.next_in_reply(&first, options.fill) else { break };
                 message = queues.message(first.queue, next);
-                if queues.is_suspect(&message)
-                    || queues.is_expired(registry, &message)
-                    || !queues.has_room_for(registry, &message)
-                {
+                if !queues.can_join_reply(registry, &message) {
                     break;
                 }
             }
         });
         assert!(most == 0 || receipts.iter().len() > 0, "the first one fits");
 
-        // Only now is it known whether the first message was delivered alone.
+        // If `first` is the only message and was not prefetched, mark it as delivered alone.
         if receipts.iter().len() == 1 && !options.is_ahead {
             let slot = self.message_rows.find(&first.handle.id).expect("it is in flight");
-            self.message_rows.rows_mut()[slot].state = in_flight(true);
+            self.message_rows.rows_mut()[slot].state =
+                MessageState::InFlight { session, deadline, is_sole: true };
         }
         Outcome::Deliveries(receipts)
+    }
+
+    /// Returns the maximum number of messages in a reply that starts with `first`. `credit` is the
+    /// number of further messages that the session may have in flight.
+    #[inline(always)]
+    fn reply_messages_max(
+        &self,
+        first: &QueueMessage,
+        options: ReceiveOptions,
+        credit: usize,
+    ) -> usize {
+        if !self.is_suspect(first) {
+            return credit.min(options.most.into());
+        }
+
+        // A suspect message is never prefetched (`is_ahead`), and is otherwise delivered alone.
+        if options.is_ahead { 0 } else { options.most.min(1).into() }
+    }
+
+    /// True if a message may be added to a reply that already contains another message.
+    #[inline(always)]
+    fn can_join_reply(&self, registry: &SessionRegistry, message: &QueueMessage) -> bool {
+        !self.is_suspect(message)
+            && !self.is_expired(registry, message)
+            && self.has_room_for(registry, message)
     }
 
     /// Chooses the next message to add to a reply whose first message is `first`, and returns its
@@ -507,4 +515,24 @@ impl Queues {
 #[inline]
 fn ages(row: &Queue) -> bool {
     row.policy().ageing_ms > 0
+}
+
+/// Estimates how many of `ready` ready messages of one priority a queue can deliver now. The result
+/// may be below `ready`, because a message group can hold back its ready messages.
+#[inline]
+fn estimate_deliverable(row: &Queue, priority: u8, ready: u64) -> u64 {
+    if row.groups == 0 {
+        return ready;
+    }
+
+    // The sort key of an ungrouped message has the priority above the id.
+    let keys = row.ungrouped.from(u64::from(priority) << ID_BITS).take(ready as usize);
+    let ungrouped = keys.take_while(|key| key >> ID_BITS == u64::from(priority)).count() as u64;
+
+    // `turns` lists the groups that can deliver. Assume that each supplies its in-flight limit.
+    let turns = row.turns.range((priority, 0)..=(priority, u64::MAX));
+    let groups = turns.take(ready as usize).count() as u64;
+    let grouped = groups * u64::from(row.policy().group_flights);
+
+    ready.min(ungrouped + grouped)
 }
