@@ -471,55 +471,86 @@ impl Shard {
     /// Flushes the loop iteration's proposals as one batch, applies the committed entries, and
     /// replies to clients.
     pub fn end_turn(&mut self, step: &mut Step<'_>) {
-        assert!(self.led.is_some() == self.raft().is_leader(), "the role was followed");
+        assert!(self.led.is_some() == self.raft().is_leader(), "`led` matches Raft's role");
 
-        // Add the leader's own entries, so that they are flushed with the clients' writes.
+        self.flush_proposals(step);
+
+        // Retry the deferred replies before the entries applied below produce new ones.
+        if let Some(leader) = &mut self.leader {
+            leader.serve_deferred(&mut self.replica, step);
+        }
+
+        // A replica that has freed its state for the leader's snapshot cannot apply entries.
+        let commit = self.replica.raft.commit();
+        if self.replica.applied < commit && !self.replica.is_unloaded() {
+            self.apply_to(step, commit);
+        }
+
+        // Advance a split first, before the leader serves reads and watches from the new state.
+        self.update_split(step);
+        self.replica.note_applied(step);
+        if let Some(leader) = &mut self.leader {
+            leader.after_apply(&mut self.replica, step);
+        }
+
+        // The rest also depends on the applied state: a backup may wait for an entry, and entries
+        // fill and empty the pages of queue message bodies.
+        self.replica.advance_backup(step);
+        self.maintain_pages(step);
+        self.maintain_snapshots(step);
+        self.bar_from_leading_if_diverged(step);
+    }
+
+    /// Adds the leader's own entries and membership changes to the clients' writes, and flushes
+    /// them all as one batch.
+    #[inline]
+    fn flush_proposals(&mut self, step: &mut Step<'_>) {
         if let Some(leader) = &mut self.leader {
             leader.before_flush(&mut self.replica, step);
         }
         if !self.are_members_frozen() {
             self.replica.reconcile_members(step);
         }
+
         self.replica.raft.flush(step.now, &mut step.shared.out);
         self.process_output(step);
+    }
 
-        if let Some(leader) = &mut self.leader {
-            leader.serve_deferred(&mut self.replica, step);
-        }
-
-        // A split must be advanced before any request is answered from the new state.
-        let commit = self.replica.raft.commit();
-        if self.replica.applied < commit && !self.replica.is_unloaded() {
-            self.apply_to(step, commit);
-        }
-        self.update_split(step);
-
+    /// Saves, evicts and fetches the pages of queue message bodies, if the shard has any.
+    #[inline]
+    fn maintain_pages(&mut self, step: &mut Step<'_>) {
         let replica = &mut self.replica;
-        replica.note_applied(step);
+        if !replica.pages.is_used {
+            return;
+        }
+
         if let Some(leader) = &mut self.leader {
-            leader.after_apply(replica, step);
+            leader.services.maintain_pages(&mut leader.base.with(replica), step);
+        } else {
+            // Only a leader has replies that wait for pages, and so pin them in memory.
+            let pinned = [];
+            replica.maintain_pages(step, &pinned);
         }
+    }
 
-        replica.advance_backup(step);
-        if replica.pages.is_used {
-            match &mut self.leader {
-                Some(leader) => {
-                    leader.services.maintain_pages(&mut leader.base.with(replica), step)
-                }
-                None => replica.maintain_pages(step, &[]),
-            }
-        }
-
-        // Finish a snapshot whose WAL record is synced, and free those that Raft no longer sends or
-        // receives.
+    /// Finishes a snapshot whose WAL record is synced, and frees those that Raft no longer sends or
+    /// receives.
+    #[inline]
+    fn maintain_snapshots(&mut self, step: &mut Step<'_>) {
+        let replica = &mut self.replica;
         replica.on_recorded(step, step.shared.wal.synced());
         if replica.snapshots.is_in_transit() {
             replica.snapshots.retain_only(replica.raft.offered(), replica.raft.receiving());
         }
+    }
 
-        // A replica whose state has diverged must not lead.
-        if replica.has_diverged() != replica.raft.is_barred() {
-            replica.raft.set_barred(replica.has_diverged(), &mut step.shared.out);
+    /// Forbids Raft to lead while this replica's state differs from the majority's, and lifts the
+    /// ban once it no longer does.
+    #[inline]
+    fn bar_from_leading_if_diverged(&mut self, step: &mut Step<'_>) {
+        let has_diverged = self.replica.has_diverged();
+        if has_diverged != self.replica.raft.is_barred() {
+            self.replica.raft.set_barred(has_diverged, &mut step.shared.out);
             self.process_output(step);
         }
     }

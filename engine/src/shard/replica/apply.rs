@@ -4,9 +4,11 @@
 use super::Replica;
 use super::state::State;
 use crate::entry::run::RUN_CALLS_MAX;
-use crate::entry::{EntryHeader, kind, run};
+use crate::entry::{Entry, EntryHeader, kind, run};
 use crate::ids::Index;
+use crate::level::Kinds;
 use crate::machine::{Completion, LoggedCall};
+use crate::raft::Log;
 use crate::shard::step::Step;
 use arrayvec::ArrayVec;
 use wire::command::Command;
@@ -14,10 +16,18 @@ use wire::command::Command;
 /// The number of decoded calls at which no further entry is added to them.
 const CALLS_ENOUGH: usize = 16;
 
+/// Decoded calls that are applied together. The last entry may add a whole run to them.
+type Calls<'a> = ArrayVec<LoggedCall<'a>, { CALLS_ENOUGH + RUN_CALLS_MAX }>;
+
 impl Replica {
-    /// Applies at least one entry, and none after `commit`. Passes each result to `each`, with its
-    /// command if a run admits that. The waiting calls that the entries complete are added to the
-    /// step's `wakes`.
+    /// Applies at least one entry, and none after `commit`. There are two cases:
+    ///
+    /// - The next entries contain client calls that can be applied together. `each` gets the
+    ///   command and the result of every call.
+    /// - The next entry must be applied alone. `each` gets its result, without a command.
+    ///
+    /// An entry may also complete earlier calls that were waiting, for example for a lock. Those
+    /// are added to the step's `wakes`.
     #[inline]
     pub(in crate::shard) fn apply_next(
         &mut self,
@@ -27,49 +37,24 @@ impl Replica {
     ) {
         let log = self.raft.log();
         let kinds = step.shared.kinds;
-        let first = self.applied.next();
-        let entry_at = |index| {
-            log.entry(index).expect("a committed entry stays in memory until it is applied")
-        };
         let wakes = &mut step.shared.wakes;
 
-        // Collect the next calls that share one time, and apply them together.
+        // Only a data shard applies calls together.
         if let State::Data(machine) = &mut self.state {
-            let mut calls = ArrayVec::<LoggedCall<'_>, { CALLS_ENOUGH + RUN_CALLS_MAX }>::new();
-            while self.applied < commit && calls.len() < CALLS_ENOUGH {
-                let entry = entry_at(self.applied.next());
-                let EntryHeader { index, time, kind, .. } = entry.header;
-                // A later time could end a delivery before its reply is written.
-                if calls.last().is_some_and(|last| last.time != time) {
-                    break;
-                }
-
-                // Collect the calls of a run, or a single call of a kind that a run could contain.
-                let mut add = |command| calls.push(LoggedCall { index, time, command });
-                if kind == kind::RUN {
-                    run::commands(entry.payload).for_each(add);
-                } else if let Ok(command) = Command::view(kinds.read(kind), entry.payload)
-                    && run::admits(&command)
-                {
-                    add(command);
-                } else {
-                    break;
-                }
-                self.applied = index;
-            }
-
-            let has_collected = self.applied >= first;
-            if has_collected {
+            let mut calls = Calls::new();
+            let last_collected = collect_calls(log, kinds, self.applied, commit, &mut calls);
+            if last_collected > self.applied {
+                self.applied = last_collected;
                 return machine.apply_calls(&calls, &mut self.warm, wakes, |command, result| {
                     each(Some(command), result)
                 });
             }
         }
 
-        // Any other entry is applied by itself.
-        let entry = entry_at(first);
+        // The next entry is applied alone.
+        let entry = committed_entry(log, self.applied.next());
         let EntryHeader { index, time, kind, .. } = entry.header;
-        assert_eq!(index, first, "entries are applied in order");
+        assert_eq!(index, self.applied.next(), "entries are applied in order");
         self.applied = index;
         let applied = self.state.apply(index, time, kinds.read(kind), entry.payload, wakes);
         each(None, Completion { index, applied, wakes: wakes.len() });
@@ -79,4 +64,47 @@ impl Replica {
             self.begin_check(step);
         }
     }
+}
+
+/// Decodes the entries after `applied`, up to `commit`, into `calls`. Stops once there are enough
+/// calls, or before an entry that has another time or must be applied alone. Returns the index of
+/// the last entry that was collected, or `applied` if there is none.
+#[inline(always)]
+fn collect_calls<'a>(
+    log: &'a Log,
+    kinds: Kinds,
+    applied: Index,
+    commit: Index,
+    calls: &mut Calls<'a>,
+) -> Index {
+    let mut last_collected = applied;
+    while last_collected < commit && calls.len() < CALLS_ENOUGH {
+        let entry = committed_entry(log, last_collected.next());
+        let EntryHeader { index, time, kind, .. } = entry.header;
+        // A later time could end a delivery before its reply is written.
+        if calls.last().is_some_and(|last| last.time != time) {
+            break;
+        }
+
+        // A run is an entry that packs several calls. An entry with a single call is collected too,
+        // if that call would be allowed in a run.
+        let mut add = |command| calls.push(LoggedCall { index, time, command });
+        if kind == kind::RUN {
+            run::commands(entry.payload).for_each(add);
+        } else if let Ok(command) = Command::view(kinds.read(kind), entry.payload)
+            && run::admits(&command)
+        {
+            add(command);
+        } else {
+            break;
+        }
+        last_collected = index;
+    }
+    last_collected
+}
+
+/// Returns the entry at `index`, which must be committed and not applied yet.
+#[inline]
+fn committed_entry(log: &Log, index: Index) -> Entry<'_> {
+    log.entry(index).expect("a committed entry stays in memory until it is applied")
 }

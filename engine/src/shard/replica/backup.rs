@@ -57,7 +57,8 @@ struct BackupFiles {
     ends: Vec<(u64, u64)>,
     /// The number and file contents of the queue page that the client is reading.
     open: Option<(u64, Vec<u8>)>,
-    /// The caller that waits for a file to be loaded, and the offset that it asked for.
+    /// The caller that waits for a file to be loaded, and the offset that it asked for. Only a
+    /// backup that is `Ready` has one.
     asked: Option<(Caller, u64)>,
 }
 
@@ -98,7 +99,7 @@ impl Backup {
             }
             BackupState::Ready { snapshot, touched } => {
                 *touched = step.now;
-                ready(step, caller, snapshot, &self.files, cache_bytes_max);
+                reply_ready(step, caller, snapshot, &self.files, cache_bytes_max);
             }
         }
     }
@@ -251,41 +252,55 @@ impl Replica {
         self.advance_backup_pages(step);
     }
 
-    /// Continues a backup that is waiting for page files. Replies `BackupReady` once all of its
-    /// pages are on disk. Answers a pending request for a piece once the file that contains the
-    /// piece has been read.
+    /// Continues a backup that is waiting for page files: either for all of them to be written, or
+    /// for the one that the client has asked for to be read.
     pub(in crate::shard) fn advance_backup_pages(&mut self, step: &mut Step<'_>) {
+        let Some(backup) = &self.backup else { return };
+        match backup.state {
+            BackupState::AwaitingFiles { .. } => self.lay_out_backup_files(step),
+            BackupState::Ready { .. } => self.answer_from_backup_file(step),
+            BackupState::Asked { .. } | BackupState::Making { .. } => {}
+        }
+    }
+
+    /// Gives each page file its place in the backup, in order, as far as the files are on disk.
+    /// Replies `BackupReady` once all of them have a place.
+    fn lay_out_backup_files(&mut self, step: &mut Step<'_>) {
         let Some(Backup { state, files, .. }) = &mut self.backup else { return };
+        let BackupState::AwaitingFiles { caller, pages, .. } = state else { return };
 
-        if let BackupState::AwaitingFiles { caller, pages, .. } = state {
-            // Lay out the remaining files in order. Wait for a page whose file is not ready, and
-            // abort if this replica does not have the page at all.
-            for &page in &pages[files.ends.len()..] {
-                match self.pages.file_bytes(page) {
-                    Some(bytes) => files.ends.push((page, files.total() + u64::from(bytes))),
-                    None if self.pages.has(page) => return,
-                    None => return self.end_backup(step),
-                }
-            }
-
-            // A placeholder state allows the snapshot to be moved out.
-            let meanwhile = BackupState::Making { caller: *caller, from: Index::ZERO };
-            if let BackupState::AwaitingFiles { caller, snapshot, .. } =
-                core::mem::replace(state, meanwhile)
-            {
-                ready(step, caller, &snapshot, files, self.machine.cache_bytes_max);
-                *state = BackupState::Ready { snapshot, touched: step.now };
+        let remaining = &pages[files.ends.len()..];
+        for &page in remaining {
+            match self.pages.file_bytes(page) {
+                Some(bytes) => files.ends.push((page, files.total() + u64::from(bytes))),
+                // The page's file is not ready yet. A later call continues here.
+                None if self.pages.has(page) => return,
+                // This replica does not have the page at all.
+                None => return self.end_backup(step),
             }
         }
 
-        // Answer the pending request from the open file, or start reading the file that it needs.
+        // Change the state to `Ready`. The placeholder only allows the snapshot to be moved out.
+        let placeholder = BackupState::Making { caller: *caller, from: Index::ZERO };
+        let awaiting = core::mem::replace(state, placeholder);
+        if let BackupState::AwaitingFiles { caller, snapshot, .. } = awaiting {
+            reply_ready(step, caller, &snapshot, files, self.machine.cache_bytes_max);
+            *state = BackupState::Ready { snapshot, touched: step.now };
+        }
+    }
+
+    /// Answers the pending request for a piece of a page file, if there is one. If that file is not
+    /// in memory, starts to read it instead, and the request stays pending.
+    fn answer_from_backup_file(&mut self, step: &mut Step<'_>) {
+        let Some(Backup { files, .. }) = &mut self.backup else { return };
         let Some((caller, offset)) = files.asked else { return };
         let (page, bytes_left) = files.at(offset).expect("it lies before the snapshot");
         let Some((_, file)) = files.open.as_ref().filter(|(open, _)| *open == page) else {
             return self.pages.read(step, self.group, page, FileWork::Lend);
         };
 
-        // A file that is too short no longer matches the layout of the backup.
+        // The piece starts `bytes_left` before the end of the file. A file that is too short for
+        // that no longer matches the layout of the backup.
         let Some(from) = file.len().checked_sub(bytes_left) else { return self.end_backup(step) };
         assert!(bytes_left > 0, "a backup goes on with each piece");
         let length = bytes_left.min(SNAPSHOT_PIECE_BYTES_MAX);
@@ -350,7 +365,7 @@ impl Replica {
 }
 
 /// Tells the client that the backup's snapshot is ready to be read.
-fn ready(
+fn reply_ready(
     step: &mut Step<'_>,
     caller: Caller,
     snapshot: &OutgoingSnapshot,

@@ -238,7 +238,8 @@ impl Replica {
     /// Passes a peer's message to Raft.
     #[inline]
     pub(super) fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message<'_>) {
-        // While the state is being unloaded or reloaded, some messages are treated as lost.
+        // A replica may free (unload) its state to make room for the leader's snapshot. A piece of
+        // a snapshot can start that, and until it is over some messages are treated as lost.
         let may_defer = self.is_unloaded || matches!(message, Message::Snapshot(_));
         let is_deferred = may_defer && self.defers(step, &message);
         if is_deferred {

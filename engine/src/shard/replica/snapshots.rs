@@ -441,45 +441,53 @@ impl Replica {
         }
     }
 
-    /// Starts the snapshot from the applied state, and returns its index and term. Returns `None`
-    /// if the log no longer has the applied entry's term, or if the snapshot was for a split's
-    /// child that no longer needs it.
+    /// Starts the snapshot from the applied state. Returns its index and term, and whether its
+    /// first bytes already complete it. Returns `None` if the log no longer has the applied entry's
+    /// term, or if the snapshot was for a split's child that no longer needs it.
     fn begin_making(&mut self, making: &mut Making) -> Option<(Point, SliceProgress)> {
-        let mut point = (self.applied, self.raft.log().term_at(self.applied)?);
+        let applied = (self.applied, self.raft.log().term_at(self.applied)?);
 
-        // Followers may be waiting for a snapshot file too. Raft must then keep the later entries.
+        // A snapshot on disk also serves the followers that wait for one. Followers need the
+        // entries after the snapshot too, so Raft must keep those.
         let is_for_followers = making.goal == Goal::Followers
             || (making.goal == Goal::Disk && self.is_snapshot_awaited());
         if is_for_followers {
             self.raft.on_snapshot_begun(self.applied);
         }
 
-        match making.goal {
-            Goal::Followers => {}
-            Goal::Seed => point = self.begin_seed(point)?,
-            // These two need the files of all sealed pages.
+        let point = match making.goal {
+            Goal::Followers => applied,
+            Goal::Seed => self.begin_seed(applied)?,
             Goal::Disk | Goal::Backup => {
-                if let Some(bodies) = self.state.bodies() {
-                    self.pages.save_below(bodies.open_page());
-                    if making.goal == Goal::Backup {
-                        making.pages = bodies.pages_from(0).collect();
-                        self.pages.backup_below = bodies.open_page();
-                    }
-                }
+                self.request_page_files(making);
+                applied
             }
-        }
+        };
         making.point = Some(point);
 
         // A snapshot consists of the Raft configuration followed by the state. One that initializes
         // another replica also includes the recent cache changes, so that watches can continue.
         self.raft.log().configuration_at(self.applied).encode(&mut making.piece);
-        if let State::Data(machine) = &mut self.state
-            && (is_for_followers || making.goal == Goal::Seed)
-        {
-            machine.seed_begin(&mut making.piece);
-            return Some((point, SliceProgress::More));
+        let initializes_replica = is_for_followers || making.goal == Goal::Seed;
+        let progress = match &mut self.state {
+            State::Data(machine) if initializes_replica => {
+                machine.seed_begin(&mut making.piece);
+                SliceProgress::More
+            }
+            state => state.snapshot_begin(&mut making.piece),
+        };
+        Some((point, progress))
+    }
+
+    /// Has all sealed pages written to their files, because the snapshot refers to them. A backup
+    /// includes those files, so they are also listed, and kept unchanged until it ends.
+    fn request_page_files(&mut self, making: &mut Making) {
+        let Some(bodies) = self.state.bodies() else { return };
+        self.pages.save_below(bodies.open_page());
+        if making.goal == Goal::Backup {
+            making.pages = bodies.pages_from(0).collect();
+            self.pages.backup_below = bodies.open_page();
         }
-        Some((point, self.state.snapshot_begin(&mut making.piece)))
     }
 
     /// Notes that all pieces of a snapshot have been passed to the disk.
@@ -892,40 +900,57 @@ pub(crate) fn read(
     config: &machine::MachineConfig,
     source: &mut Source<'_>,
 ) -> Result<Option<(Configuration, State)>, Unreadable> {
-    let mut restoring = state.restore_begin(config);
-    let mut sum = Checksum::default();
-    let mut members = None;
-    let mut progress = Ok(Restored::NeedsInput);
+    let restoring = state.restore_begin(config);
+    let mut reader = Reader { restoring, sum: Checksum::default(), members: None };
 
+    // The callback cannot stop the source, so it skips the pieces that follow an error.
+    let mut outcome = Ok(());
     let found = source(&mut |piece| {
-        // The callback cannot stop the source, so it skips the pieces that follow an error.
-        if progress.is_err() {
-            return;
+        if outcome.is_ok() {
+            outcome = reader.decode(piece);
         }
-
-        let mut state_bytes = piece;
-        if members.is_none() {
-            // The Raft configuration is small, so it lies entirely within the first piece.
-            let Some((configuration, rest)) = Configuration::split(piece) else {
-                progress = Err(Unreadable);
-                return;
-            };
-            members = Some(configuration);
-            state_bytes = rest;
-        }
-
-        sum.add(state_bytes);
-        restoring.feed(state_bytes);
-        progress = restoring.slice(Slice::WHOLE);
     });
     if !found {
         return Ok(None);
     }
-    progress?;
 
-    let members = members.ok_or(Unreadable)?;
-    if members == Configuration::UNKNOWN || !sum.is_valid() {
-        return Err(Unreadable);
+    outcome?;
+    reader.finish().map(Some)
+}
+
+/// A snapshot that [`read`] is decoding piece by piece.
+struct Reader {
+    restoring: Restoring,
+    /// The checksum of the state's bytes so far. It does not cover the Raft configuration.
+    sum: Checksum,
+    /// The Raft configuration, once the first piece is decoded.
+    members: Option<Configuration>,
+}
+
+impl Reader {
+    /// Decodes the next piece.
+    fn decode(&mut self, piece: &[u8]) -> Result<(), Unreadable> {
+        let state_bytes = if self.members.is_some() {
+            piece
+        } else {
+            // The Raft configuration is small, so it lies entirely within the first piece.
+            let (configuration, rest) = Configuration::split(piece).ok_or(Unreadable)?;
+            self.members = Some(configuration);
+            rest
+        };
+
+        self.sum.add(state_bytes);
+        self.restoring.feed(state_bytes);
+        self.restoring.slice(Slice::WHOLE)?;
+        Ok(())
     }
-    Ok(Some((members, restoring.finish()?)))
+
+    /// Checks the snapshot after its last piece, and returns its Raft configuration and its state.
+    fn finish(self) -> Result<(Configuration, State), Unreadable> {
+        let members = self.members.ok_or(Unreadable)?;
+        if members == Configuration::UNKNOWN || !self.sum.is_valid() {
+            return Err(Unreadable);
+        }
+        Ok((members, self.restoring.finish()?))
+    }
 }

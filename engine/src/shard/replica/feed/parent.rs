@@ -161,7 +161,7 @@ impl Replica {
 
     /// True if the state covers exactly `range`: the previous split has narrowed it to that range,
     /// and the current split has not narrowed it further.
-    fn has_whole(&self, range: Range) -> bool {
+    fn covers_exactly(&self, range: Range) -> bool {
         self.state.machine().range() == Some(range)
     }
 
@@ -174,7 +174,7 @@ impl Replica {
     fn feeds_up_to(&self, range: Range) -> Option<Index> {
         match self.cut_of(range) {
             Some(cut) => Some(Index(cut.index)),
-            None => self.has_whole(range).then_some(self.applied),
+            None => self.covers_exactly(range).then_some(self.applied),
         }
     }
 
@@ -182,62 +182,90 @@ impl Replica {
     /// if the child has gone silent and the meta shard no longer calls for the split.
     pub(in crate::shard) fn advance_feed(&mut self, step: &mut Step<'_>) {
         let Some(&Feeder { range, ask, heard_at, .. }) = self.feeder.as_deref() else { return };
-        let timeout = if self.has_taken_half(range) { CHILD_SILENT_LATER } else { CHILD_SILENT };
 
-        if step.now >= heard_at + timeout {
-            // The child is silent, so release the seed and the log. If the split is still wanted,
-            // keep the feeder without a request, so that it offers the feed again.
-            self.set_seed(Seed::None);
-            match &mut self.feeder {
-                Some(feeder) if step.now < feeder.wanted_at + timeout => feeder.ask = None,
-                _ => self.feeder = None,
-            }
-            self.raft.pin_log(None);
-            assert!(!self.is_seed_due(), "no seed is made for a child that is gone");
+        // Once the parent has narrowed its range, it accepts writes again. The log that it retains
+        // for the child then grows, so it gives up on the child sooner.
+        let timeout = if self.has_taken_half(range) { CHILD_SILENT_LATER } else { CHILD_SILENT };
+        let is_child_silent = step.now >= heard_at + timeout;
+
+        if is_child_silent {
+            self.stop_feeding(step.now, timeout);
         } else {
-            if let Some((ask, last)) = ask.zip(self.feeds_up_to(range)) {
+            let last_to_send = self.feeds_up_to(range);
+            if let (Some(ask), Some(last)) = (ask, last_to_send) {
                 self.answer(step, &ask, last);
             }
-
-            // Keep the entries that the child still needs. It needs none after the cut.
-            let cut_index = self.cut_of(range).map_or(u64::MAX, |cut| cut.index);
-            let needed = self.feeder.as_ref().and_then(|it| it.needed_after());
-            self.raft.pin_log(needed.filter(|after| after.0 < cut_index));
+            self.pin_log_for_child(range);
         }
 
         self.report_to_leader(step);
     }
 
+    /// Releases the seed and the log that were kept for a silent child. If the meta shard has
+    /// called for the split within `timeout`, the feeder stays without a request, and offers the
+    /// feed again.
+    fn stop_feeding(&mut self, now: Time, timeout: Duration) {
+        self.set_seed(Seed::None);
+        match &mut self.feeder {
+            Some(feeder) if now < feeder.wanted_at + timeout => feeder.ask = None,
+            _ => self.feeder = None,
+        }
+        self.raft.pin_log(None);
+        assert!(!self.is_seed_due(), "no seed is made for a child that is gone");
+    }
+
+    /// Keeps the entries that the child still needs in memory. It needs none after the cut, which
+    /// is the `SPLIT` entry.
+    fn pin_log_for_child(&mut self, range: Range) {
+        let cut_index = self.cut_of(range).map_or(u64::MAX, |cut| cut.index);
+        let needed_after = self.feeder.as_ref().and_then(|it| it.needed_after());
+        self.raft.pin_log(needed_after.filter(|after| after.0 < cut_index));
+    }
+
     /// Decides whether the child can follow the log or needs a seed, and sends what it needs next.
     /// `last` is the last entry that the child may get.
     fn answer(&mut self, step: &mut Step<'_>, ask: &FeedAsk, last: Index) {
-        // The log continues a copy at `index` if the later entries are still in memory, or if the
-        // copy needs none. An empty copy always needs a seed.
-        let base = self.raft.first_index().prev();
-        let continues = |index: Index| index > Index::ZERO && index >= base.min(last);
-
-        let follows = ask.accepts != ACCEPTS_NOTHING && continues(Index(ask.last));
+        let child_last = Index(ask.last);
+        let follows = ask.accepts != ACCEPTS_NOTHING && self.log_continues_copy(child_last, last);
         let Some(feeder) = &mut self.feeder else { return };
-        feeder.follows_since = follows.then(|| feeder.follows_since.unwrap_or(step.now));
+        if follows {
+            feeder.follows_since.get_or_insert(step.now);
+        } else {
+            feeder.follows_since = None;
+        }
 
-        let is_seed_ready_or_coming = || match &feeder.seed {
-            // A child that starts over needs a new seed, because the pieces that it had received
-            // were freed.
-            Seed::Made(seed) => {
-                continues(seed.index()) && seed.piece_at(next_offset(seed, ask)).is_some()
-            }
-            Seed::Making(_) => self.snapshots.is_seeding(),
-            Seed::Due => true,
-            Seed::None | Seed::Waiting(_) => false,
-        };
         let needs_seed = !follows && ask.accepts == ACCEPTS_ALL;
         if !needs_seed {
             self.set_seed(Seed::None);
-        } else if !is_seed_ready_or_coming() {
+        } else if !self.is_seed_ready_or_coming(ask, last) {
             self.request_seed(step, ask);
         }
 
         self.send_answer(step, ask, last);
+    }
+
+    /// True if the log in memory suffices to bring a copy of the state from index `copied` up to
+    /// `last`. An empty copy always needs a seed.
+    fn log_continues_copy(&self, copied: Index, last: Index) -> bool {
+        let has_later_entries = copied >= self.raft.first_index().prev();
+        let needs_no_entries = copied >= last;
+        copied > Index::ZERO && (has_later_entries || needs_no_entries)
+    }
+
+    /// True if a seed that can answer `ask` exists, is being made, or is about to be started.
+    fn is_seed_ready_or_coming(&self, ask: &FeedAsk, last: Index) -> bool {
+        let Some(feeder) = &self.feeder else { return false };
+        match &feeder.seed {
+            // A child that starts over needs a new seed, because the pieces that it had received
+            // were freed.
+            Seed::Made(seed) => {
+                self.log_continues_copy(seed.index(), last)
+                    && seed.piece_at(next_offset(seed, ask)).is_some()
+            }
+            Seed::Making(_) => self.snapshots.is_seeding(),
+            Seed::Due => true,
+            Seed::None | Seed::Waiting(_) => false,
+        }
     }
 
     /// Sends the child its next entries, up to `last`, or the next piece of the seed.
@@ -315,13 +343,15 @@ impl Replica {
     /// Neither is sent once the `SPLIT` entry is applied.
     fn report_to_leader(&mut self, step: &mut Step<'_>) {
         let Some(feeder) = &self.feeder else { return };
-        let is_before_cut = self.has_whole(feeder.range) && self.cut_of(feeder.range).is_none();
+        let range = feeder.range;
+        let is_before_cut = self.covers_exactly(range) && self.cut_of(range).is_none();
+        let is_offer_needed = is_before_cut && feeder.ask.is_none();
         let report = match &feeder.ask {
             Some(ask) if is_before_cut => Some(self.report_of(feeder, ask, step)),
             _ => None,
         };
 
-        // Send a changed report at once, and repeat an unchanged one periodically.
+        // Send a changed report at once. Repeat an unchanged one, or an offer, periodically.
         let Some(feeder) = &mut self.feeder else { return };
         if feeder.report == report && step.now < feeder.report_at {
             return;
@@ -329,19 +359,22 @@ impl Replica {
         feeder.report = report;
         feeder.report_at = step.now + REPORT_EVERY;
 
-        // A leader sends itself nothing, because its split driver reads `feeder.report`.
-        match (report, self.raft.leader()) {
-            (Some(report), Some(leader)) if leader != self.node => {
-                let header = Header { shard: self.group.0, ..Header::new(SplitReady::KIND, 0) };
-                wire::frame(step.effects.peers.to(leader.0), &header, |b| report.encode(b));
-            }
-            (None, _) if is_before_cut => {
-                let offer = FeedOffer { parent: self.group.0 };
-                step.shared
-                    .envelopes
-                    .put_local(feeder.child(), FeedOffer::KIND, |b| offer.encode(b));
-            }
-            _ => {}
+        if let Some(report) = report {
+            self.send_report(step, report);
+        } else if is_offer_needed {
+            let offer = FeedOffer { parent: self.group.0 };
+            step.shared.envelopes.put_local(feeder.child(), FeedOffer::KIND, |b| offer.encode(b));
+        }
+    }
+
+    /// Sends a readiness report to the leader, if one is known. A leader sends itself nothing,
+    /// because its split driver reads [`Feeder::report`].
+    fn send_report(&self, step: &mut Step<'_>, report: SplitReady) {
+        if let Some(leader) = self.raft.leader()
+            && leader != self.node
+        {
+            let header = Header { shard: self.group.0, ..Header::new(SplitReady::KIND, 0) };
+            wire::frame(step.effects.peers.to(leader.0), &header, |b| report.encode(b));
         }
     }
 
@@ -395,7 +428,7 @@ impl Replica {
     pub(in crate::shard) fn is_seed_due(&self) -> bool {
         self.feeder
             .as_ref()
-            .is_some_and(|it| matches!(it.seed, Seed::Due) && self.has_whole(it.range))
+            .is_some_and(|it| matches!(it.seed, Seed::Due) && self.covers_exactly(it.range))
     }
 
     /// Notes that a snapshot for the child is being made from the state at `applied`. Returns the
@@ -434,7 +467,7 @@ impl Replica {
     /// 2. The node restarts, and returns to a state from before the `SPLIT` entry.
     /// 3. That state covers the whole range, but the rewritten file lacks the child's bodies.
     pub(in crate::shard) fn feed_page(&self, step: &mut Step<'_>, give: PageGive<'_>) {
-        let Some(feeder) = self.feeder.as_ref().filter(|it| self.has_whole(it.range)) else {
+        let Some(feeder) = self.feeder.as_ref().filter(|it| self.covers_exactly(it.range)) else {
             return;
         };
 

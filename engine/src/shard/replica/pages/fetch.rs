@@ -279,9 +279,10 @@ impl Replica {
             let Ok(bodies) = BodyPage::from_file_of((group, page), file) else { return };
 
             pages.fetches.on_arrival(page, step.now);
-            pages.hold(page, bodies, Time::ZERO);
+
+            // Keep the page in memory, and have it written soon. Any file that it has is damaged.
+            pages.hold(page, bodies, super::NEVER_NEEDED);
             pages.save_below(page + 1);
-            // Write the page even if it already has a file, because that file is damaged.
             pages.note_unsaved(page);
         }
 

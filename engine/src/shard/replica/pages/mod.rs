@@ -69,6 +69,8 @@ const PAGES_AHEAD: usize = 2;
 const SAVES_TURN_MAX: usize = 2;
 /// The maximum number of pages checked for deletion per loop iteration.
 const REVIEWS_TURN_MAX: usize = 256;
+/// The time of last use of a page in memory that no reply has needed yet.
+const NEVER_NEEDED: Time = Time::ZERO;
 
 /// A replica's sealed pages.
 #[derive(Default)]
@@ -115,7 +117,7 @@ pub(in crate::shard) struct PageStore {
 /// A page in memory.
 struct Resident {
     bodies: BodyPage,
-    /// The time of the page's last use, or [`Time::ZERO`] if it has not been used.
+    /// The time of the page's last use, or [`NEVER_NEEDED`] if it has not been used.
     needed_at: Time,
 }
 
@@ -144,7 +146,7 @@ impl PageStore {
             match event {
                 PageEvent::Sealed(page, bodies) => {
                     self.recycle(bodies.memory());
-                    self.hold(page, bodies, Time::ZERO);
+                    self.hold(page, bodies, NEVER_NEEDED);
                     // Mark the page as unsaved even if it has a file from before a restart. That
                     // file has not been verified, so replace it with this copy, which was rebuilt
                     // from the WAL.
@@ -163,7 +165,7 @@ impl PageStore {
             return;
         }
 
-        let unused = self.resident.iter().filter(|(_, it)| it.needed_at == Time::ZERO);
+        let unused = self.resident.iter().filter(|(_, it)| it.needed_at == NEVER_NEEDED);
         if let Some(page) = unused.map(|(page, _)| *page).rfind(|it| !self.unsaved.contains(it)) {
             self.evict(page);
         }
@@ -189,6 +191,8 @@ impl PageStore {
         self.resident.contains_key(&page) || self.files.contains_key(&page)
     }
 
+    /// Keeps a page in memory, in place of any earlier copy. `needed_at` is the time of its last
+    /// use, which decides when it is evicted.
     fn hold(&mut self, page: u64, bodies: BodyPage, needed_at: Time) {
         // If the page was being fetched from a peer, write it even if its file exists: the file may
         // be damaged.
@@ -330,6 +334,15 @@ impl PageStore {
         };
     }
 
+    /// Makes the next corruption check due at once if the data directory may have been deleted
+    /// under the running node. Such a deletion takes time, so a file that was intact when it was
+    /// last checked may be gone by now. The check must not wait for [`SCRUB_REST`] to find that.
+    fn hasten_scrub_if_deleted(&mut self, now: Time) {
+        if self.may_be_deleted {
+            self.scrub = self.scrub.map(|(_, below)| (now, below));
+        }
+    }
+
     fn write(&mut self, step: &mut Step<'_>, group: GroupId, page: u64, file: Vec<u8>) {
         let before = self.busy.insert(page, FileWork::Save(file.len() as u32));
         assert!(before.is_none(), "one thing at a time is done with a file");
@@ -374,6 +387,29 @@ impl PageStore {
     fn is_sparse(&self, page: u64, bodies: &Bodies) -> bool {
         let used = bodies.usage(page).map(|usage| usage.bytes() + usage.bytes() / 8 + 32);
         used.zip(self.files.get(&page)).is_some_and(|(used, file)| 2 * used <= *file)
+    }
+
+    /// Starts the rewrites that are due, while fewer than half of the allowed file operations are
+    /// in progress. A backup needs the pages below `kept_below`, so those are reviewed again later.
+    #[inline]
+    fn start_due_rewrites(
+        &mut self,
+        step: &mut Step<'_>,
+        group: GroupId,
+        bodies: &Bodies,
+        kept_below: u64,
+    ) {
+        while self.busy.len() < PAGES_AT_ONCE_MAX / 2
+            && let Some(&(due_at, page)) = self.sparse.front()
+            && due_at <= step.now
+        {
+            self.sparse.pop_front();
+            if page < kept_below {
+                self.shrunk.insert(page);
+            } else if self.is_sparse(page, bodies) {
+                self.read(step, group, page, FileWork::Rewrite);
+            }
+        }
     }
 
     /// Evicts pages from memory, least recently used first, until memory use fits `budget`. Only
@@ -470,43 +506,30 @@ impl Replica {
         bodies.to_file((self.group, page), self.state.level(), usage)
     }
 
-    /// Deletes unused pages, and rewrites page files that are mostly unused. Each call handles a
-    /// limited number.
+    /// Checks a limited number of the pages that may have shrunk. Deletes those that are unused,
+    /// and schedules a rewrite of the files that are mostly unused. Then starts the due rewrites.
     fn review_pages(&mut self, step: &mut Step<'_>) {
+        // A backup needs the pages below this number unchanged, so they stay queued.
         let kept_below = self.kept_below();
         let bodies = self.state.machine().bodies();
-        let group = self.group;
-
-        // The leader's snapshot is committed, so delete the pages that it does not use, to make
-        // room for its own.
-        let arriving = self.snapshots.arriving().and_then(State::bodies);
         let pages = &mut self.pages;
 
+        // A snapshot that is arriving from the leader is committed. So a page whose messages are
+        // all gone in that snapshot can be deleted already, which makes room for its own pages.
+        let arriving = self.snapshots.arriving().and_then(State::bodies);
         for _ in 0..REVIEWS_TURN_MAX {
             let Some(&page) = pages.shrunk.range(kept_below..).next() else { break };
             pages.shrunk.remove(&page);
             if pages.busy.contains_key(&page) {
                 // Skip the page for now. It is queued again when its file operation completes.
             } else if bodies.is_spent(page) || arriving.is_some_and(|it| it.is_spent(page)) {
-                pages.delete(step, group, page);
+                pages.delete(step, self.group, page);
             } else if pages.is_sparse(page, bodies) {
                 pages.sparse.push_back((step.now + REWRITE_AFTER, page));
             }
         }
 
-        // Start the rewrites that are due, while fewer than half of the allowed file operations are
-        // in progress. A page that a backup needs is reviewed again later.
-        while pages.busy.len() < PAGES_AT_ONCE_MAX / 2
-            && let Some(&(due_at, page)) = pages.sparse.front()
-            && due_at <= step.now
-        {
-            pages.sparse.pop_front();
-            if page < kept_below {
-                pages.shrunk.insert(page);
-            } else if pages.is_sparse(page, bodies) {
-                pages.read(step, group, page, FileWork::Rewrite);
-            }
-        }
+        pages.start_due_rewrites(step, self.group, bodies, kept_below);
     }
 
     /// Loads a page that a reply needs, or marks it as recently used.
@@ -557,6 +580,9 @@ impl Replica {
 
     /// Handles the completed read of a page's file. `file` is `None` if the read failed for a
     /// reason that does not imply damage.
+    ///
+    /// A file that cannot be used is replaced, whatever the reason. Only proven damage also counts
+    /// towards giving up the page's messages as lost.
     pub fn on_page_loaded(&mut self, step: &mut Step<'_>, page: u64, file: Option<&[u8]>) {
         let group = self.group;
         let work = self.pages.busy.remove(&page);
@@ -565,14 +591,16 @@ impl Replica {
         // `review_pages` skips a page whose file is busy, so queue the page again.
         self.pages.shrunk.insert(page);
 
-        // Neither a failed read nor an unknown version counts towards the page being unreadable.
-        let Some(file) = file else { return self.on_page_damaged(step, page) };
+        let Some(file) = file else { return self.replace_unusable_file(step, page) };
         let bodies = match BodyPage::from_file_of((group, page), file) {
             Ok(bodies) => bodies,
-            Err(Corrupt::Version { .. }) => return self.on_page_damaged(step, page),
-            Err(_) => {
-                self.pages.note_bad_read(page);
-                return self.on_page_damaged(step, page);
+            Err(error) => {
+                // A file in an unknown format version may be intact.
+                let is_damaged = !matches!(error, Corrupt::Version { .. });
+                if is_damaged {
+                    self.pages.note_bad_read(page);
+                }
+                return self.replace_unusable_file(step, page);
             }
         };
 
@@ -583,40 +611,38 @@ impl Replica {
         self.back_up_file(page, file);
         self.pages.fetches.end(page);
 
-        // A rewrite is dropped if a backup that began meanwhile needs all of the file's bodies.
-        if work == Some(FileWork::Load) {
-            self.pages.hold(page, bodies, step.now);
-        } else if work == Some(FileWork::Rewrite) && page >= self.kept_below() {
-            let file = self.file_of(page, &bodies);
-            self.pages.write(step, group, page, file);
+        match work {
+            Some(FileWork::Load) => self.pages.hold(page, bodies, step.now),
+            // A backup that began during the read may need all of the file's bodies.
+            Some(FileWork::Rewrite) if page >= self.kept_below() => {
+                let file = self.file_of(page, &bodies);
+                self.pages.write(step, group, page, file);
+            }
+            _ => {}
         }
     }
 
-    /// Handles a page file that could not be read. The file is rewritten if the page is in memory;
-    /// otherwise the page is fetched from another replica. Until then the file is kept, because a
-    /// later read may succeed.
-    fn on_page_damaged(&mut self, step: &mut Step<'_>, page: u64) {
+    /// Starts to replace a page file that could not be read or decoded. The file is rewritten if
+    /// the page is in memory; otherwise the page is fetched from another replica. Until then the
+    /// file is kept, because a later read may succeed.
+    fn replace_unusable_file(&mut self, step: &mut Step<'_>, page: u64) {
         // The replicas that wait for this file get no answer, and will ask another. A backup may
         // need the file too, so it is aborted.
         self.pages.borrowers.retain(|(lent, _)| *lent != page);
         self.end_backup(step);
 
-        let is_resident = self.pages.resident.contains_key(&page);
-        if is_resident {
+        if self.pages.resident.contains_key(&page) {
             self.pages.note_unsaved(page);
             self.pages.save_below(page + 1);
+        } else {
+            let is_new_fetch = self.pages.fetches.begin(page);
+            if !is_new_fetch {
+                // The page is known to be missing, so it is not reported again.
+                return;
+            }
+            self.pages.hasten_scrub_if_deleted(step.now);
         }
-
-        let is_newly_lacking = !is_resident && self.pages.fetches.begin(page);
-        if is_resident || is_newly_lacking {
-            step.effects.notes.push(Note::PageDamaged { group: self.group, page });
-        }
-
-        // Deleting a directory takes time, so the last pass may have read files that are gone by
-        // now.
-        if is_newly_lacking && self.pages.may_be_deleted {
-            self.pages.scrub = self.pages.scrub.map(|(_, below)| (step.now, below));
-        }
+        step.effects.notes.push(Note::PageDamaged { group: self.group, page });
     }
 }
 

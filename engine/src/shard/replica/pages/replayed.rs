@@ -1,6 +1,6 @@
 //! Keeps the pages that a restart rebuilds from the WAL within their memory budget.
 
-use super::PageStore;
+use super::{NEVER_NEEDED, PageStore};
 use crate::ids::GroupId;
 use crate::level::Level;
 use crate::machine::{BodyPage, PageEvent};
@@ -48,33 +48,37 @@ impl ReplayedPages {
             match event {
                 PageEvent::Sealed(page, bodies) => {
                     let is_over_budget = store.resident_bytes + bodies.memory() > budget;
-                    let spilled_bytes = match &mut files {
-                        Some(files) if is_over_budget => {
-                            spill(*files, (group, page), level, &bodies)
-                        }
-                        _ => None,
-                    };
-                    match spilled_bytes {
+                    let spill_to = files.as_deref_mut().filter(|_| is_over_budget);
+                    let file_bytes =
+                        spill_to.and_then(|files| spill(files, (group, page), level, &bodies));
+                    match file_bytes {
                         Some(bytes) => _ = store.files.insert(page, bytes),
-                        None => store.hold(page, bodies, Time::ZERO),
+                        None => store.hold(page, bodies, NEVER_NEEDED),
                     }
                 }
-                // The page is no longer in use. A file that cannot be removed stays listed, so that
-                // the running engine deletes it.
+                // None of the page's bodies is in use any more.
                 PageEvent::Shrunk(page) if machine.bodies().is_spent(page) => {
                     store.evict(page);
-                    if store.files.contains_key(&page)
-                        && let Some(files) = &mut files
-                    {
-                        let is_removed = files.remove(group, page);
-                        if is_removed {
-                            store.files.remove(&page);
-                        }
+                    if let Some(files) = files.as_deref_mut() {
+                        remove_file(store, files, group, page);
                     }
                 }
                 PageEvent::Shrunk(_) => {}
             }
         }
+    }
+}
+
+/// Removes a page's file, if `store` lists one. A file that cannot be removed stays listed, so that
+/// the running engine deletes it.
+fn remove_file(store: &mut PageStore, files: &mut dyn PageFiles, group: GroupId, page: u64) {
+    if !store.files.contains_key(&page) {
+        return;
+    }
+
+    let is_removed = files.remove(group, page);
+    if is_removed {
+        store.files.remove(&page);
     }
 }
 
