@@ -46,7 +46,7 @@ use crate::status::EngineStatus;
 use crate::time::{Duration, Time};
 use crate::timing::Observed;
 use crate::wal::high_water_mark::{Copies, HighWaterMark};
-use crate::wal::{Beside, Closing, Torn};
+use crate::wal::{Beside, Closing, Torn, Wal};
 use access::Greeting;
 use alloc::vec::Vec;
 use groups::KnownGroup;
@@ -256,6 +256,16 @@ pub struct Engine {
     last_worked: usize,
 }
 
+/// Creates the state that all shards of an engine share, with the shard layout at bootstrap.
+fn shared_state(config: &EngineConfig, wal: Wal) -> Shared {
+    let mut shared = Shared::new(config.engine, config.kinds, config.reads, wal);
+    shared.bootstrap_shards = config.shards;
+    shared.layout = Layout::even(config.shards);
+    shared.check_every = config.check_every;
+    shared.conns.timings = Timings::new(config.observed, config.seed, config.secret);
+    shared
+}
+
 /// Returns the target placement of all groups, as stored in `nodes`. If none is stored, computes
 /// one from the member list.
 fn placements(config: &EngineConfig, nodes: &Meta) -> Vec<Replicas> {
@@ -304,6 +314,7 @@ impl Engine {
             return Err(OpenError::NewerLevel { level, known });
         }
 
+        // Load the WAL and this engine's replicas from the disk.
         let initial_placement = initial_placement(&config);
         let placement = placements(&config, &nodes);
         let places = Placements { initial: &initial_placement, wanted: &placement };
@@ -311,12 +322,7 @@ impl Engine {
         let opened = open::open(&config, &places, now, disk, salvage)?;
 
         let notifications = Notifications::new(config.seed);
-        let shared = Shared::new(config.engine, config.kinds, config.reads, opened.wal);
-        let bootstrap_shards = config.shards;
-        let layout = Layout::even(config.shards);
-        let mut shared = Shared { bootstrap_shards, layout, ..shared };
-        shared.check_every = config.check_every;
-        shared.conns.timings = Timings::new(config.observed, config.seed, config.secret);
+        let shared = shared_state(&config, opened.wal);
 
         let mut engine = Engine {
             scrub: Scrub::new(now + config.check_every),
@@ -344,6 +350,8 @@ impl Engine {
             last_worked: 0,
         };
 
+        // Finish the setup, and run a first turn, which produces the first effects and sets the
+        // timers.
         engine.learn_groups(effects);
         engine.divide_queue_budget();
         engine.remove_stray_pages(page_files, effects);
@@ -482,44 +490,77 @@ impl Engine {
             self.plan_budgets(now, effects);
         }
 
+        self.end_shard_turns(now, effects);
+        self.follow_applied_entries();
+
+        // The shards have appended this iteration's proposals to the WAL, which now counts them.
+        self.shared.proposed = 0;
+
+        // Reset the budget for large replies to clients, and hand over the request timings.
+        self.shared.conns.end_turn();
+        self.shared.conns.timings.drain_into(&mut effects.timings);
+
+        // Route the messages between shards, and send the heartbeats of suspended shards.
+        self.send_envelopes(now, effects);
+        self.shards.send_quiet_heartbeats(now, &mut effects.peers);
+
+        // Adopt the local meta replica's state if it is newer, and hand over the audit events.
+        self.learn_nodes(effects);
+        self.shared.conns.trail.drain_into(&mut effects.audit);
+
+        self.run_background_work(now, effects);
+
+        self.wake_at = self.next_timer();
+        self.late_at = self.wake_at.max(now) + PAUSE_MIN;
+
+        // The WAL comes last, so that one write has all records of this iteration. This step may
+        // move `wake_at` to an earlier time.
+        self.end_wal_turn(now, effects);
+    }
+
+    /// Ends the iteration of each shard that is due.
+    #[inline(always)]
+    fn end_shard_turns(&mut self, now: Time, effects: &mut Effects) {
         // Only one learner catches up at a time, so no shard may add another meanwhile.
         self.shared.may_add = !self.shards.has_catch_up();
+
         for at in 0..self.shards.len() {
             if self.shards.is_due(at, now) {
                 self.end_shard_turn(now, at, effects);
             }
         }
+    }
 
-        // The entries that the shards have applied may have brought the access policy up to date,
-        // or completed a split. The last shard's group id equals the number of shards.
+    /// Updates the engine's own state after the shards have applied this iteration's entries.
+    #[inline(always)]
+    fn follow_applied_entries(&mut self) {
+        // An entry may have brought the access policy up to date, which ends the wait for it.
         if self.shared.conns.access.policy_wait > 0 {
             self.review_policy_wait();
         }
+
+        // An entry may have completed a split, whose new group `known` must then include. Group 0
+        // is the meta shard, so the last shard's group id equals the number of shards.
         let last_group = GroupId(self.shared.layout.count());
         if last_group.0 as usize >= self.known.len() {
             self.add_groups_up_to(last_group);
         }
+    }
 
-        // The shards have appended this iteration's proposals to the WAL, which now counts them.
-        self.shared.proposed = 0;
-        self.shared.conns.end_turn();
-        self.shared.conns.timings.drain_into(&mut effects.timings);
-
-        self.send_envelopes(now, effects);
-        self.shards.send_quiet_heartbeats(now, &mut effects.peers);
-        self.learn_nodes(effects);
-
-        self.shared.conns.trail.drain_into(&mut effects.audit);
+    /// Does whichever of these is due: the periodic messages to the peers, the WAL records of
+    /// deleted replicas, the notifications of topology changes, and the failure detector's pulse.
+    #[inline(always)]
+    fn run_background_work(&mut self, now: Time, effects: &mut Effects) {
         self.broadcast(now, effects);
         self.log_removals(now, effects);
         self.notify_subscribers(now, effects);
         self.shared.peers.pulse(now, effects);
+    }
 
-        self.wake_at = self.next_timer();
-        self.late_at = self.wake_at.max(now) + PAUSE_MIN;
-
-        // The WAL comes last, so that one write has all records of this iteration. These steps may
-        // move `wake_at` to an earlier time.
+    /// Reclaims WAL space, writes this iteration's records, and requests the segments that the WAL
+    /// needs next.
+    #[inline(always)]
+    fn end_wal_turn(&mut self, now: Time, effects: &mut Effects) {
         self.reclaim(now, effects);
         self.write_batch(now, effects);
         self.mark_idle_wal(now, effects);

@@ -76,7 +76,7 @@ impl Pages {
     }
 
     /// Returns the only shard to list, or `None` if all are listed.
-    fn only(&self, layout: Layout) -> Option<u32> {
+    fn only_shard(&self, layout: Layout) -> Option<u32> {
         let hash = self.anchor.or_else(|| hash_of_prefix(&self.prefix));
         self.shard.or(hash.map(|hash| layout.shard_of_hash(hash)))
     }
@@ -88,7 +88,8 @@ impl Pages {
     }
 
     pub fn cursor(&self) -> Cursor {
-        let start = || Cursor { shard: self.only(self.handle.layout()).unwrap_or(0), place: 0 };
+        let start =
+            || Cursor { shard: self.only_shard(self.handle.layout()).unwrap_or(0), place: 0 };
         self.at.unwrap_or_else(start)
     }
 
@@ -103,7 +104,7 @@ impl Pages {
     /// True if this is a resumed listing of all shards. Its pages must be requested with
     /// [`ask_resumed`], which detects splits that this client has missed.
     pub fn needs_layout_check(&self) -> bool {
-        self.is_resumed && self.only(self.handle.layout()).is_none()
+        self.is_resumed && self.only_shard(self.handle.layout()).is_none()
     }
 
     /// Records a listed item. Returns true if this listing has not returned the item before.
@@ -120,33 +121,48 @@ impl Pages {
     pub fn advance(&mut self, shard: u32, cursor: u64) -> bool {
         let layout = self.handle.layout();
         let range = layout.range(shard);
-        let only = self.only(layout);
+        let only_shard = self.only_shard(layout);
 
         // Stay in this shard while it has more pages, unless a split has moved the wanted names.
-        if cursor > 0 && only.is_none_or(|only| only == shard) {
+        let have_names_moved = only_shard.is_some_and(|it| it != shard);
+        if cursor > 0 && !have_names_moved {
             self.at = Some(Cursor { shard, place: cursor });
             return true;
         }
 
-        // This shard is finished. If it split while it was listed, some of its items may appear
-        // again in a child. That is also assumed of a shard that `begun_in` does not have.
+        self.finish_shard(shard, range);
+        self.begun_in = layout;
+
+        let next_shard = match only_shard {
+            Some(moved_to) if have_names_moved => Some(moved_to),
+            Some(_) => None,
+            None => self.first_unlisted_after(shard, layout),
+        };
+
+        // If no shard is left, the position is just past the finished one.
+        self.at = Some(Cursor { shard: next_shard.unwrap_or(shard + 1), place: 0 });
+        next_shard.is_some()
+    }
+
+    /// Records that the listing leaves `shard`, whose names are now those in `range`.
+    fn finish_shard(&mut self, shard: u32, range: Range) {
+        // If the shard split while it was listed, some of its items may appear again in a child, so
+        // keep their hashes. A shard that is newer than the layout `begun_in` has no earlier range
+        // to compare with, and is assumed to have split.
         let may_have_split = shard >= self.begun_in.count() || self.begun_in.range(shard) != range;
         if may_have_split {
             self.inherited.extend(&self.seen);
         }
+
         self.seen.clear();
         self.covered.push(range);
-        self.begun_in = layout;
+    }
 
-        // Choose the next shard. Skip those that split off from a range after it was listed.
-        let is_unlisted = |later: &u32| !self.covered.iter().any(|done| done.leads_to(*later));
-        let next = match only {
-            Some(only) if only == shard => None,
-            Some(moved_to) => Some(moved_to),
-            None => (shard + 1..layout.count()).find(is_unlisted),
-        };
-        self.at = Some(Cursor { shard: next.unwrap_or(shard + 1), place: 0 });
-        next.is_some()
+    /// Returns the first shard after `shard` that has yet to be listed. It skips the shards that
+    /// split off from a range after that range was listed.
+    fn first_unlisted_after(&self, shard: u32, layout: Layout) -> Option<u32> {
+        let is_listed = |later: u32| self.covered.iter().any(|range| range.leads_to(later));
+        (shard + 1..layout.count()).find(|later| !is_listed(*later))
     }
 }
 

@@ -49,49 +49,66 @@ impl Pipeline {
         finish: impl Fn(Outcome) -> Result<T, Error> + Copy + Send + 'static,
     ) -> Vec<Result<T, Error>> {
         let mut results = Vec::with_capacity(ops.len());
-        let mut open = VecDeque::<InFlight<T>>::new();
+        let mut in_flight = VecDeque::<InFlight<T>>::new();
+        let mut bytes_in_flight = 0;
         // The name hashes of the writes in flight.
-        let mut written = HashSet::<u64>::default();
-        let mut open_bytes = 0;
+        let mut busy_names = HashSet::<u64>::default();
 
         for op in ops {
-            let name_hash = written.hasher().hash_one(op.name());
+            let name_hash = busy_names.hasher().hash_one(op.name());
+            // The protocol's "calls" are the requests that a shard applies exactly once.
             let is_write = op.facts().is_call;
 
             // Collect the oldest results until there is room, and no earlier write to this name is
             // in flight.
-            while open.len() >= window
-                || open_bytes >= BYTES_IN_FLIGHT
-                || (is_write && written.contains(&name_hash))
+            while in_flight.len() >= window
+                || bytes_in_flight >= BYTES_IN_FLIGHT
+                || (is_write && busy_names.contains(&name_hash))
             {
-                let oldest = open.pop_front().expect("only an open call delays another");
-                open_bytes -= oldest.bytes;
-                written.remove(&oldest.name_hash);
+                let oldest = in_flight.pop_front().expect("only an open call delays another");
+                bytes_in_flight -= oldest.bytes;
+                busy_names.remove(&oldest.name_hash);
                 results.push(self.result_of(oldest).await);
             }
+
             if is_write {
-                written.insert(name_hash);
+                busy_names.insert(name_hash);
             }
-
-            let shard = self.layout.shard(op.name());
-            let bytes = op.bytes();
-
-            // Send nothing to a shard that has timed out. An invalid name still gets its own error
-            // from `Handle::call`.
-            let call = match self.unavailable.get(&shard) {
-                Some(cause) if op.has_valid_name() => {
-                    Pending::failed(not_sent(op.to_string(), self.begun, cause))
-                }
-                _ => self.handle.call(op, Duration::ZERO, None, move |_, it| finish(it)),
-            };
-            open_bytes += bytes;
-            open.push_back(InFlight { call, shard, bytes, name_hash });
+            let started = self.start(op, name_hash, finish);
+            bytes_in_flight += started.bytes;
+            in_flight.push_back(started);
         }
 
-        for call in open {
+        for call in in_flight {
             results.push(self.result_of(call).await);
         }
         results
+    }
+
+    /// Starts the call for `op`. If its shard has timed out before, the call fails without being
+    /// sent.
+    #[inline]
+    fn start<T>(
+        &self,
+        op: Op,
+        name_hash: u64,
+        finish: impl Fn(Outcome) -> Result<T, Error> + Send + 'static,
+    ) -> InFlight<T> {
+        let shard = self.layout.shard(op.name());
+        let bytes = op.bytes();
+
+        let call = match self.unavailable.get(&shard) {
+            // An invalid name still gets its own error from `Handle::call`.
+            Some(cause) if op.has_valid_name() => {
+                Pending::failed(not_sent(op.to_string(), self.begun, cause))
+            }
+            _ => {
+                let extra_wait = Duration::ZERO;
+                let bound_session = None;
+                self.handle.call(op, extra_wait, bound_session, move |_, it| finish(it))
+            }
+        };
+        InFlight { call, shard, bytes, name_hash }
     }
 
     async fn result_of<T>(&mut self, sent: InFlight<T>) -> Result<T, Error> {

@@ -51,24 +51,40 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let &Greeting { hello, version, credential, session } = greeting;
+
+        // A credential is rejected while the engine waits for the current access policy, so check
+        // first whether that wait is over.
         self.review_policy_wait();
 
+        // Until the engine's first wall clock reading, the time counts as the Unix epoch.
         let unix_ms = self.shared.unix_ms(now).unwrap_or(0);
         let session_owner = self.shards.iter().find_map(|shard| match shard.state() {
             State::Data(machine) => machine.principal_of(session),
             _ => None,
         });
-
-        let conns = &mut self.shared.conns;
-        let policy = self.nodes.policy();
-        conns.open(hello.conn, version);
         let applicant = Applicant { credential, session, session_owner };
-        let Err(rejection) = conns.log_in(hello.conn, applicant, policy, unix_ms) else {
-            return self.welcome(hello, version, effects);
-        };
+
+        self.shared.conns.open(hello.conn, version);
+        let login = self.shared.conns.log_in(hello.conn, applicant, self.nodes.policy(), unix_ms);
+        match login {
+            Ok(()) => self.welcome(hello, version, effects),
+            Err(rejection) => self.refuse_hello(greeting, rejection, effects),
+        }
+    }
+
+    /// Answers a hello with the error for `rejection`, and closes the connection.
+    fn refuse_hello(
+        &mut self,
+        greeting: &Greeting<'_>,
+        rejection: Rejection,
+        effects: &mut Effects,
+    ) {
+        let &Greeting { hello, credential, .. } = greeting;
+        let policy = self.nodes.policy();
 
         // The hello takes flow-control credit like any request, because its reply gives it back.
-        conns.admit(hello, None);
+        self.shared.conns.admit(hello, None);
+
         let mut responder = self.shared.responder(effects);
         match (rejection, credential) {
             (Rejection::AwaitsPolicy, _) => responder.explain(hello, Code::NotReady, AWAITS_POLICY),

@@ -370,27 +370,45 @@ impl Inner {
 
     /// Takes the work that is to be done once the mutex is released.
     pub fn take_todo(&mut self, now: Moment) -> Todo {
-        // Submit each deferred release whose preceding call has finished.
-        while let Some(at) = self.deferred.iter().position(|(call, _)| !self.core.is_open(*call)) {
-            let (_, release) = self.deferred.swap_remove(at);
-            self.submit(now, release);
-        }
+        self.submit_deferred_releases(now);
 
+        // Handling the core's events may start calls, so collect the output to send afterwards.
         self.drain(now);
         self.todo.write = self.connections.collect(&mut self.core);
         self.todo.starts_resolver = self.connections.take_wants_resolver();
 
-        // Wake the I/O thread if it has work before its sleep ends.
-        if let Some(until) = self.io_sleeps_until {
-            let has_work = self.connections.unsent() > 0 || self.core.phase() == Phase::Gone;
-            if has_work || self.wake_at() < until {
-                self.io_sleeps_until = None;
-                self.todo.wakes_io_thread = true;
-            }
-        }
+        // Decide on the wake-up first, because batching needs an I/O thread that is awake.
+        self.wake_io_thread_if_needed();
+        self.start_batching_if_busy();
 
-        // Open the submission queue if more calls are likely to follow: output is waiting for a
-        // write, or a batch of replies has arrived. The I/O thread must be awake to empty it.
+        std::mem::take(&mut self.todo)
+    }
+
+    /// Submits each deferred release whose preceding call has finished.
+    #[inline]
+    fn submit_deferred_releases(&mut self, now: Moment) {
+        while let Some(at) = self.deferred.iter().position(|(call, _)| !self.core.is_open(*call)) {
+            let (_, release) = self.deferred.swap_remove(at);
+            self.submit(now, release);
+        }
+    }
+
+    /// Notes in `todo` that the I/O thread must be woken, if it has work before its sleep ends.
+    #[inline]
+    fn wake_io_thread_if_needed(&mut self) {
+        let Some(until) = self.io_sleeps_until else { return };
+
+        let has_work = self.connections.unsent() > 0 || self.core.phase() == Phase::Gone;
+        if has_work || self.wake_at() < until {
+            self.io_sleeps_until = None;
+            self.todo.wakes_io_thread = true;
+        }
+    }
+
+    /// Opens the submission queue if more calls are likely to follow: output is waiting for a
+    /// write, or a batch of replies has arrived. The I/O thread must be awake to empty the queue.
+    #[inline]
+    fn start_batching_if_busy(&mut self) {
         let is_busy =
             self.connections.unsent() > 0 || self.todo.done.len() > DIRECT_WRITES_MAX as usize;
         let is_io_awake = self.io_sleeps_until.is_none();
@@ -398,8 +416,6 @@ impl Inner {
             self.is_batching = true;
             self.submissions.open();
         }
-
-        std::mem::take(&mut self.todo)
     }
 
     /// Handles the core's events and finished calls, and the failed connections. Usually there are

@@ -161,31 +161,42 @@ impl Channel {
     /// Reads until a frame is complete. The socket's read timeout is already set, and `within` only
     /// reports it in the error.
     fn read_frame(&mut self, within: Duration) -> Result<Frame, ConnectionError> {
-        // If the first frame is malformed, the port probably serves another protocol.
+        // An earlier read may already have delivered the frame.
+        if let Some(frame) = self.take_frame()? {
+            return Ok(frame);
+        }
+
+        loop {
+            // Even a read that fails may complete the frame, so look for the frame first.
+            let read = self.read();
+            if let Some(frame) = self.take_frame()? {
+                return Ok(frame);
+            }
+
+            let Err(error) = read else { continue };
+            match error.kind() {
+                ErrorKind::Interrupted => {}
+                // The socket's read timeout has expired.
+                ErrorKind::WouldBlock => return Err(ConnectionError::NoAnswer(within)),
+                _ => return Err(failed(error)),
+            }
+        }
+    }
+
+    /// Removes the first frame from the received bytes. Returns `None` if it is not complete yet.
+    fn take_frame(&mut self) -> Result<Option<Frame>, ConnectionError> {
+        // If a connection's first frame is malformed, the port probably serves another protocol.
         let is_first = self.request == 0;
         let malformed = |error| if is_first { failed(WRONG_PORT) } else { failed(error) };
+        let Some(frame) = wire::split(&self.input, FRAME_BYTES_MAX).map_err(malformed)? else {
+            return Ok(None);
+        };
 
-        let mut last_read = io::Result::Ok(());
-        loop {
-            if let Some(frame) = wire::split(&self.input, FRAME_BYTES_MAX).map_err(malformed)? {
-                let header = frame.header;
-                let body = frame.body.to_vec();
-                let used = frame.used;
-                self.input.drain(..used);
-                return Ok((header, body));
-            }
-
-            // Check the last read's error only now, because a failed read may still have delivered
-            // a complete frame.
-            match last_read {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    return Err(ConnectionError::NoAnswer(within));
-                }
-                Err(error) if error.kind() != ErrorKind::Interrupted => return Err(failed(error)),
-                _ => {}
-            }
-            last_read = self.read();
-        }
+        let header = frame.header;
+        let body = frame.body.to_vec();
+        let used = frame.used;
+        self.input.drain(..used);
+        Ok(Some((header, body)))
     }
 
     fn read(&mut self) -> io::Result<()> {

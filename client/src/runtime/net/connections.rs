@@ -489,27 +489,39 @@ impl Connections {
         let link = connection.link;
         let socket = Arc::clone(connection.socket.as_ref()?);
 
-        // Queue a write if the socket has just connected, so that the hello is sent, or if its full
-        // send buffer has room again.
         if let Stage::Connecting(_) = connection.stage {
+            // The event may report that the connection attempt has failed or succeeded.
             if let Ok(Some(error)) | Err(error) = socket.take_error() {
                 self.try_next(now, link, error.to_string());
                 return None;
             }
-            // A socket without a peer is still connecting.
-            if socket.peer_addr().is_err() {
+            let is_still_connecting = socket.peer_addr().is_err();
+            if is_still_connecting {
                 return None;
             }
-
-            let limit =
-                if connection.decryptor.is_some() { TLS_HANDSHAKE_MAX } else { CONNECT_MAX };
-            self.enter(link, Stage::Greeting, now + limit);
-            self.list(link);
+            let has_tls = connection.decryptor.is_some();
+            let greeting_max = if has_tls { TLS_HANDSHAKE_MAX } else { CONNECT_MAX };
+            self.start_greeting(link, now + greeting_max);
         } else if event.is_writable() && connection.is_blocked {
+            // The socket's full send buffer has room again.
             connection.is_blocked = false;
-            self.list(link);
+            self.queue_write(link);
         }
 
+        self.take_read(link, socket, event)
+    }
+
+    /// Queues the write of the hello on a socket that has just connected. The node must reply by
+    /// `deadline`.
+    fn start_greeting(&mut self, link: LinkId, deadline: Moment) {
+        self.enter(link, Stage::Greeting, deadline);
+        self.queue_write(link);
+    }
+
+    /// Moves the connection's receiving state into a `Read`, if `event` reports data, a close or an
+    /// error, and no other thread is reading the socket.
+    #[inline]
+    fn take_read(&mut self, link: LinkId, socket: Arc<TcpStream>, event: &Event) -> Option<Read> {
         let is_closing = event.is_read_closed() || event.is_error();
         let needs_read = event.is_readable() || is_closing;
         if !needs_read {
@@ -521,6 +533,8 @@ impl Connections {
         let is_greeting = matches!(connection.stage, Stage::Greeting);
         let inbox = connection.inbox.take()?;
         let decryptor = connection.decryptor.take();
+
+        // `Read::run` overwrites `result`.
         Some(Read { link, inbox, is_greeting, decryptor, socket, is_closing, result: Ok(false) })
     }
 
@@ -534,7 +548,7 @@ impl Connections {
             connection.has_tls_output |= wants_write;
             connection.decryptor = Some(decryptor);
             if wants_write {
-                self.list(read.link);
+                self.queue_write(read.link);
             }
         }
 
@@ -571,13 +585,14 @@ impl Connections {
             if is_direct {
                 direct = self.take_write(link, core);
             } else {
-                self.list(link);
+                self.queue_write(link);
             }
         }
         direct
     }
 
-    fn list(&mut self, link: LinkId) {
+    /// Queues the connection for [`Connections::next_write`], unless it is queued already.
+    fn queue_write(&mut self, link: LinkId) {
         let Some(connection) = self.get(link) else { return };
         if !connection.is_listed {
             connection.is_listed = true;
@@ -632,8 +647,10 @@ impl Connections {
         connection.outbox = Some(outbox);
 
         match error {
-            None if connection.has_tls_output => self.list(link),
-            None if core.bytes_of(link).is_some_and(|more| !more.is_empty()) => self.list(link),
+            None if connection.has_tls_output => self.queue_write(link),
+            None if core.bytes_of(link).is_some_and(|more| !more.is_empty()) => {
+                self.queue_write(link)
+            }
             None => {}
             Some(error) if error.kind() == ErrorKind::WouldBlock => {
                 connection.is_blocked = true;

@@ -25,7 +25,7 @@ pub(crate) struct Inbox {
     filled: usize,
     /// The size of the whole allocation behind `buffer`, in bytes. `buffer` may cover only part of
     /// it.
-    whole: usize,
+    allocation_bytes: usize,
     /// The header and size of each verified frame at the front of `buffer`.
     frames: Vec<(Header, usize)>,
     /// The error of the malformed frame that follows them, if any.
@@ -57,7 +57,13 @@ impl<'a> Body<'a, '_> {
 
 impl Inbox {
     pub fn new() -> Inbox {
-        Inbox { buffer: BytesMut::new(), filled: 0, whole: 0, frames: Vec::new(), error: None }
+        Inbox {
+            buffer: BytesMut::new(),
+            filled: 0,
+            allocation_bytes: 0,
+            frames: Vec::new(),
+            error: None,
+        }
     }
 
     /// Reads from `from` once, and returns whether that filled the buffer. An error means that the
@@ -93,7 +99,7 @@ impl Inbox {
             let mut larger = BytesMut::zeroed(wanted);
             larger[..self.filled].copy_from_slice(&self.buffer[..self.filled]);
             self.buffer = larger;
-            self.whole = wanted;
+            self.allocation_bytes = wanted;
         }
     }
 
@@ -120,13 +126,12 @@ impl Inbox {
         &mut self,
         mut on_frame: impl FnMut(&Header, Body<'_, '_>),
     ) -> Result<(), WireError> {
-        let is_large = |size: usize| size * PARTS_MAX >= self.whole;
-        let mut sizes = self.frames.iter().map(|(_, size)| *size);
-        let used: usize = sizes.clone().sum();
+        let frame_sizes = || self.frames.iter().map(|(_, size)| *size);
+        let used: usize = frame_sizes().sum();
 
         // If any frame is large, the frames are split off the buffer, so that callers can keep
         // parts of it without a copy.
-        let has_large = sizes.any(is_large);
+        let has_large = frame_sizes().any(|size| self.is_large(size));
         let shared = if has_large { Some(self.buffer.split_to(used).freeze()) } else { None };
 
         // A large frame shares the split-off bytes. Values from a small frame are copied instead,
@@ -136,7 +141,7 @@ impl Inbox {
         for (header, size) in &self.frames {
             let bytes = &rest[HEADER_BYTES..*size];
             let body = match &shared {
-                Some(all) if is_large(*size) => Body::Shared(bytes, all),
+                Some(all) if self.is_large(*size) => Body::Shared(bytes, all),
                 _ => Body::Borrowed(bytes, &mut values),
             };
             on_frame(header, body);
@@ -150,6 +155,13 @@ impl Inbox {
         self.filled -= used;
         self.frames.clear();
         self.error.take().map_or(Ok(()), Err)
+    }
+
+    /// True if a frame fills so much of the buffer's allocation that a value from it may keep the
+    /// whole allocation alive.
+    #[inline]
+    fn is_large(&self, frame_bytes: usize) -> bool {
+        frame_bytes * PARTS_MAX >= self.allocation_bytes
     }
 }
 

@@ -52,39 +52,37 @@ impl Encryptor {
 
 impl Decryptor {
     /// Reads from the socket once. Returns true if more data may be available.
-    pub fn read(&mut self, mut socket: &TcpStream) -> io::Result<bool> {
+    pub fn read(&mut self, socket: &TcpStream) -> io::Result<bool> {
         self.wants_write = false;
-        let count = loop {
+        let count = self.read_ciphertext(socket)?;
+
+        let mut session = lock(&self.session);
+        let decrypted = session.open(&self.ciphertext[..count], &mut self.plaintext);
+        if let Err(why) = decrypted {
+            send_alert(session, socket);
+            return Err(self.lost(io::Error::other(why)));
+        }
+
+        self.wants_write = session.wants_write();
+        let is_buffer_full = count == self.ciphertext.len();
+        Ok(is_buffer_full)
+    }
+
+    /// Reads from the socket into `ciphertext`, and returns the number of bytes. The end of the
+    /// stream is an error.
+    #[inline]
+    fn read_ciphertext(&mut self, mut socket: &TcpStream) -> io::Result<usize> {
+        loop {
             match socket.read(&mut self.ciphertext) {
                 Ok(0) => return Err(self.lost(io::Error::other(CLOSED))),
-                Ok(count) => break count,
+                Ok(count) => return Ok(count),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => {
                     return Err(self.lost(error));
                 }
                 Err(error) => return Err(error),
             }
-        };
-
-        let mut session = lock(&self.session);
-        let why = match session.open(&self.ciphertext[..count], &mut self.plaintext) {
-            Ok(()) => {
-                self.wants_write = session.wants_write();
-                let is_buffer_full = count == self.ciphertext.len();
-                return Ok(is_buffer_full);
-            }
-            Err(why) => why,
-        };
-
-        // TLS has failed. Sealing no data returns the session's pending alert.
-        let mut alert = Vec::new();
-        session.seal(&mut alert);
-        drop(session);
-
-        // Send the TLS alert, so that the node can log the cause. Ignore a write error, because the
-        // connection fails anyway.
-        let _sent = socket.write(&alert);
-        Err(self.lost(io::Error::other(why)))
+        }
     }
 
     /// Returns the error to report for a lost connection. If the node never answered the handshake,
@@ -92,4 +90,15 @@ impl Decryptor {
     fn lost(&self, error: io::Error) -> io::Error {
         if lock(&self.session).has_answered { error } else { io::Error::other(NO_TLS) }
     }
+}
+
+/// Unlocks a session that has failed, and sends its TLS alert, so that the node can log the cause.
+fn send_alert(mut session: MutexGuard<'_, Session>, mut socket: &TcpStream) {
+    // Sealing no data returns the session's pending alert.
+    let mut alert = Vec::new();
+    session.seal(&mut alert);
+    drop(session);
+
+    // Ignore a write error, because the connection fails anyway.
+    let _sent = socket.write(&alert);
 }

@@ -7,7 +7,6 @@ use crate::cluster::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, INITIAL_MEMBERS_M
 use crate::effects::Outdated;
 use crate::engine::InitialMember;
 use crate::ids::{ClusterId, Incarnation, NodeId};
-use crate::level::Level;
 use crate::machine::Corrupt;
 use crate::machine::meta::Meta;
 use alloc::format;
@@ -27,61 +26,65 @@ impl Bootstrap {
         }
 
         // An unsupported feature level stops even a node that already has a cluster.
-        let members = match Meta::restore(nodes) {
-            Ok(members) if members.level() > self.config.level_max => {
-                self.refuse_level(Some(members.level()));
-                return;
-            }
-            Err(Corrupt::Version { .. }) => {
-                self.refuse_level(None);
-                return;
-            }
-            members => members.ok(),
+        let members = match self.read_members(nodes) {
+            Ok(members) => members,
+            Err(outdated) => return self.finish(Err(BootstrapError::Outdated(outdated))),
         };
         if self.record.has_cluster() {
             return;
         }
 
-        let cluster = ClusterId(announcement.cluster);
-        let agrees = |members: &Meta| {
-            members.cluster() == cluster && members.bootstrap_shards() == announcement.shards
-        };
-        let is_consistent = members.as_ref().is_none_or(agrees);
-        let rows = match read_initial_members(announcement) {
-            Some(rows) if is_consistent => rows,
-            _ => {
-                let text = String::from("a malformed announcement of a cluster was ignored");
-                self.act(BootstrapAction::Warn(text));
-                return;
-            }
+        let Some(announced) = Announced::read(announcement, members) else {
+            let text = String::from("a malformed announcement of a cluster was ignored");
+            return self.act(BootstrapAction::Warn(text));
         };
 
-        // Find the incarnation that the cluster lists for this node. Without a member list, the
-        // members are still the initial ones.
-        let listed = match &members {
-            Some(members) => members.node(self.record.node).map(|it| it.incarnation),
-            None => rows.iter().find(|(node, _)| *node == self.record.node).map(|(_, it)| *it),
-        };
+        let listed = announced.incarnation_of(self.record.node);
         if listed != Some(self.record.incarnation) {
-            self.ask_for_admission(&format!("cluster {cluster}"));
-            return;
+            return self.ask_for_admission(&format!("cluster {}", announced.cluster));
         }
 
-        let own_engines = match &members {
-            // From `Level::SCALING` on, each node chooses its own engine count. Unless the operator
-            // has set it, the node runs no more engines than there are shards.
-            Some(members) if members.level().rules().scaling => {
-                self.config.engines_asked.unwrap_or(self.engines_own.min(members.layout().count()))
-            }
-            _ if engines == self.record.engines => engines,
-            // The cluster requires equal engine counts, and this node's differs. That happens if
-            // the node adopted the cluster's count, was added, and then restarted with its own
-            // count before it had joined. Ignore the announcement for now. The node adopts the
-            // cluster's count again when it next queries its peers.
-            _ => return,
-        };
+        let Some(own_engines) = self.engines_to_join_with(&announced, engines) else { return };
+        self.join_announced(announced, nodes, own_engines);
+    }
 
-        let initial_members = match self.with_addresses(rows, members.as_ref()) {
+    /// Decodes the member list in `nodes`. Returns `None` if it is absent or corrupt, and fails if
+    /// its feature level or its format is too new for this node.
+    fn read_members(&self, nodes: &[u8]) -> Result<Option<Meta>, Outdated> {
+        let known = self.config.level_max;
+        match Meta::restore(nodes) {
+            Ok(members) if members.level() > known => {
+                Err(Outdated { level: Some(members.level()), known })
+            }
+            Ok(members) => Ok(Some(members)),
+            Err(Corrupt::Version { .. }) => Err(Outdated { level: None, known }),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Returns the number of engines that this node runs in the announced cluster, or `None` if it
+    /// must ignore the announcement for now.
+    fn engines_to_join_with(&self, announced: &Announced, sender_engines: u32) -> Option<u32> {
+        // From `Level::SCALING` on, each node chooses its own engine count. Unless the operator has
+        // set it, the node runs no more engines than there are shards.
+        if let Some(members) = &announced.members
+            && members.level().rules().scaling
+        {
+            let default = self.engines_own.min(members.layout().count());
+            return Some(self.config.engines_asked.unwrap_or(default));
+        }
+
+        // Below that level, the cluster requires equal engine counts. This node's differs if the
+        // node adopted the cluster's count, was added, and then restarted with its own count before
+        // it had joined. It adopts the cluster's count again when it next queries its peers.
+        (sender_engines == self.record.engines).then_some(sender_engines)
+    }
+
+    /// Builds this node's record as a member with `engines` engines, and joins the cluster. Only
+    /// warns if an initial member's address is unknown. `nodes` is the encoded member list.
+    fn join_announced(&mut self, announced: Announced, nodes: &[u8], engines: u32) {
+        let Announced { cluster, shards, cache_bytes_max, initial_members, members } = announced;
+        let initial_members = match self.with_addresses(initial_members, members.as_ref()) {
             Ok(initial_members) => initial_members,
             Err(node) => {
                 self.act(BootstrapAction::Warn(format!(
@@ -93,9 +96,9 @@ impl Bootstrap {
 
         let mut record = NodeRecord {
             cluster,
-            engines: own_engines,
-            shards: announcement.shards,
-            cache_bytes_max: announcement.cache_bytes_max,
+            engines,
+            shards,
+            cache_bytes_max,
             initial_members,
             ..self.record.clone()
         };
@@ -143,10 +146,39 @@ impl Bootstrap {
         self.act(BootstrapAction::Info(format!("this node belongs to cluster {cluster}")));
         self.succeed();
     }
+}
 
-    fn refuse_level(&mut self, level: Option<Level>) {
-        let outdated = Outdated { level, known: self.config.level_max };
-        self.finish(Err(BootstrapError::Outdated(outdated)));
+/// The cluster that a valid announcement describes.
+struct Announced {
+    cluster: ClusterId,
+    /// The number of shards at bootstrap.
+    shards: u32,
+    cache_bytes_max: u64,
+    initial_members: Vec<(NodeId, Incarnation)>,
+    /// The current member list, or `None` if the members are still the initial ones.
+    members: Option<Meta>,
+}
+
+impl Announced {
+    /// Returns `None` if the announcement is malformed, or contradicts the member list.
+    fn read(announcement: &Birth<'_>, members: Option<Meta>) -> Option<Announced> {
+        let &Birth { shards, cache_bytes_max, .. } = announcement;
+        let cluster = ClusterId(announcement.cluster);
+        let initial_members = read_initial_members(announcement)?;
+
+        let agrees = |it: &Meta| it.cluster() == cluster && it.bootstrap_shards() == shards;
+        if !members.as_ref().is_none_or(agrees) {
+            return None;
+        }
+        Some(Announced { cluster, shards, cache_bytes_max, initial_members, members })
+    }
+
+    /// Returns the incarnation that the cluster lists for `node`, or `None` if it is no member.
+    fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
+        match &self.members {
+            Some(members) => members.node(node).map(|it| it.incarnation),
+            None => self.initial_members.iter().find(|(id, _)| *id == node).map(|(_, it)| *it),
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use wire::Code;
+use wire::peer::PeerHello;
 use wire::topology::{NODE_ID_SPAN, ids_collide};
 
 /// The pause between discovery rounds on the node with the lowest id, which founds the cluster.
@@ -47,7 +48,7 @@ pub(super) struct Discovery {
 #[derive(Default)]
 struct Findings {
     /// The peers that belong to no cluster yet and have this node's engine count.
-    empty: Vec<(NodeId, Incarnation)>,
+    empty_peers: Vec<(NodeId, Incarnation)>,
     /// Descriptions of the peers that prevent this node from creating a new cluster.
     obstacles: Vec<String>,
     /// A description of a cluster that some peer belongs to.
@@ -108,9 +109,11 @@ impl Bootstrap {
             self.read_answer(node, answer, &mut findings);
         }
 
+        // Only the node with the lowest id founds a cluster, and only if there is no sign of an
+        // existing one: neither in a peer's answer, nor in a recent roll call for this node's id.
         let may_found = self.is_lowest() && findings.cluster.is_none() && !self.was_called(now);
         if may_found && findings.obstacles.is_empty() {
-            self.found(findings.empty);
+            self.found(findings.empty_peers);
             return;
         }
 
@@ -143,46 +146,52 @@ impl Bootstrap {
     /// founding. It may also make this node adopt the peer's engine count.
     fn read_answer(&mut self, node: NodeId, answer: PeerAnswer, findings: &mut Findings) {
         let address = self.config.peers[&node].clone();
-        let obstacle = match answer {
-            PeerAnswer::Hello(hello) if hello.node != node.0 => {
-                format!("node {node} ({address} answers as node {})", hello.node)
+        match answer {
+            PeerAnswer::Hello(hello) if hello.node == node.0 => {
+                self.read_hello(node, &hello, findings);
             }
             PeerAnswer::Hello(hello) => {
-                let cluster = ClusterId(hello.cluster);
-                if cluster != ClusterId::NONE {
-                    findings.cluster = Some(format!("cluster {cluster}"));
-                }
-
-                // A peer with the same engine count is no obstacle.
-                if hello.engines == self.record.engines {
-                    if cluster == ClusterId::NONE {
-                        findings.empty.push((node, Incarnation(hello.incarnation)));
-                    }
-                    return;
-                }
-
-                // The engine counts differ. The peer's count prevails if the peer has the lowest
-                // id, or already belongs to a cluster.
-                let has_lowest_id = self.config.peers.keys().next() == Some(&node);
-                let peer_decides = has_lowest_id || cluster != ClusterId::NONE;
-                self.reconcile_engines(node, hello.engines, peer_decides, findings)
+                let obstacle = format!("node {node} ({address} answers as node {})", hello.node);
+                findings.obstacles.push(obstacle);
             }
             PeerAnswer::Refused { code, text, engines } => {
                 if code == Code::WrongCluster.number() {
                     findings.cluster.get_or_insert_with(|| String::from("a cluster"));
                 }
 
-                match engines.filter(|engines| *engines != self.record.engines) {
-                    // The refusal comes from a running member and gives the cluster's engine count,
-                    // so try to adopt that count.
-                    Some(engines) => self.reconcile_engines(node, engines, true, findings),
-                    None => format!("node {node} at {address} (refused: {text})"),
-                }
+                let obstacle = match engines {
+                    // A refusal with an engine count comes from a running member, whose count
+                    // prevails over this node's.
+                    Some(engines) if engines != self.record.engines => {
+                        let peer_decides = true;
+                        self.reconcile_engines(node, engines, peer_decides, findings)
+                    }
+                    _ => format!("node {node} at {address} (refused: {text})"),
+                };
+                findings.obstacles.push(obstacle);
             }
-            PeerAnswer::Silent => format!("node {node} at {address}"),
-        };
+            PeerAnswer::Silent => findings.obstacles.push(format!("node {node} at {address}")),
+        }
+    }
 
-        findings.obstacles.push(obstacle);
+    /// Adds the hello of the peer `node` to `findings`. The peer is an obstacle only if its engine
+    /// count differs from this node's.
+    fn read_hello(&mut self, node: NodeId, hello: &PeerHello, findings: &mut Findings) {
+        let cluster = ClusterId(hello.cluster);
+        let has_cluster = cluster != ClusterId::NONE;
+        if has_cluster {
+            findings.cluster = Some(format!("cluster {cluster}"));
+        }
+
+        if hello.engines != self.record.engines {
+            // The peer's count prevails if the peer has the lowest id, or belongs to a cluster.
+            let has_lowest_id = self.config.peers.keys().next() == Some(&node);
+            let peer_decides = has_lowest_id || has_cluster;
+            let obstacle = self.reconcile_engines(node, hello.engines, peer_decides, findings);
+            findings.obstacles.push(obstacle);
+        } else if !has_cluster {
+            findings.empty_peers.push((node, Incarnation(hello.incarnation)));
+        }
     }
 
     /// Handles a peer with a different engine count, and returns a description of the mismatch for

@@ -66,17 +66,17 @@ impl Bootstrap {
     }
 
     /// Fails if more responding peers belong to another cluster than to this node's cluster. This
-    /// node counts towards its own cluster, so a single foreign peer, which may itself be
-    /// misconfigured, cannot stop a member from starting.
+    /// node counts towards its own cluster unless it was removed, so a single foreign peer, which
+    /// may itself be misconfigured, cannot stop a member from starting.
     fn check_foreign_peers(&self, reports: Vec<PeerReport>) -> Result<(), BootstrapError> {
         let is_member = self.record.members().node(self.record.node).is_some();
-        let mut in_own_cluster = usize::from(is_member);
+        let mut nodes_in_own_cluster = usize::from(is_member);
         let mut foreign_peers: Vec<String> = Vec::new();
         for (node, answer, _) in reports {
             match answer {
                 PeerAnswer::Hello(hello) => match ClusterId(hello.cluster) {
                     ClusterId::NONE => {}
-                    cluster if cluster == self.record.cluster => in_own_cluster += 1,
+                    cluster if cluster == self.record.cluster => nodes_in_own_cluster += 1,
                     other => foreign_peers.push(format!("node {node} belongs to cluster {other}")),
                 },
                 PeerAnswer::Refused { code, text, .. } if code == Code::WrongCluster.number() => {
@@ -86,9 +86,12 @@ impl Bootstrap {
             }
         }
 
-        if foreign_peers.len() <= in_own_cluster {
+        if foreign_peers.len() <= nodes_in_own_cluster {
             return Ok(());
         }
+
+        // If this node's own member list no longer has it, report its removal as the cause.
+        // Otherwise, quote the first foreign peer.
         if !is_member {
             return Err(BootstrapError::Removed);
         }

@@ -90,28 +90,15 @@ pub fn rewrite_wals(
     let mut writers: Vec<Writer> = (0..engines).map(|engine| Writer::new(engine, shape)).collect();
 
     for (engine, wal) in (0..).zip(old) {
-        let unreadable = |error| RegroupError::Unreadable { engine, error };
-
-        let mut copy = |replay: Replay<'_>| {
+        let recovered = replay_wal(engine, wal, shape, |replay| {
             let group = replay.group();
             if engine_of_group(group.0, record.engines) != engine {
-                let what = "the WAL holds a replica that belongs to another engine";
-                return Err(unreadable(WalError::Damaged { slot: 0, offset: 0, what }));
+                return Err(misplaced_replica(engine));
             }
-            writers[engine_of_group(group.0, engines) as usize].copy(replay, write)
-        };
-
-        // The visitor cannot stop the recovery, so it keeps the first error and skips the rest.
-        let mut copied = Ok(());
-        let mut visit = |replay: Replay<'_>| {
-            if copied.is_ok() {
-                copied = copy(replay);
-            }
-        };
-        let high_water_mark = high_water_mark::read(wal.high_water_mark).map_err(unreadable)?;
-        let recovered = Wal::recover(shape.config(), 0, wal.segments, high_water_mark, &mut visit);
-        let is_empty = recovered.map_err(unreadable)?.is_fresh();
-        copied?;
+            let new_engine = engine_of_group(group.0, engines);
+            writers[new_engine as usize].copy(replay, write)
+        })?;
+        let is_empty = recovered.is_fresh();
 
         // An initial member's WAL is empty only if its data is lost, or if it has yet to create its
         // Raft groups. The new WALs, which are never empty, would hide either case.
@@ -123,10 +110,52 @@ pub fn rewrite_wals(
     writers.into_iter().map(|writer| writer.finish(write)).collect()
 }
 
+/// Recovers the WAL of the old engine `engine`, and passes its items to `copy` until that fails. An
+/// error of the recovery takes precedence over an error of `copy`.
+fn replay_wal(
+    engine: u32,
+    old: &OldWal<'_>,
+    shape: WalShape,
+    mut copy: impl FnMut(Replay<'_>) -> Result<(), RegroupError>,
+) -> Result<Wal, RegroupError> {
+    let unreadable = |error| RegroupError::Unreadable { engine, error };
+    let high_water_mark = high_water_mark::read(old.high_water_mark).map_err(unreadable)?;
+
+    // Nothing is written to the old WAL, so its random seed does not matter.
+    let seed = 0;
+
+    // The visitor cannot stop the recovery, so it keeps the first error and skips the rest.
+    let mut copied = Ok(());
+    let recovered =
+        Wal::recover(shape.config(), seed, old.segments, high_water_mark, &mut |item| {
+            if copied.is_ok() {
+                copied = copy(item);
+            }
+        });
+
+    let wal = recovered.map_err(unreadable)?;
+    copied?;
+    Ok(wal)
+}
+
+/// Returns the error for an old WAL that contains another engine's replica. The position of the
+/// replica's record is not known, and is reported as zero.
+fn misplaced_replica(engine: u32) -> RegroupError {
+    let what = "the WAL holds a replica that belongs to another engine";
+    RegroupError::Unreadable { engine, error: WalError::Damaged { slot: 0, offset: 0, what } }
+}
+
 impl WalShape {
     fn config(self) -> WalConfig {
         let WalShape { segment_bytes, segments_max, .. } = self;
         WalConfig { segment_bytes, segments_max, groups: Vec::new() }
+    }
+
+    /// Creates an empty WAL for `engine`, by a recovery from no segments and no high-water mark.
+    fn empty_wal(self, engine: u32) -> Wal {
+        let seed = self.seed ^ u64::from(engine);
+        let wal = Wal::recover(self.config(), seed, &[], None, &mut |_| {});
+        wal.expect("a WAL without segments is new")
     }
 }
 
@@ -160,14 +189,13 @@ struct Run {
 }
 
 impl Writer {
+    /// Starts the WAL of the new engine `engine`.
     fn new(engine: u32, shape: WalShape) -> Writer {
-        let seed = shape.seed ^ u64::from(engine);
-        let wal = Wal::recover(shape.config(), seed, &[], None, &mut |_| {});
-        let mut wal = wal.expect("a WAL without segments is new");
+        let mut wal = shape.empty_wal(engine);
 
-        // Append a no-op record, so that the WAL is not empty even if it gets no replicas. An
-        // initial member would take an empty WAL for a first start, and create its Raft groups a
-        // second time.
+        // An initial member would take an empty WAL for a first start, and create its Raft groups a
+        // second time. So append a record even if the WAL gets no replicas. This one has no effect:
+        // it removes a replica that the WAL does not have.
         wal.append(Record::Replica { group: GroupId::of_shard(engine), replica: None });
 
         Writer {
