@@ -182,10 +182,15 @@ impl Shards {
         schedule.has_catch_up = shard.replica.is_catching_up_learner(now);
         schedule.has_work = shard.replica.has_work();
 
+        // Suspend a shard whose log has stopped changing. `Shard::quiet` returns the state that
+        // handles its heartbeats meanwhile, or `None` if the shard still has work.
         if now.since(schedule.last_index_at) >= QUIET_AFTER {
             schedule.quiet = shard.quiet();
         }
-        schedule.due = if schedule.quiet.is_some() { shard.quiet_until() } else { shard.wake_at() };
+
+        // `quiet_until` leaves out Raft's timers, which the heartbeat state takes over.
+        let is_suspended = schedule.quiet.is_some();
+        schedule.due = if is_suspended { shard.quiet_until() } else { shard.wake_at() };
     }
 
     /// True if a shard's commit index rose in its last iteration.

@@ -26,6 +26,7 @@ use crate::ids::{GroupId, NodeId};
 use crate::limits::{LOCKS_MAX, QUEUES_MAX, WAITERS_MAX};
 use crate::machine::meta::{self, Meta};
 use crate::machine::{Machine, ShardSettings, range_payload};
+use crate::shard::Shard;
 use crate::shard::state::State;
 use crate::time::{Duration, Time};
 use alloc::string::String;
@@ -80,45 +81,60 @@ impl Engine {
             && meta.takes_profile(self.config.node, &self.config.own_profile())
     }
 
-    /// Proposes pending settings entries in the groups that are led here, and announces this node's
-    /// profile if the meta shard lacks it.
+    /// Does this module's periodic work: it reports this node's free resources and the budgets of
+    /// the shards that are led here, proposes the entries that are due, announces this node's
+    /// profile if the meta shard lacks it, and checks for blocked replica moves.
     pub(super) fn propagate_settings(&mut self, now: Time, effects: &mut Effects) {
         self.announce_room(effects);
         self.report_budgets(now, effects);
+        self.propose_due_entries(now, effects);
+        if self.owes_profile(&self.nodes) {
+            self.announce_profile(now, effects);
+        }
+        self.check_liveness(now, effects);
+    }
 
+    /// Proposes at most one entry in each group that is led here. After a proposal, the next
+    /// periodic broadcast comes early, to repeat that entry or to propose the next one.
+    fn propose_due_entries(&mut self, now: Time, effects: &mut Effects) {
         for at in 0..self.shards.len() {
             let shard = &self.shards[at];
             if !shard.raft().is_leader() || !shard.state().level().rules().scaling {
                 continue;
             }
+            let Some((kind, payload)) = self.due_entry(shard) else { continue };
 
-            // A group gets one entry at a time. The retry below finds the next one that is due.
-            let due = match (shard.state(), shard.group().shard()) {
-                (State::Data(machine), Some(number)) => {
-                    self.due_in_shard(machine, number).or_else(|| self.due_shortage(shard, machine))
-                }
-                (state, _) => state.meta().and_then(|meta| self.due_in_meta(meta)),
-            };
-            if let Some((kind, payload)) = due {
-                self.with_shard(now, shard.group(), effects, |shard, step| {
-                    shard.propose_setting(step, kind, &payload);
-                });
-                self.broadcast_at = self.broadcast_at.min(now + PROPOSE_RETRY);
-            }
+            self.with_shard(now, shard.group(), effects, |shard, step| {
+                shard.propose_setting(step, kind, &payload);
+            });
+            self.broadcast_at = self.broadcast_at.min(now + PROPOSE_RETRY);
         }
-
-        if self.owes_profile(&self.nodes) {
-            let mut profile = Vec::new();
-            self.config.own_profile().encode(&mut profile);
-            let message = NodeProfile { node: self.config.node.0, profile: &profile };
-            self.shared.envelopes.put(GroupId::META, NodeProfile::KIND, |b| message.encode(b));
-            self.send_envelopes(now, effects);
-            self.broadcast_at = self.broadcast_at.min(now + ANNOUNCE_RETRY);
-        }
-
-        self.check_liveness(now, effects);
     }
 
+    /// Sends this node's profile to the meta leader. The next periodic broadcast comes early, to
+    /// repeat the profile if it has not been recorded by then.
+    fn announce_profile(&mut self, now: Time, effects: &mut Effects) {
+        let mut profile = Vec::new();
+        self.config.own_profile().encode(&mut profile);
+
+        let message = NodeProfile { node: self.config.node.0, profile: &profile };
+        self.shared.envelopes.put(GroupId::META, NodeProfile::KIND, |b| message.encode(b));
+        self.send_envelopes(now, effects);
+        self.broadcast_at = self.broadcast_at.min(now + ANNOUNCE_RETRY);
+    }
+
+    /// The kind and payload of the entry that the leader of a data shard or of the meta shard must
+    /// propose next, if any.
+    fn due_entry(&self, shard: &Shard) -> Option<(Kind, Vec<u8>)> {
+        if let State::Data(machine) = shard.state() {
+            let number = shard.group().shard()?;
+            self.due_in_shard(machine, number).or_else(|| self.due_shortage(shard, machine))
+        } else {
+            self.due_in_meta(shard.state().meta()?)
+        }
+    }
+
+    /// The entry that records the cluster's initial settings, if the meta shard has none yet.
     fn due_in_meta(&self, meta: &Meta) -> Option<(Kind, Vec<u8>)> {
         if meta.has_settings() {
             return None;

@@ -1,7 +1,7 @@
 //! The requests that read or change the cluster's nodes, settings and shard count. The meta leader
 //! reviews a change before it proposes it, so that a refusal can state its reason.
 
-use super::survey::Unfit;
+use super::survey::{Findings, Unfit};
 use crate::effects::Effects;
 use crate::engine::Engine;
 use crate::engine::clients::Frame;
@@ -171,7 +171,7 @@ impl Engine {
             _ => return self.defer_review(frame.caller, effects),
         };
 
-        let refusal = match (self.review(now, meta, request), request) {
+        match (self.review(now, meta, request), request) {
             (Ok(cost), AdminRequest::ClusterPreview(preview)) => {
                 // A preview for a joining node only reads what `can_host` has found, so it must not
                 // end a survey that `can_host` is waiting for.
@@ -180,19 +180,33 @@ impl Engine {
                     self.survey.end();
                 }
                 self.answer_preview(frame.caller, &cost, effects);
-                return;
             }
-            (Ok(cost), _) => cost.refusal.map(|text| Refusal::new(Code::Unaffordable, text)),
-            (Err(Objection::Refused(refusal)), _) => Some(refusal),
+            (Ok(cost), _) => {
+                let refusal = cost.refusal.map(|text| Refusal::new(Code::Unaffordable, text));
+                self.propose_or_refuse(now, frame, request, refusal, effects);
+            }
+            (Err(Objection::Refused(refusal)), _) => {
+                self.propose_or_refuse(now, frame, request, Some(refusal), effects);
+            }
             (Err(Objection::Unsurveyed), _) => {
                 self.ask_usage(now, effects);
                 self.defer_review(frame.caller, effects);
-                return;
             }
-        };
+        }
+    }
 
-        // The change is decided. The audit log records it, whether or not it is refused.
+    /// Ends the review of a request, and the survey with it. The request is proposed unless there
+    /// is a `refusal`. The audit log records it in both cases.
+    fn propose_or_refuse(
+        &mut self,
+        now: Time,
+        frame: &Frame<'_>,
+        request: AdminRequest<'_>,
+        refusal: Option<Refusal>,
+        effects: &mut Effects,
+    ) {
         self.survey.end();
+
         let mut responder = self.shared.responder(effects);
         let caller = responder.audited(frame.caller, describe(request));
         match refusal {
@@ -220,57 +234,81 @@ impl Engine {
     /// Validates a change or a preview, and computes its cost. The survey's findings are fetched
     /// only where they are needed, so that a change without a cost does not wait for a survey.
     fn review(&self, now: Time, meta: &Meta, request: AdminRequest<'_>) -> Result<Cost, Objection> {
-        let findings = || self.survey.findings(now, meta).ok_or(Objection::Unsurveyed);
-        let split_cost = || {
-            findings()?.check_split(meta)?;
-            Ok(findings()?.split_cost(meta))
-        };
-
         match request {
             AdminRequest::ClusterSplit(split) => {
-                let is_new = meta.check_split(split.shards)?;
-                if is_new { split_cost() } else { Ok(Cost::default()) }
+                let is_new_target = meta.check_split(split.shards)?;
+                if is_new_target { self.review_split(now, meta) } else { Ok(Cost::default()) }
             }
             // This request resumes a paused split.
             AdminRequest::SplitPause(pause) if pause.pauses == 0 && meta.is_split_paused() => {
-                Ok(findings()?.split_cost(meta))
+                Ok(self.require_findings(now, meta)?.split_cost(meta))
             }
             AdminRequest::ClusterConfigure(ClusterConfigure { changes }) => {
-                // Only a higher number of replicas has a cost that can refuse the change.
-                let configured = meta.check_configure(changes)?;
-                if configured.settings.replicas <= meta.settings().replicas {
-                    return Ok(Cost::default());
-                }
-
-                findings()?.check_complete(meta)?;
-                Ok(self.change_cost(findings()?, meta, &changed(meta, &[], changes)?))
+                self.review_configure(now, meta, changes)
             }
-            // A preview sets one field, and leaves the others zero or empty. It asks about a split,
-            // a joining node, or else about removed nodes or changed settings.
-            AdminRequest::ClusterPreview(ClusterPreview { shards: shards @ 1.., .. }) => {
-                meta.check_split(shards)?;
-                split_cost()
-            }
-            AdminRequest::ClusterPreview(ClusterPreview { joining: node @ 1.., .. }) => {
-                let unfit = self.survey.unfit.get(&NodeId(node));
-                let unfit = unfit.filter(|it| now.since(it.checked_at) < UNFIT_FOR);
-                Ok(Cost { refusal: unfit.map(|it| it.reason.clone()), ..Cost::default() })
-            }
-            AdminRequest::ClusterPreview(preview) => {
-                let after = changed(meta, preview.removed, preview.changes)?;
-                Ok(self.change_cost(findings()?, meta, &after))
-            }
+            AdminRequest::ClusterPreview(preview) => self.review_preview(now, meta, preview),
             _ => Ok(Cost::default()),
         }
     }
 
-    /// True if a new node has room for the replicas that recording its profile would give it. The
-    /// node repeats its announcement, so the answer may be false while a survey runs.
+    /// The survey's findings, or `Objection::Unsurveyed` if they are not available yet.
+    fn require_findings(&self, now: Time, meta: &Meta) -> Result<&Findings, Objection> {
+        self.survey.findings(now, meta).ok_or(Objection::Unsurveyed)
+    }
+
+    /// Checks that all nodes and shards are ready for a split, and computes its cost.
+    fn review_split(&self, now: Time, meta: &Meta) -> Result<Cost, Objection> {
+        let findings = self.require_findings(now, meta)?;
+        findings.check_split(meta)?;
+        Ok(findings.split_cost(meta))
+    }
+
+    /// Validates changes of the settings, and computes their cost.
+    fn review_configure(&self, now: Time, meta: &Meta, changes: &[u8]) -> Result<Cost, Objection> {
+        // Only a higher number of replicas has a cost that can refuse the change.
+        let configured = meta.check_configure(changes)?;
+        if configured.settings.replicas <= meta.settings().replicas {
+            return Ok(Cost::default());
+        }
+
+        let findings = self.require_findings(now, meta)?;
+        findings.check_complete(meta)?;
+
+        let no_removed_nodes = &[];
+        let after = changed(meta, no_removed_nodes, changes)?;
+        Ok(self.change_cost(findings, meta, &after))
+    }
+
+    /// Computes the cost that a preview asks for: that of a split, of a joining node, or else of
+    /// removed nodes or changed settings. The fields that it does not ask about are zero or empty.
+    fn review_preview(
+        &self,
+        now: Time,
+        meta: &Meta,
+        preview: ClusterPreview<'_>,
+    ) -> Result<Cost, Objection> {
+        if preview.shards != 0 {
+            meta.check_split(preview.shards)?;
+            self.review_split(now, meta)
+        } else if preview.joining != 0 {
+            // Report the reason for which `can_host` has recently refused the node, if it has.
+            let unfit = self.survey.unfit.get(&NodeId(preview.joining));
+            let recent = unfit.filter(|it| now.since(it.checked_at) < UNFIT_FOR);
+            Ok(Cost { refusal: recent.map(|it| it.reason.clone()), ..Cost::default() })
+        } else {
+            let after = changed(meta, preview.removed, preview.changes)?;
+            Ok(self.change_cost(self.require_findings(now, meta)?, meta, &after))
+        }
+    }
+
+    /// True if a new node has room for the replicas that it would get from the `META_PROFILE` entry
+    /// with this `payload`. The answer is also false until the node has replied to a survey, which
+    /// this call starts. The node repeats its announcement, so it is checked again.
     pub(super) fn can_host(
         &mut self,
         now: Time,
         node: NodeId,
-        entry: &[u8],
+        payload: &[u8],
         effects: &mut Effects,
     ) -> bool {
         let Some(meta) = self.led_meta() else { return false };
@@ -280,23 +318,38 @@ impl Engine {
             return false;
         };
 
-        // Try the entry on a copy. The node is unfit if it lacks room, or if a queue or namespace
-        // would become full.
+        let refusal = self.refusal_of_profile(findings, meta, payload);
+        let has_room = refusal.is_none();
+        self.survey.end();
+        self.remember_refusal(now, node, refusal);
+        has_room
+    }
+
+    /// The reason not to apply the `META_PROFILE` entry with this `payload`, if any: a node would
+    /// lack room, or a queue or namespace would become full.
+    fn refusal_of_profile(
+        &self,
+        findings: &Findings,
+        meta: &Meta,
+        payload: &[u8],
+    ) -> Option<String> {
         let mut after = meta.clone();
-        after.apply(kind::META_PROFILE, entry);
+        after.apply(kind::META_PROFILE, payload);
+
         let full_before = self.full_names(findings, meta);
         let full_after = self.full_names(findings, &after);
         let lack_of_room = self.change_cost(findings, meta, &after).refusal;
-        let refusal = lack_of_room.or_else(|| full_after.difference(&full_before).next().cloned());
-        self.survey.end();
+        lack_of_room.or_else(|| full_after.difference(&full_before).next().cloned())
+    }
 
-        // Keep the reason for a refusal, which a preview reports. Drop this node's earlier verdict,
-        // and those that have expired.
+    /// Replaces the reason for which a new node was last refused, which a preview reports. Also
+    /// drops the other nodes' reasons that have expired.
+    fn remember_refusal(&mut self, now: Time, node: NodeId, refusal: Option<String>) {
         let unfit = &mut self.survey.unfit;
         unfit.retain(|other, verdict| *other != node && now.since(verdict.checked_at) < UNFIT_FOR);
-        let Some(reason) = refusal else { return true };
-        unfit.insert(node, Unfit { checked_at: now, reason });
-        false
+        if let Some(reason) = refusal {
+            unfit.insert(node, Unfit { checked_at: now, reason });
+        }
     }
 }
 

@@ -100,12 +100,10 @@ impl Engine {
     /// Decides from new measurements what this node is short of, and reports a change.
     fn assess(&mut self, now: Time, host: Measurement, used: Footprint, effects: &mut Effects) {
         let before = self.shared.rooms.own;
-        let placed = shards_by_node(&self.nodes);
-        let cache = placed.get(&self.config.node).map_or(0, |it| cache_share(&self.nodes, it));
-        let configured = cache.saturating_add(self.own_room().queue_memory_bytes);
-
-        let room = Room::assess(host, used, configured, before.shortage);
+        let room = Room::assess(host, used, self.configured_memory_bytes(), before.shortage);
         self.shared.rooms.own = room;
+
+        // Each assessment allows some WAL writes before the next one, so their count restarts.
         self.shared.rooms.logged_bytes = 0;
 
         // The shortage is the whole node's, so only its first engine reports it to the operator.
@@ -120,6 +118,15 @@ impl Engine {
         if room.shortage != before.shortage || room.is_critical() != before.is_critical() {
             self.broadcast_at = now;
         }
+    }
+
+    /// The memory that the settings give to this node's queues, and to the caches of the shards
+    /// that are placed on it.
+    fn configured_memory_bytes(&self) -> u64 {
+        let placement = shards_by_node(&self.nodes);
+        let shards_here = placement.get(&self.config.node);
+        let cache_bytes = shards_here.map_or(0, |shards| cache_share(&self.nodes, shards));
+        cache_bytes.saturating_add(self.own_room().queue_memory_bytes)
     }
 
     pub(super) fn own_room(&self) -> NodeRoom {

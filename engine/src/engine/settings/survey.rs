@@ -74,7 +74,25 @@ impl Survey {
         self.running = None;
     }
 
-    fn answered(&mut self, survey: u64) -> Option<&mut Findings> {
+    /// Records a node's reply to the running survey.
+    fn on_headroom(&mut self, from: NodeId, reply: NodeHeadroom) {
+        if let Some(findings) = self.findings_if_running(reply.survey) {
+            findings.nodes.insert(from, reply);
+        }
+    }
+
+    /// Records, for the running survey, the queue or namespace that needs the most of a resource in
+    /// its shard.
+    fn on_holder(&mut self, reply: ShardHolder<'_>) {
+        let ShardHolder { survey, bytes, shard, resource, name } = reply;
+        if let Some(findings) = self.findings_if_running(survey) {
+            let holder = Holder { bytes, name: name.into() };
+            findings.holders.insert((shard, resource.into()), holder);
+        }
+    }
+
+    /// The findings to which a reply with the id `survey` belongs, if that survey is still running.
+    fn findings_if_running(&mut self, survey: u64) -> Option<&mut Findings> {
         self.running.as_mut().filter(|it| it.began.0 == survey)
     }
 }
@@ -202,24 +220,9 @@ impl Engine {
             (UsageAsk::KIND, Some(shard)) => {
                 self.report_usage(now, shard, UsageAsk::view(body)?, effects);
             }
-            (UsageAsk::KIND, None) => {
-                let reply = self.headroom(UsageAsk::view(body)?.survey);
-                let header = Header::new(NodeHeadroom::KIND, 0);
-                wire::frame(effects.peers.to(from.0), &header, |b| reply.encode(b));
-            }
-            (NodeHeadroom::KIND, _) => {
-                let reply = NodeHeadroom::view(body)?;
-                if let Some(findings) = self.survey.answered(reply.survey) {
-                    findings.nodes.insert(from, reply);
-                }
-            }
-            (ShardHolder::KIND, _) => {
-                let ShardHolder { survey, bytes, shard, resource, name } = ShardHolder::view(body)?;
-                if let Some(findings) = self.survey.answered(survey) {
-                    let holder = Holder { bytes, name: name.into() };
-                    findings.holders.insert((shard, resource.into()), holder);
-                }
-            }
+            (UsageAsk::KIND, None) => self.report_headroom(from, UsageAsk::view(body)?, effects),
+            (NodeHeadroom::KIND, _) => self.survey.on_headroom(from, NodeHeadroom::view(body)?),
+            (ShardHolder::KIND, _) => self.survey.on_holder(ShardHolder::view(body)?),
             (NodeRoom::KIND, _) => self.on_node_room(now, from, NodeRoom::view(body)?),
             (BudgetReport::KIND, _) => {
                 self.on_budget_report(now, &BudgetReport::view(body)?, effects)
@@ -231,16 +234,26 @@ impl Engine {
                     });
                 }
             }
-            _ => {
-                let usage = ShardUsage::view(body)?;
-                let exists = usage.shard < self.nodes.target_shards();
-                if exists && let Some(findings) = self.survey.answered(usage.survey) {
-                    findings.shards.insert(usage.shard, usage);
-                }
-            }
+            // `ShardUsage` is the only other kind that `is_settings_message` accepts.
+            _ => self.on_shard_usage(ShardUsage::view(body)?),
         }
 
         Ok(())
+    }
+
+    /// Records a shard's reply to the running survey, unless the cluster has no such shard.
+    fn on_shard_usage(&mut self, usage: ShardUsage) {
+        let exists = usage.shard < self.nodes.target_shards();
+        if exists && let Some(findings) = self.survey.findings_if_running(usage.survey) {
+            findings.shards.insert(usage.shard, usage);
+        }
+    }
+
+    /// Answers the survey of node `asker` with this node's free memory and disk space.
+    fn report_headroom(&self, asker: NodeId, ask: UsageAsk, effects: &mut Effects) {
+        let reply = self.headroom(ask.survey);
+        let header = Header::new(NodeHeadroom::KIND, 0);
+        wire::frame(effects.peers.to(asker.0), &header, |b| reply.encode(b));
     }
 
     /// Answers a survey for a shard, if this engine leads it. The answer has the shard's size, and

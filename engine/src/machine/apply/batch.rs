@@ -39,6 +39,19 @@ struct Earlier<'a> {
     pushed: BTreeMap<Option<&'a [u8]>, Pushed>,
 }
 
+impl Earlier<'_> {
+    /// Checks that all pushes together stay within the limits of a single send.
+    fn check_send_limits(&self) -> Result<(), Code> {
+        if self.pushed.values().map(|it| it.copies).sum::<usize>() > FAN_OUT_MAX {
+            return Err(Code::SendTooWide);
+        }
+        if self.pushed.values().map(|it| it.count).sum::<usize>() > SEND_MESSAGES_MAX {
+            return Err(Code::TooLarge);
+        }
+        Ok(())
+    }
+}
+
 impl Machine {
     /// Applies all of a batch's writes, or none of them.
     #[cold]
@@ -150,27 +163,25 @@ impl Machine {
             earlier.messages.push(id);
         }
 
-        // Pushes are totalled by queue. Before topics, all queues share the total under `None`.
-        let queue = match write {
+        // The queue checks the write together with the earlier pushes, and adds it to their total.
+        let pushed = earlier.pushed.entry(self.pushed_key(write)).or_default();
+        self.queues.validate(&mut self.registry, session, write, pushed, context)?;
+
+        earlier.check_send_limits()?;
+        validate_unique(write, &mut earlier.groups)
+    }
+
+    /// The key of a write's total in `Earlier::pushed`, which is the name of the queue that it
+    /// pushes to. It is `None` for any other write, and for all writes below `Level::TOPICS`.
+    fn pushed_key<'a>(&self, write: &QueueOp<'a>) -> Option<&'a [u8]> {
+        match write {
             QueueOp::Push(QueuePush { name, .. }) | QueueOp::Send(QueueSend { name, .. }, _)
                 if self.registry.rules().topics =>
             {
                 Some(*name)
             }
             _ => None,
-        };
-        let pushed = earlier.pushed.entry(queue).or_default();
-        self.queues.validate(&mut self.registry, session, write, pushed, context)?;
-
-        // The limits of one send apply to the batch as a whole.
-
-        if earlier.pushed.values().map(|it| it.copies).sum::<usize>() > FAN_OUT_MAX {
-            return Err(Code::SendTooWide);
         }
-        if earlier.pushed.values().map(|it| it.count).sum::<usize>() > SEND_MESSAGES_MAX {
-            return Err(Code::TooLarge);
-        }
-        validate_unique(write, &mut earlier.groups)
     }
 }
 

@@ -59,19 +59,10 @@ impl Machine {
                 return;
             }
 
-            #[cfg(any(test, feature = "simulator"))]
-            let before = self.outbox.accepted(sender);
-            let is_accepted = self.outbox.accept(sender, number);
+            let is_accepted = self.accept_if_next(sender, number, bytes);
             if !is_accepted {
                 continue;
             }
-            #[cfg(any(test, feature = "simulator"))]
-            self.record_accepted(AcceptedMessage {
-                from: sender,
-                number,
-                before,
-                bytes: bytes.into(),
-            });
 
             if let Some(child) = child {
                 self.outbox.forward(child, bytes);
@@ -79,6 +70,23 @@ impl Machine {
                 self.answer_control(sender, message, context);
             }
         }
+    }
+
+    /// Marks a message as accepted and returns true, if `number` is its sender's next sequence
+    /// number. The message's `bytes` are only recorded for the simulator's checks.
+    #[cfg_attr(not(any(test, feature = "simulator")), expect(unused_variables))]
+    fn accept_if_next(&mut self, sender: GroupId, number: u64, bytes: &[u8]) -> bool {
+        #[cfg(any(test, feature = "simulator"))]
+        let before = self.outbox.accepted(sender);
+
+        let is_accepted = self.outbox.accept(sender, number);
+
+        #[cfg(any(test, feature = "simulator"))]
+        if is_accepted {
+            let bytes = bytes.into();
+            self.record_accepted(AcceptedMessage { from: sender, number, before, bytes });
+        }
+        is_accepted
     }
 
     /// Applies a control message that concerns this shard, and puts any reply into the outbox.

@@ -126,24 +126,10 @@ impl Machine {
     ) -> Result<Verdict, Code> {
         let owner = self.renew_owner(call, named, context)?;
 
-        // Only a transaction that may take several locks has a start time. A caller that chose the
-        // key itself may send a duplicate that arrives after the release.
-        let has_key = key != NO_KEY;
-        let is_single_lock = acquire.begun_ms == 0;
-        let may_come_late = named.has_callers_key && self.registry.rules().provisional_grants;
-
-        // A single-lock acquire usually needs no idempotency record, because a retry finds its
-        // grant by the transaction's number. But if the owner is a session, only a record keeps a
-        // late duplicate from taking the lock again.
-        let is_session = named.lease_ms == 0;
-        let is_recorded = has_key && (!is_single_lock || (may_come_late && is_session));
-
         // An acquire that stores no record may still have been cancelled, which does store one.
-        if may_come_late && !is_recorded {
-            let recorded = self.registry.recorded(self.registry.principal(owner), key);
-            if recorded == Some(Outcome::refused(CANCELLED)) {
-                return Err(Code::KeyUsed);
-            }
+        let is_recorded = self.needs_record(named, key, acquire);
+        if !is_recorded && self.may_have_late_duplicates(named) && self.is_cancelled(owner, key) {
+            return Err(Code::KeyUsed);
         }
 
         // With `keep_ms`, the caller wants to keep a place in the lock's wait queue between polls.
@@ -151,24 +137,61 @@ impl Machine {
         let wait_ms = if named.keep_ms > 0 { acquire.wait_ms.max(1) } else { acquire.wait_ms };
         let acquire = LockAcquireFor { wait_ms, ..*acquire };
 
+        // A single-lock retry finds a grant that is still held by its transaction's number, so it
+        // need not consult its record.
         let name = acquire.name;
-        let proxy = Proxy::new(key, is_recorded, named.keep_ms);
         let holder = holder_of(owner, acquire.transaction);
         let has_grant = is_recorded
-            && is_single_lock
+            && is_single_lock(&acquire)
             && self.locks.live_grant(&self.registry, name, holder).is_some();
-        let attempt = Attempt { call, owner, name, wait_ms, proxy, has_grant };
 
-        let caller = SessionCall { session: owner, ..call };
+        let proxy = Proxy::new(key, is_recorded, named.keep_ms);
+        let attempt = Attempt { call, owner, name, wait_ms, proxy, has_grant };
         self.attempt(attempt, context, |machine, context| {
             let Machine { locks, registry, .. } = machine;
-            if has_key && is_single_lock {
+            let caller = SessionCall { session: owner, ..call };
+            if key != NO_KEY && is_single_lock(&acquire) {
                 // If the transaction holds the lock already, this is a retry and not a re-entry.
                 locks.acquire_once(registry, caller, &acquire, context)
             } else {
                 locks.request(registry, caller, &LockOp::Acquire(acquire), context)
             }
         })
+    }
+
+    /// True if the grant of an acquire must be stored in an idempotency record.
+    #[inline]
+    fn needs_record(
+        &self,
+        named: &command::Owner,
+        key: [u8; 16],
+        acquire: &LockAcquireFor<'_>,
+    ) -> bool {
+        if key == NO_KEY {
+            return false;
+        }
+        if !is_single_lock(acquire) {
+            return true;
+        }
+
+        // A retry of a single-lock acquire finds its grant by the transaction's number. But if the
+        // owner is a session, only a record keeps a late duplicate from taking the lock again.
+        let is_session = named.lease_ms == 0;
+        is_session && self.may_have_late_duplicates(named)
+    }
+
+    /// True if an acquire must be protected from a duplicate that arrives after its release or
+    /// cancellation. A caller that chose the idempotency key itself may send such a duplicate.
+    #[inline]
+    fn may_have_late_duplicates(&self, named: &command::Owner) -> bool {
+        named.has_callers_key && self.registry.rules().provisional_grants
+    }
+
+    /// True if an idempotency record says that the owner's acquire with this key was cancelled.
+    #[inline]
+    fn is_cancelled(&self, owner: u32, key: [u8; 16]) -> bool {
+        let recorded = self.registry.recorded(self.registry.principal(owner), key);
+        recorded == Some(Outcome::refused(CANCELLED))
     }
 
     fn convert_as(
@@ -210,16 +233,18 @@ impl Machine {
         let Attempt { call, owner, name, wait_ms, proxy, has_grant } = attempt;
         let principal = self.registry.principal(owner);
 
-        // If an earlier attempt left a record, repeat its result as long as that grant is held.
-        // Otherwise the key is used up. A first attempt needs room for its record.
+        // Unless the grant of an earlier attempt was found already, look for that attempt's record.
         if proxy.is_recorded && !has_grant {
             match self.registry.recorded(principal, proxy.key) {
+                // The recorded grant is still held, so repeat the result.
                 Some(Outcome::Done { token })
                     if self.locks.is_held_by(&self.registry, owner, name, token) =>
                 {
                     return Ok(Verdict::Now(Outcome::Done { token }));
                 }
+                // The grant has ended, or the record has another outcome, such as a cancellation.
                 Some(_) => return Err(Code::KeyUsed),
+                // Without a record the request runs, provided that there is room to store one.
                 None if self.registry.are_records_short() => return Err(Code::StateFull),
                 None => {}
             }
@@ -406,6 +431,12 @@ impl Machine {
             _ => Err(Code::KeyUsed),
         }
     }
+}
+
+/// True if the acquire's transaction takes only this lock. Only a transaction that may take several
+/// locks has a start time.
+fn is_single_lock(acquire: &LockAcquireFor<'_>) -> bool {
+    acquire.begun_ms == 0
 }
 
 /// Builds the `Owner` with which to look up a transaction's grant. The lookup ignores the

@@ -68,6 +68,14 @@ pub(super) struct AdoptionCursor {
     version: u64,
 }
 
+/// The result of one step of the leader's scan.
+struct Scanned {
+    /// The namespace's entries that were found, in the format of [`Adoption::entries`].
+    listed: Vec<u8>,
+    /// The slot of the next entry to scan, or `None` at the end of the common pool.
+    next: Option<u32>,
+}
+
 impl Cache {
     /// True if some namespace still has entries to move from the common pool into its own pool.
     pub(super) fn is_adopting(&self) -> bool {
@@ -82,8 +90,31 @@ impl Cache {
             return false;
         };
         let pool = namespace.pool;
-        let order = &self.pools[COMMON].by_version;
         assert!(pool != COMMON, "only a namespace with a budget adopts");
+
+        let Scanned { listed, next } = self.scan_common_pool(namespace);
+
+        // The scan has reached the version of the next entry. At the end of the pool that is 0,
+        // which completes the adoption.
+        let version = next.map_or(0, |slot| self.entries[slot].version);
+        let has_adoption = !listed.is_empty() || next.is_none();
+        if has_adoption {
+            payload.put_u64(version);
+            put_key(payload, &namespace.name);
+            payload.put(&listed);
+        }
+
+        // The cursor stores the threshold that the next scan expects. An adoption lowers the
+        // threshold to `version`, and without one it stays as it is.
+        let above = if has_adoption { version } else { namespace.pooled_above };
+        self.adoption = next.map(|slot| AdoptionCursor { pool, above, slot, version });
+        true
+    }
+
+    /// Scans a bounded part of the common pool, towards its oldest entry, and lists the entries of
+    /// `namespace`.
+    fn scan_common_pool(&self, namespace: &Namespace) -> Scanned {
+        let order = &self.pools[COMMON].by_version;
 
         // Continue at the cursor if it is still valid, and otherwise start at the newest entry.
         let mut next = match self.adoption {
@@ -91,7 +122,6 @@ impl Cache {
             _ => order.last(),
         };
 
-        // Scan towards the oldest entry, and list those of the namespace.
         let mut listed = Vec::new();
         for _ in 0..SCANNED_MAX {
             let Some(slot) = next else { break };
@@ -106,22 +136,7 @@ impl Cache {
             }
             next = order.before(entry.rank);
         }
-
-        // The new threshold is the version of the next entry to scan. At the end of the pool it is
-        // 0, which completes the adoption.
-        let version = next.map_or(0, |slot| self.entries[slot].version);
-        let has_result = !listed.is_empty() || next.is_none();
-        if has_result {
-            payload.put_u64(version);
-            put_key(payload, &namespace.name);
-            payload.put(&listed);
-        }
-
-        // Without a result nothing is proposed, so the cursor expects the threshold to stay as it
-        // is.
-        let above = if has_result { version } else { namespace.pooled_above };
-        self.adoption = next.map(|slot| AdoptionCursor { pool, above, slot, version });
-        true
+        Scanned { listed, next }
     }
 
     /// True if `cursor` belongs to the present scan for `namespace`, and its entry is unchanged.

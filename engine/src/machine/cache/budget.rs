@@ -72,6 +72,53 @@ impl Growth {
     pub(super) fn added(&self) -> Added {
         Added { entries: self.entries as u64, bytes: self.bytes.values().sum() }
     }
+
+    /// Counts a write to `pool`. Returns the new totals that the limits apply to: the entries added
+    /// to all pools and the bytes added to this one, including those that are staged.
+    #[inline]
+    fn count_write(&mut self, pool: usize, write: Added) -> Added {
+        self.entries += write.entries as usize;
+        let pool_bytes = self.bytes.entry(pool).or_default();
+        *pool_bytes += write.bytes;
+
+        Added { entries: self.entries as u64, bytes: *pool_bytes }.plus(self.staged)
+    }
+}
+
+/// The bytes that a cache's pools contain, summed by the kind of pool.
+#[derive(Default)]
+struct PoolUsage {
+    /// The bytes of the pools that never evict.
+    never_evicted: u64,
+    /// The bytes of the evicting pools with a budget, up to each pool's reservation.
+    within_reservations: u64,
+    /// The remaining bytes of those pools.
+    above_reservations: u64,
+    /// The bytes of the evicting pools without a budget.
+    unbudgeted: u64,
+    /// The number of evicting pools without a budget.
+    unbudgeted_pools: u64,
+}
+
+impl PoolUsage {
+    #[inline]
+    fn of(pools: &[Pool]) -> PoolUsage {
+        let mut used = PoolUsage::default();
+        for pool in pools {
+            match (pool.evicts, pool.reserved) {
+                (false, _) => used.never_evicted += pool.bytes,
+                (true, Some(reserved)) => {
+                    used.within_reservations += pool.bytes.min(reserved);
+                    used.above_reservations += pool.bytes.saturating_sub(reserved);
+                }
+                (true, None) => {
+                    used.unbudgeted += pool.bytes;
+                    used.unbudgeted_pools += 1;
+                }
+            }
+        }
+        used
+    }
 }
 
 impl Cache {
@@ -94,43 +141,31 @@ impl Cache {
 
     /// Each pool with the size above which it is evicted from, in bytes.
     pub(super) fn limits(&self) -> impl Iterator<Item = (&Pool, u64)> {
-        // Sum the bytes of the pools that never evict (`pinned`), of those with a budget
-        // (`reserved` within it, `beyond` above it), and of the others (`shared`).
-        let mut pinned = 0;
-        let mut reserved = 0;
-        let mut beyond = 0;
-        let mut shared = 0;
-        let mut sharers = 0;
-        for pool in &self.pools {
-            match (pool.evicts, pool.reserved) {
-                (false, _) => pinned += pool.bytes,
-                (true, Some(own)) => {
-                    reserved += pool.bytes.min(own);
-                    beyond += pool.bytes.saturating_sub(own);
-                }
-                (true, None) => {
-                    shared += pool.bytes;
-                    sharers += 1;
-                }
-            }
-        }
+        let used = PoolUsage::of(&self.pools);
 
-        // The evicting pools always keep a part of the limit, however much the others use.
-        let left_by = |used| self.limit.saturating_sub(used).max(self.limit / COMMON_PART);
-        let unpinned = left_by(pinned);
-        let rest = left_by(pinned + reserved);
+        // The evicting pools share what the never-evicting pools leave of the limit. The bytes that
+        // are not in use within a reservation are contested. Both amounts have a minimum.
+        let left_by = |bytes| self.limit.saturating_sub(bytes).max(self.limit / COMMON_PART);
+        let for_evicting = left_by(used.never_evicted);
+        let contested = left_by(used.never_evicted + used.within_reservations);
 
         self.pools.iter().map(move |pool| {
             let limit = match (pool.evicts, pool.reserved) {
                 (false, _) => u64::MAX,
-                (true, Some(own)) => {
-                    let used_by_others = shared + beyond - pool.bytes.saturating_sub(own);
-                    let spare = rest.saturating_sub(used_by_others);
-                    (own + spare).min(pool.bytes_max).min(unpinned)
+                // A pool with a budget gets its reservation, and the contested bytes that no other
+                // pool uses.
+                (true, Some(reserved)) => {
+                    let excess = pool.bytes.saturating_sub(reserved);
+                    let used_by_others = used.unbudgeted + used.above_reservations - excess;
+                    let spare = contested.saturating_sub(used_by_others);
+                    (reserved + spare).min(pool.bytes_max).min(for_evicting)
                 }
+                // A pool without a budget gets the contested bytes that the other such pools do not
+                // use, and at least an equal share.
                 (true, None) => {
-                    let used_by_others = shared - pool.bytes;
-                    rest.saturating_sub(used_by_others).max(rest / sharers)
+                    let used_by_others = used.unbudgeted - pool.bytes;
+                    let equal_share = contested / used.unbudgeted_pools;
+                    contested.saturating_sub(used_by_others).max(equal_share)
                 }
             };
             (pool, limit)
@@ -230,34 +265,37 @@ impl Cache {
             return false;
         }
 
+        // A write gives its entry the newest version, which selects the pool.
         let pool = self.pool_of(key, u64::MAX);
-        let grown = self.bytes_grown(found, key.len() + value_bytes);
+        let is_new_key = found.is_none();
+        let write = Added {
+            entries: is_new_key.into(),
+            bytes: self.bytes_grown(found, key.len() + value_bytes),
+        };
+
+        // In a batch, the earlier writes to other pools leave less room for this pool.
+        let claimed_by_others = match &earlier {
+            Some(earlier) if registry.rules().joint_growth => self.claimed_beside(pool, earlier),
+            _ => 0,
+        };
 
         // In a batch, the limits apply to this write together with the earlier and the staged ones.
-        let mut entries = usize::from(found.is_none());
-        let mut bytes = grown;
-        let mut beside = 0;
-        if let Some(earlier) = earlier {
-            if registry.rules().joint_growth {
-                beside = self.claimed_beside(pool, earlier);
-            }
+        let total = match earlier {
+            Some(earlier) => earlier.count_write(pool, write),
+            None => write,
+        };
 
-            earlier.entries += entries;
-            let of_pool = earlier.bytes.entry(pool).or_default();
-            *of_pool += grown;
-
-            entries = earlier.entries + earlier.staged.entries as usize;
-            bytes = *of_pool + earlier.staged.bytes;
-        }
-
-        if found.is_none() && self.entries.len() + entries > self.entries_max {
+        // A new key needs room in the table of entries.
+        if is_new_key && self.entries.len() + total.entries as usize > self.entries_max {
             return true;
         }
-        if grown == 0 {
+
+        // Only a write that adds bytes needs room on the shard's nodes and in its pool.
+        if write.bytes == 0 {
             return false;
         }
         registry.shortage.has(Shortage::DATA)
-            || self.refuses(&self.pools[pool], bytes, beside, registry.level())
+            || self.refuses(&self.pools[pool], total.bytes, claimed_by_others, registry.level())
     }
 
     /// The bytes that a write adds to its entry's cost, not counting a timer. `length` is the new

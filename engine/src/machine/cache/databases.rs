@@ -106,14 +106,20 @@ impl Cache {
     /// The usage of the Redis database whose namespace is `name`. `now` is on the expiry clock.
     fn usage(&self, name: &[u8], now: Elapsed) -> Usage {
         let mut usage = Usage::default();
+
+        // A database counts as used if its namespace exists.
         let found = self.namespaces.find(name).map(|slot| &self.namespaces[slot]);
         usage.used = found.is_some().into();
 
+        // A pool that never evicts can grow into what the other pools have not claimed so far.
+        let further_claims = 0;
+        let capacity_without_eviction = |pool: &Pool| self.pinned_capacity(pool, further_claims);
+
         // A database without a pool reports the capacity of the pool that its first write would
-        // create.
+        // create. That pool never evicts, and has no budget.
         let Some(namespace) = found.filter(|it| it.pool != COMMON) else {
             let future_pool = Pool { evicts: false, ..Pool::new(0) };
-            usage.capacity = self.pinned_capacity(&future_pool, 0);
+            usage.capacity = capacity_without_eviction(&future_pool);
             return usage;
         };
 
@@ -127,7 +133,7 @@ impl Cache {
 
         usage.bytes = pool.bytes;
         usage.budget = namespace.policy.bytes_max;
-        usage.capacity = if pool.evicts { limit } else { self.pinned_capacity(pool, 0) };
+        usage.capacity = if pool.evicts { limit } else { capacity_without_eviction(pool) };
         usage.evicts_s3fifo = (pool.evicts && namespace.policy.eviction == Eviction::S3Fifo).into();
         usage.evicts_lru = (pool.evicts && namespace.policy.eviction == Eviction::Lru).into();
 

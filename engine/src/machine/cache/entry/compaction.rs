@@ -192,14 +192,10 @@ impl Blocks {
         let size = self[slot].size();
         let mut work = BLOCK_ALIGN as u64;
 
-        let is_first_in_chunk = offset == 0;
-        if is_first_in_chunk && sweep.moves(Class::of_block(size)) {
-            // A chunk that is packed already may stay so, even if no further ones may be packed.
-            let taken = self.chunks[number].taken;
-            let may_pack = sweep.packs || self.packed[size].contains(&number);
-            let packs = may_pack && taken.count_zeros() >= PACKED_FROM;
-            self.move_chunk(number, size, packs);
-            work += u64::from(taken.count_ones()) * (size * BLOCK_ALIGN) as u64;
+        // The sweep enters each chunk at offset 0, so the chunk moves only once.
+        let is_entering_chunk = offset == 0;
+        if is_entering_chunk && sweep.moves(Class::of_block(size)) {
+            work += self.sweep_chunk(sweep, number, size);
         }
 
         // Copy a separately allocated key and value to new memory, which frees the old.
@@ -210,6 +206,21 @@ impl Blocks {
             work += spilled.len() as u64;
         }
         work
+    }
+
+    /// Moves chunk `number` to new memory, and packs it if it has enough free blocks. `size` is its
+    /// blocks' index into [`INLINE_CAPACITIES`]. Returns the work done, in bytes.
+    fn sweep_chunk(&mut self, sweep: &Sweep, number: usize, size: usize) -> u64 {
+        let taken = self.chunks[number].taken;
+        let free_blocks = taken.count_zeros();
+
+        // A chunk that is packed already may stay so, even if no further ones may be packed.
+        let may_pack = sweep.packs || self.packed[size].contains(&number);
+        let packs = may_pack && free_blocks >= PACKED_FROM;
+        self.move_chunk(number, size, packs);
+
+        // A block has `size + 1` cache lines. `sweep_step` counts one of them for each entry.
+        u64::from(taken.count_ones()) * (size * BLOCK_ALIGN) as u64
     }
 }
 
