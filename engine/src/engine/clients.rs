@@ -47,6 +47,25 @@ pub(super) struct Frame<'a> {
     pub body: &'a [u8],
 }
 
+impl<'a> Frame<'a> {
+    /// The frame as a write with the id `call`.
+    #[inline]
+    fn proposal(&self, call: CallId) -> Proposal<'a> {
+        let &Frame { caller, sender, kind, level, deadline, body } = self;
+        Proposal { caller, sender, kind, level, call, deadline, body }
+    }
+}
+
+/// The owner of the session that a heartbeat names, according to this engine's shards.
+enum SessionOwner {
+    /// At least one shard has the session, and lets the heartbeat's sender renew it.
+    Sender,
+    /// The session belongs to another principal in every shard that has it.
+    OtherPrincipal,
+    /// No shard has the session.
+    Unknown,
+}
+
 impl Engine {
     /// Sends `Welcome` in reply to an accepted connection's `Hello`.
     pub(super) fn welcome(&mut self, caller: Caller, version: u8, effects: &mut Effects) {
@@ -112,6 +131,9 @@ impl Engine {
         let frame_bytes = HEADER_BYTES + body.len();
         let bytes = u32::try_from(frame_bytes).expect("a client's frame is far below 4 GiB");
         let Header { request, kind, .. } = *header;
+
+        // `facts` are the fixed properties of the request's kind, or `None` if the kind is unknown.
+        // A request that may wait for a long time is flagged, because it uses separate credit.
         let facts = wire::Request::facts_of(kind);
         let may_wait_long = facts.is_some_and(|facts| facts.apart);
         let flags = if may_wait_long { CallerFlags::LONG_WAIT } else { CallerFlags::NONE };
@@ -119,8 +141,9 @@ impl Engine {
             Caller { conn, request, bytes, flags, kind, since, timing_state: TimingState::Arrived };
         caller.timing_state = self.shared.conns.timings.on_frame(now, caller, &header.trace);
 
-        // Refuse a request that exceeds the connection's flow-control credit. Heartbeats are
-        // exempt, so that a client that sends too much still keeps its session and locks.
+        // Charge the request to the connection's flow-control credit, and refuse it if that is used
+        // up. Heartbeats are exempt, so that a client that sends too much still keeps its session
+        // and locks.
         let (has_credit, tenant) = self.shared.conns.admit_for(caller, facts);
         let is_exempt = || kind == Heartbeat::KIND && self.shared.conns.is_open(conn);
         if !has_credit && !is_exempt() {
@@ -141,12 +164,13 @@ impl Engine {
 
         // Only an authenticated connection has rate limits and rights to check. `guard` itself
         // answers a request that it refuses.
-        let mut sender = Sender::ANONYMOUS;
-        if tenant != TenantId::ANONYMOUS {
+        let sender = if tenant == TenantId::ANONYMOUS {
+            Sender::ANONYMOUS
+        } else {
             let guarded = self.guard(now, &mut caller, tenant, command, facts, effects);
             let Some(authenticated) = guarded else { return };
-            sender = authenticated;
-        }
+            authenticated
+        };
 
         // An option in the request's fields may need a higher level than its kind.
         let level = kind_level.max(Level(command.level));
@@ -187,7 +211,9 @@ impl Engine {
         }
     }
 
-    /// Passes a command to its shard, or refuses it if it is misrouted or past its deadline.
+    /// Passes a command to its shard. Refuses the command instead if it names the wrong shard, if
+    /// this engine does not serve the shard, if its client has missed a split, or if it is past its
+    /// deadline.
     fn on_command(
         &mut self,
         now: Time,
@@ -196,7 +222,7 @@ impl Engine {
         command: &Command<'_>,
         effects: &mut Effects,
     ) {
-        let &Frame { mut caller, sender, kind, level, deadline, body } = frame;
+        let &Frame { caller, sender, kind, level, deadline, body } = frame;
         let layout = self.shared.layout;
         let is_misrouted = match command.name {
             Some(name) => layout.shard(name) != header.shard,
@@ -211,8 +237,9 @@ impl Engine {
             return self.redirect(caller, group, effects);
         };
 
-        // A client that does not follow splits may use an old layout. For a request with a name,
-        // the routing check above has covered that.
+        // A client that does not follow splits may still use the layout from before a split. If a
+        // split has moved the name in its request, the routing check above has refused the request.
+        // A request without a name, such as a listing, needs a check of its own.
         let is_outdated =
             command.name.is_none() && self.is_outdated(caller.conn, header, at, command);
         if is_outdated {
@@ -223,29 +250,21 @@ impl Engine {
             return responder.error(caller, Code::DeadlineExceeded, Hint::NONE);
         }
 
-        // A command without a call id is a read, or opens or closes a session. All others are
-        // writes, which continue below.
+        // A command with a call id is a write. Any other is a read, or opens or closes a session.
         let shard = self.shards.touch(at);
         let step = &mut Step { now, shared: &mut self.shared, effects };
-        let call = match (&command.call, &command.op) {
-            (Some(call), _) => CallId { session: SessionId(call.session), sequence: call.sequence },
+        match (&command.call, &command.op) {
+            (Some(call), _) => {
+                let call = CallId { session: SessionId(call.session), sequence: call.sequence };
+                on_write(shard, step, frame.proposal(call), command);
+            }
             (None, Op::Read(read)) => {
                 let ask = Encoded { kind, body };
                 let query = Query { caller, principal: sender.principal, level, ask, deadline };
-                return shard.on_read(step, &query, read);
+                shard.on_read(step, &query, read);
             }
-            (None, _) => return on_session(shard, step, *frame, command),
-        };
-
-        // Only the leader audits a write, because a follower does not execute the request.
-        if command.op.footprint().is_audited
-            && shard.raft().is_leader()
-            && let Some(target) = target_of_write(&command.op)
-        {
-            caller = step.shared.responder(step.effects).audited(caller, target);
+            (None, _) => on_session(shard, step, *frame, command),
         }
-        let proposal = Proposal { caller, sender, kind, level, call, deadline, body };
-        shard.on_write(step, &proposal, command);
     }
 
     /// Handles an administrative request for the node or the cluster.
@@ -340,7 +359,32 @@ impl Engine {
         session: SessionId,
         effects: &mut Effects,
     ) {
-        // `scratch` collects the numbers of the confirming shards.
+        let owner = self.renew_session(now, caller.conn, principal, session);
+
+        // `renew_session` has left the numbers of the confirming shards in `scratch`.
+        let Shared { conns, scratch: confirming_shards, .. } = &mut self.shared;
+        match owner {
+            SessionOwner::Sender => {
+                conns.on_heartbeat(caller.conn, session);
+                Responder::new(conns, &mut effects.clients).alive(caller, confirming_shards);
+            }
+            SessionOwner::OtherPrincipal => self.shared.responder(effects).deny_foreign(caller),
+            SessionOwner::Unknown => {
+                Responder::new(conns, &mut effects.clients).alive(caller, confirming_shards);
+            }
+        }
+    }
+
+    /// Renews `principal`'s session in each shard that has it, and returns who owns the session.
+    /// Fills `shared.scratch` with the numbers of the shards that confirm the renewal.
+    #[inline]
+    fn renew_session(
+        &mut self,
+        now: Time,
+        conn: ConnId,
+        principal: PrincipalId,
+        session: SessionId,
+    ) -> SessionOwner {
         self.shared.scratch.clear();
         let mut is_own_somewhere = false;
         let mut is_foreign_somewhere = false;
@@ -359,7 +403,9 @@ impl Engine {
             }
             is_own_somewhere = true;
 
-            if !self.may_confirm(caller.conn, at, session) {
+            // A client that does not follow splits does not renew its session in a split's new
+            // shard, so it gets no confirmation for a session that existed during a split.
+            if !self.may_confirm(conn, at, session) {
                 continue;
             }
             let shard = self.shards.touch(at);
@@ -370,18 +416,15 @@ impl Engine {
             }
         }
 
-        // Deny the heartbeat only if the session belongs to another principal in some shard, and to
-        // the caller in none. If one such shard were enough, another principal could block the
-        // caller's renewals by opening the same session id there.
-        if is_foreign_somewhere && !is_own_somewhere {
-            return self.shared.responder(effects).deny_foreign(caller);
-        }
-
-        let Shared { conns, scratch, .. } = &mut self.shared;
+        // One shard in which the session is the sender's outweighs all others. Otherwise another
+        // principal could block the sender's renewals by opening the same session id in one shard.
         if is_own_somewhere {
-            conns.on_heartbeat(caller.conn, session);
+            SessionOwner::Sender
+        } else if is_foreign_somewhere {
+            SessionOwner::OtherPrincipal
+        } else {
+            SessionOwner::Unknown
         }
-        Responder::new(conns, &mut effects.clients).alive(caller, scratch);
     }
 
     /// Queues a status request. The code that drives the engine collects the status once for all
@@ -498,7 +541,13 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let group = GroupId(group);
-        if group.shard().is_some_and(|shard| self.misses_split(caller.conn, NO_EPOCH, shard)) {
+
+        // A client that still uses the layout from before this shard was split would expect the
+        // snapshot to contain names that have moved away. The check uses no epoch from the request,
+        // so it goes by the shard count that the connection got in its `Welcome`.
+        let has_missed_split =
+            group.shard().is_some_and(|shard| self.misses_split(caller.conn, NO_EPOCH, shard));
+        if has_missed_split {
             return self.shared.responder(effects).shard_was_split(caller);
         }
 
@@ -592,43 +641,71 @@ impl Engine {
     }
 }
 
+/// Passes a write to its shard, and marks it for the audit log if its operation is audited.
+#[inline]
+fn on_write(
+    shard: &mut Shard,
+    step: &mut Step<'_>,
+    mut proposal: Proposal<'_>,
+    command: &Command<'_>,
+) {
+    // Only the leader audits a write, because a follower does not execute the request.
+    if command.op.footprint().is_audited
+        && shard.raft().is_leader()
+        && let Some(target) = target_of_write(&command.op)
+    {
+        proposal.caller = step.shared.responder(step.effects).audited(proposal.caller, target);
+    }
+    shard.on_write(step, &proposal, command);
+}
+
 /// Opens or closes a session. These requests are idempotent, so they have no sequence number.
 #[inline(never)]
 fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, command: &Command<'_>) {
-    let Frame { caller, sender, kind, level, deadline, body } = frame;
-    let Op::Session(
-        SessionOp::Open { session, principal: None, .. } | SessionOp::Close { session },
-    ) = command.op
-    else {
-        // Only the leader may name the principal of a session.
-        return step.shared.responder(step.effects).error(caller, Code::BadMessage, Hint::NONE);
-    };
-    let call = CallId { session: SessionId(session), sequence: 0 };
-    let proposal = Proposal { caller, sender, kind, level, call, deadline, body };
+    let proposal_for =
+        |session| frame.proposal(CallId { session: SessionId(session), sequence: 0 });
 
-    // For an authenticated client, the leader proposes a request that also names the principal.
-    if let Op::Session(SessionOp::Open { ttl_ms, .. }) = command.op
-        && sender.is_authenticated()
-        && shard.raft().is_leader()
-    {
-        if shard.state().level().rules().principals {
-            let open = SessionOpenFor { session, ttl_ms, principal: sender.principal.0 };
-            let mut body = Vec::new();
-            open.encode(&mut body);
-            let proposal = Proposal { kind: SessionOpenFor::KIND, body: &body, ..proposal };
-            return shard.on_write(step, &proposal, &open.into());
+    match command.op {
+        // The leader records an authenticated client's principal as the owner of its new session.
+        Op::Session(SessionOp::Open { session, ttl_ms, principal: None })
+            if frame.sender.is_authenticated() && shard.raft().is_leader() =>
+        {
+            let open = SessionOpenFor { session, ttl_ms, principal: frame.sender.principal.0 };
+            open_owned_session(shard, step, &proposal_for(session), command, open);
         }
-
-        // This shard's feature level cannot record which principal owns a session, so a session
-        // opened now would never have an owner. Allow that only for the initial admin, the only
-        // principal while the whole cluster is at such a level. If another principal exists, the
-        // cluster's level has risen, so it retries until this shard catches up.
-        if sender.principal != PrincipalId::ADMIN {
-            return step.shared.responder(step.effects).error(caller, Code::Busy, Hint::retry(20));
-        }
+        Op::Session(
+            SessionOp::Open { session, principal: None, .. } | SessionOp::Close { session },
+        ) => shard.on_write(step, &proposal_for(session), command),
+        // This includes an `Open` that names a principal, which only the leader may do.
+        _ => step.shared.responder(step.effects).error(frame.caller, Code::BadMessage, Hint::NONE),
     }
+}
 
-    shard.on_write(step, &proposal, command);
+/// Opens an authenticated client's session at the shard's leader. `proposal` and `command` are the
+/// client's request. `open` names the session's owner too, and replaces that request if the shard's
+/// feature level can record owners.
+fn open_owned_session(
+    shard: &mut Shard,
+    step: &mut Step<'_>,
+    proposal: &Proposal<'_>,
+    command: &Command<'_>,
+    open: SessionOpenFor,
+) {
+    let can_record_owner = shard.state().level().rules().principals;
+    if can_record_owner {
+        let mut body = Vec::new();
+        open.encode(&mut body);
+        let proposal = Proposal { kind: SessionOpenFor::KIND, body: &body, ..*proposal };
+        shard.on_write(step, &proposal, &open.into());
+    } else if proposal.sender.principal == PrincipalId::ADMIN {
+        // This session will never have an owner. That is allowed for the initial admin, who is the
+        // only principal while the whole cluster is at such a level.
+        shard.on_write(step, proposal, command);
+    } else {
+        // Another principal exists, so the cluster's level has risen. The client retries until this
+        // shard catches up.
+        step.shared.responder(step.effects).error(proposal.caller, Code::Busy, Hint::retry(20));
+    }
 }
 
 /// Converts a request's relative deadline to an absolute time. A `deadline_ms` of 0 means no

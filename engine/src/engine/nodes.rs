@@ -225,6 +225,7 @@ impl Engine {
             return;
         }
 
+        // This node must stop if it does not support the cluster's feature level.
         if nodes.level() > self.config.level_max {
             let level = Some(nodes.level());
             let known = self.config.level_max;
@@ -232,43 +233,49 @@ impl Engine {
             return;
         }
 
-        if nodes.level() > self.nodes.level() || self.has_due_settings(&nodes) {
-            // Make `broadcast` run at the end of this iteration. It proposes the new feature level
-            // and settings in the shards that this engine leads.
-            self.broadcast_at = Time::ZERO;
-        }
-
+        // Compare the two states before the old one is replaced.
         let has_new_policy = nodes.policy().version != self.nodes.policy().version;
         let has_new_placement = nodes.placement().is_none_or(|it| it != self.placement);
-
-        // The new state may call for rebalancing, so clear the cached `is_balanced`. Keep it only
-        // if the sole change (the epoch rose by 1) was to the access policy, which does not affect
-        // placement.
-        let is_policy_only = has_new_policy && nodes.epoch() == self.nodes.epoch() + 1;
-        if !is_policy_only {
-            self.liveness.is_balanced = false;
-        }
-
-        // The new state makes two timers due at once: that for resending the state, and that for
-        // advancing a split.
+        self.schedule_work_for(&nodes, has_new_policy);
         self.nodes = nodes;
-        self.nodes_at = Time::ZERO;
-        self.split_at = Time::ZERO;
+
+        // Update everything that is derived from the state.
         if has_new_policy {
             self.on_policy(effects);
         }
-
         self.shared.peers.retain(|node| self.nodes.node(node).is_some());
         if has_new_placement {
             self.placement = placements(&self.config, &self.nodes);
         }
-
         self.learn_groups(effects);
         for shard in self.shards.touch_all() {
             shard.replica.set_placement(&self.placement[shard.group().0 as usize]);
         }
 
         self.pass_on_nodes(effects);
+    }
+
+    /// Makes the periodic work due that `next` calls for. `next` is the meta state that is about to
+    /// replace `self.nodes`.
+    fn schedule_work_for(&mut self, next: &Meta, has_new_policy: bool) {
+        if next.level() > self.nodes.level() || self.has_due_settings(next) {
+            // Make `broadcast` run at the end of this iteration. It proposes the new feature level
+            // and settings in the shards that this engine leads.
+            self.broadcast_at = Time::ZERO;
+        }
+
+        // The new state may call for rebalancing, so clear the cached `is_balanced`. Keep it only
+        // if the sole change (the epoch rose by 1) was to the access policy, which does not affect
+        // placement.
+        let is_policy_only = has_new_policy && next.epoch() == self.nodes.epoch() + 1;
+        if !is_policy_only {
+            self.liveness.is_balanced = false;
+        }
+
+        // Every new state makes two timers due at once: that for resending the state, and that for
+        // advancing a split.
+        self.nodes_at = Time::ZERO;
+        self.split_at = Time::ZERO;
     }
 
     /// Sends this engine's copy of the meta state to the node's other engines, and to the peers if
@@ -374,24 +381,42 @@ impl Engine {
 
     // ---- Leader announcements ----
 
-    /// Sends the periodic messages to all peers. Repeating them makes up for lost ones. Each peer
-    /// gets:
-    ///
-    /// - The groups that this engine leads and of which the peer has no replica.
-    /// - The member list, if this engine leads the meta group.
-    /// - The highest feature level that this node supports, while the cluster's level is lower.
-    /// - This node's budgets and shortage.
-    /// - The question whether this engine's damaged replicas are still members, and the request to
-    ///   rebuild diverged ones.
-    ///
-    /// It then proposes any pending feature level or settings in the groups that this engine leads.
+    /// Does the engine's periodic work, if it is due: sends the periodic messages, retries the
+    /// requests of replicas that cannot continue, and proposes any pending feature level or
+    /// settings in the groups that this engine leads.
     pub(super) fn broadcast(&mut self, now: Time, effects: &mut Effects) {
-        // A leader that has just begun to serve must report its expiry clock before the timer.
-        if now < self.broadcast_at && !self.shared.readings.is_report_due {
+        // The work is due ahead of its timer if a leader has just begun to serve, because that
+        // leader must report its expiry clock at once.
+        let is_due = now >= self.broadcast_at || self.shared.readings.is_report_due;
+        if !is_due {
             return;
         }
-
         self.shared.readings.is_report_due = false;
+
+        self.send_periodic_messages(now, effects);
+
+        // An engine that has lost its files keeps trying to hand its leaderships to peers.
+        if self.shared.wal.has_lost_files() {
+            for shard in self.shards.touch_all() {
+                shard.replica.resign_again();
+            }
+        }
+        self.ask_for_rebuilds(now, effects);
+
+        // Set the timer first, because the two calls below may move it to an earlier time.
+        self.broadcast_at = now + LEADS_EVERY;
+        self.raise_levels(now, effects);
+        self.propagate_settings(now, effects);
+    }
+
+    /// Sends each peer the following messages. Repeating them makes up for lost ones.
+    ///
+    /// 1. The expiry clocks of the groups that this engine leads.
+    /// 2. The meta state, if this engine leads the meta group and a repetition is due.
+    /// 3. The question whether this engine's damaged replicas are still members.
+    /// 4. The groups that this engine leads and of which the peer has no replica.
+    /// 5. The highest feature level that this node supports, while the cluster's level is lower.
+    fn send_periodic_messages(&mut self, now: Time, effects: &mut Effects) {
         self.send_expiry_clocks(now, effects);
 
         let has_applied_state = self.nodes.epoch() > 0;
@@ -407,25 +432,16 @@ impl Engine {
         if self.nodes.level() < self.config.level_max {
             self.broadcast_level(effects);
         }
+    }
 
-        // An engine that has lost its files keeps trying to hand its leaderships to peers.
-        if self.shared.wal.has_lost_files() {
-            for shard in self.shards.touch_all() {
-                shard.replica.resign_again();
-            }
-        }
-
+    /// Takes the next step towards a rebuild for each replica whose state has diverged.
+    fn ask_for_rebuilds(&mut self, now: Time, effects: &mut Effects) {
         for at in 0..self.shards.len() {
             if self.shards[at].replica.has_diverged() {
                 let step = &mut Step { now, shared: &mut self.shared, effects };
                 self.shards.touch(at).replica.ask_for_rebuild(step);
             }
         }
-
-        // Set the timer first, because the two calls below may move it to an earlier time.
-        self.broadcast_at = now + LEADS_EVERY;
-        self.raise_levels(now, effects);
-        self.propagate_settings(now, effects);
     }
 
     /// Resends the meta state to all peers. A larger state is repeated less often.

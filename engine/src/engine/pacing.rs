@@ -105,20 +105,16 @@ impl Engine {
     /// snapshot, or copies the entries that no snapshot can cover to the end of the WAL. At most
     /// one snapshot starts per loop iteration, and at most [`SNAPSHOTS_MAX`] run at a time.
     pub(super) fn reclaim(&mut self, now: Time, effects: &mut Effects) {
+        // Snapshots that followers wait for start here too, whether or not they free a segment.
         if self.shared.is_snapshot_awaited {
             self.start_awaited_snapshots();
         }
+
+        // If the WAL's files have been deleted, there is no segment left to free.
         if self.shared.wal.has_lost_files() {
             return;
         }
-
-        // Report a full WAL once, at the moment when it becomes full.
-        let is_full = !self.shared.wal.has_room(0);
-        if is_full && !self.pacing.is_full {
-            let segments = self.shared.wal.status().segments_live;
-            effects.notes.push(Note::WalFull { segments });
-        }
-        self.pacing.is_full = is_full;
+        self.update_is_full(effects);
 
         // Collect the entries that keep the oldest segment from being freed.
         self.pacing.pins.clear();
@@ -138,6 +134,18 @@ impl Engine {
         if self.may_start_snapshot() {
             self.release_pins(now, effects);
         }
+    }
+
+    /// Records whether the WAL is full, and reports it once, at the moment when it becomes full.
+    #[inline]
+    fn update_is_full(&mut self, effects: &mut Effects) {
+        // The WAL is full if it has no room even for a client entry of 0 bytes.
+        let is_full = !self.shared.wal.has_room(0);
+        if is_full && !self.pacing.is_full {
+            let segments = self.shared.wal.status().segments_live;
+            effects.notes.push(Note::WalFull { segments });
+        }
+        self.pacing.is_full = is_full;
     }
 
     /// Asks the groups that pin the oldest segment to release it, until one starts a snapshot.
@@ -283,16 +291,20 @@ impl Engine {
         self.pacing.written_at = now;
         self.pacing.written_bytes = write.length;
 
-        // Ask for a new measurement of the node's state once this engine has logged more than its
-        // share of what the last one allows.
+        // Each measurement of the node's footprint allows its WALs to write a number of bytes.
+        // Ask for a new measurement once this engine has written more than its equal share of them.
         let rooms = &mut self.shared.rooms;
         rooms.logged_bytes += write.length as u64;
-        if rooms.logged_bytes * u64::from(self.config.engines) > rooms.own.log_allowance() {
+        let exceeds_share =
+            rooms.logged_bytes * u64::from(self.config.engines) > rooms.own.log_allowance();
+        if exceeds_share {
             effects.wants_footprint = true;
         }
 
-        // Divide the memory again whenever a write reaches a multiple of `DIVIDE_EVERY_BYTES`.
-        if write.offset % DIVIDE_EVERY_BYTES + write.length as u64 >= DIVIDE_EVERY_BYTES {
+        // The shards' logs grow with the WAL, so divide the memory for logs among the shards again
+        // whenever a write reaches a multiple of `DIVIDE_EVERY_BYTES` in its segment.
+        let bytes_since_multiple = write.offset % DIVIDE_EVERY_BYTES + write.length as u64;
+        if bytes_since_multiple >= DIVIDE_EVERY_BYTES {
             self.divide_log_budget();
         }
     }

@@ -176,31 +176,40 @@ impl Engine {
     /// that are still writing a file.
     pub(super) fn log_removals(&mut self, now: Time, effects: &mut Effects) {
         for number in 0..self.removals.len() {
-            let Removal { group, incarnation, record, .. } = self.removals[number];
+            let Removal { group, record, .. } = self.removals[number];
             let is_logged = record.is_some();
             if is_logged {
                 continue;
             }
             let Some(at) = self.position_of(group) else { continue };
 
-            // Wait for the replica's files, but not for the pages of a snapshot that it installs.
-            if !self.shards[at].replica.is_disk_idle() {
+            if self.shards[at].replica.is_disk_idle() {
+                self.log_removal(now, number, at, effects);
+            } else {
+                // A later call tries again. If the replica is busy fetching the pages of a leader's
+                // snapshot, which can take minutes, abandon that snapshot to shorten the wait.
                 let step = &mut Step { now, shared: &mut self.shared, effects };
                 self.shards.touch(at).replica.give_up_install(step);
-                continue;
             }
-
-            // `Shard::end` appends the removal record, and returns the files to delete after it.
-            let shard = self.shards.remove(at);
-            assert_eq!(shard.raft().incarnation(), incarnation, "the replica is unchanged");
-            let (snapshot, pages) = shard.end(&mut Step { now, shared: &mut self.shared, effects });
-            let position = self.shared.wal.appended();
-            self.removals[number].record = Some(RemovalRecord { position, snapshot });
-            self.removals[number].pages = pages;
-
-            self.divide_queue_budget();
-            self.forget_leader(group, self.config.node, effects);
         }
+    }
+
+    /// Ends the replica at `at`, which `self.removals[number]` deletes, and appends its removal
+    /// record to the WAL. The replica must have no disk work in progress.
+    fn log_removal(&mut self, now: Time, number: usize, at: usize, effects: &mut Effects) {
+        let Removal { group, incarnation, .. } = self.removals[number];
+        let shard = self.shards.remove(at);
+        assert_eq!(shard.raft().incarnation(), incarnation, "the replica is unchanged");
+
+        // `Shard::end` appends the removal record, and returns the files to delete after it.
+        let (snapshot, pages) = shard.end(&mut Step { now, shared: &mut self.shared, effects });
+        let position = self.shared.wal.appended();
+        self.removals[number].record = Some(RemovalRecord { position, snapshot });
+        self.removals[number].pages = pages;
+
+        // The remaining replicas now share the queue budget, and this node does not lead the group.
+        self.divide_queue_budget();
+        self.forget_leader(group, self.config.node, effects);
     }
 
     /// Deletes the files of the replicas whose removal record has become durable.

@@ -103,58 +103,15 @@ pub(crate) fn open(
     disk: Disk<'_>,
     salvage: Option<&Beside>,
 ) -> Result<Opened, OpenError> {
-    let is_ours = |group: &GroupId| engine_of_group(group.0, config.engines) == config.engine;
-
-    // List only the groups that existed at bootstrap. Groups created by splits are discovered
-    // during WAL replay.
-    let groups: Vec<GroupId> = (0..=config.shards).map(GroupId).filter(is_ours).collect();
-    let wal_config = WalConfig {
-        segment_bytes: config.segment_bytes,
-        segments_max: config.segments_max,
-        groups: groups.clone(),
-    };
-
-    let machine_config = machine_config(config.cluster, config.cache_bytes_max, config.secret);
-    let empty_replica = |group, incarnation| {
-        let founding_placement = places.founding_placement(config, group, incarnation);
-        let members = initial_configuration(config, founding_placement);
-        let state = State::new(group, &machine_config, bootstrap_entries(config));
-        Recovered::empty(group, incarnation, members, state)
-    };
-
-    let mut replayer = Replayer {
-        config,
-        machine_config,
-        empty_replica: &empty_replica,
-        snapshot: disk.snapshot,
-        page_files: disk.page_files,
-        replicas: Vec::new(),
-        pages_bytes: config.queue_budget.among(config.engines as usize).pages_bytes,
-        level: Level::OLDEST,
-    };
-
-    // The WAL's visitor cannot fail, so keep the first error, and skip the items after it.
-    let mut replayed = Ok(());
-    let visit = &mut |replay: Replay<'_>| {
-        if replayed.is_ok() {
-            replayed = replayer.take(replay);
-        }
-    };
-    let mut wal = match salvage {
-        Some(beside) => Wal::salvage(wal_config, disk.segments, beside, visit),
-        None => {
-            let mark = high_water_mark::read(disk.high_water_mark)?;
-            Wal::recover(wal_config, config.seed, disk.segments, mark, visit)?
-        }
-    };
-
-    let mut recovered = replayed.and_then(|()| replayer.finish())?;
-    if !recovered.iter().all(|it| is_ours(&it.group)) {
+    let Disk { sparse: sparse_slots, pages: page_files, .. } = disk;
+    let (mut wal, mut recovered) = replay_wal(config, places, disk, salvage)?;
+    if !recovered.iter().all(|it| belongs_to_engine(config, it.group)) {
         let what = "the WAL holds a replica that belongs to another engine";
         return Err(WalError::Damaged { slot: 0, offset: 0, what }.into());
     }
 
-    for slot in disk.sparse {
+    // The WAL schedules the zero-filling of the segments whose files are sparse.
+    for slot in sparse_slots {
         wal.on_segment_sparse(*slot);
     }
 
@@ -165,17 +122,79 @@ pub(crate) fn open(
     {
         let is_placed_here =
             |group: &GroupId| places.initial[group.0 as usize].nodes.contains(&config.node);
-        for group in groups.into_iter().filter(is_placed_here) {
+        for group in bootstrap_groups(config).filter(is_placed_here) {
             wal.append(Record::Replica { group, replica: Some(incarnation) });
-            recovered.push(empty_replica(group, incarnation));
+            recovered.push(empty_replica(config, places, group, incarnation));
         }
     }
 
     // A replica whose snapshot is missing or damaged gets no shard.
     let damaged = recovered.extract_if(.., |it| it.is_damaged);
-    let damaged = damaged.map(|it| damaged_replica(&it, disk.pages)).collect();
-    let shards = recovered.into_iter().map(|it| shard(config, places, &wal, it, now, disk.pages));
+    let damaged = damaged.map(|it| damaged_replica(&it, page_files)).collect();
+    let shards = recovered.into_iter().map(|it| shard(config, places, &wal, it, now, page_files));
     Ok(Opened { shards: shards.collect(), damaged, wal })
+}
+
+/// Reads the WAL, and returns it with the replicas that its records and their snapshots describe.
+/// With `salvage`, it reads past any damage in the WAL.
+fn replay_wal(
+    config: &EngineConfig,
+    places: &Placements<'_>,
+    disk: Disk<'_>,
+    salvage: Option<&Beside>,
+) -> Result<(Wal, Vec<Recovered>), OpenError> {
+    // List only the groups that existed at bootstrap. Groups created by splits are discovered
+    // during WAL replay.
+    let wal_config = WalConfig {
+        segment_bytes: config.segment_bytes,
+        segments_max: config.segments_max,
+        groups: bootstrap_groups(config).collect(),
+    };
+    let mut replayer = Replayer {
+        config,
+        machine_config: machine_config(config.cluster, config.cache_bytes_max, config.secret),
+        empty_replica: &|group, incarnation| empty_replica(config, places, group, incarnation),
+        snapshot: disk.snapshot,
+        page_files: disk.page_files,
+        replicas: Vec::new(),
+        pages_bytes: config.queue_budget.among(config.engines as usize).pages_bytes,
+        level: Level::OLDEST,
+        error: None,
+    };
+
+    let visit = &mut |replay: Replay<'_>| replayer.visit(replay);
+    let wal = match salvage {
+        Some(beside) => Wal::salvage(wal_config, disk.segments, beside, visit),
+        None => {
+            let mark = high_water_mark::read(disk.high_water_mark)?;
+            Wal::recover(wal_config, config.seed, disk.segments, mark, visit)?
+        }
+    };
+    Ok((wal, replayer.finish()?))
+}
+
+/// This engine's groups among those that existed at bootstrap.
+fn bootstrap_groups(config: &EngineConfig) -> impl Iterator<Item = GroupId> {
+    (0..=config.shards).map(GroupId).filter(|group| belongs_to_engine(config, *group))
+}
+
+/// True if `group` is assigned to this engine, and not to another engine of the node.
+fn belongs_to_engine(config: &EngineConfig, group: GroupId) -> bool {
+    engine_of_group(group.0, config.engines) == config.engine
+}
+
+/// A replica of `group` as it is before its first entry.
+fn empty_replica(
+    config: &EngineConfig,
+    places: &Placements<'_>,
+    group: GroupId,
+    incarnation: Incarnation,
+) -> Recovered {
+    let founding_placement = places.founding_placement(config, group, incarnation);
+    let members = initial_configuration(config, founding_placement);
+    let machine_config = machine_config(config.cluster, config.cache_bytes_max, config.secret);
+    let state = State::new(group, &machine_config, bootstrap_entries(config));
+    Recovered::empty(group, incarnation, members, state)
 }
 
 fn damaged_replica(recovered: &Recovered, files: &[PageFile]) -> DamagedReplica {

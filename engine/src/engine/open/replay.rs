@@ -80,63 +80,87 @@ pub(super) struct Replayer<'a, 'd> {
     pub pages_bytes: u64,
     /// The highest feature level in any snapshot or entry so far.
     pub level: Level,
+    /// The first error in handling an item.
+    pub error: Option<OpenError>,
 }
 
 impl Replayer<'_, '_> {
-    /// Handles the WAL's next item.
-    pub fn take(&mut self, replay: Replay<'_>) -> Result<(), OpenError> {
-        let group = replay.group();
-        if let Replay::Replica { replica: incarnation, .. } = replay {
-            // The previous replica is now complete, and its pages leave less memory for this one.
-            let used_bytes = self.replicas.last().map_or(0, |it| it.pages.memory_bytes());
-            self.pages_bytes = self.pages_bytes.saturating_sub(used_bytes);
-            self.replicas.push((self.empty_replica)(group, incarnation));
+    /// Receives the WAL's next item. The WAL's visitor cannot fail, so this keeps the first error
+    /// for [`Replayer::finish`], and skips the items after it.
+    pub fn visit(&mut self, replay: Replay<'_>) {
+        if self.error.is_none() {
+            self.error = self.take(replay).err();
         }
+    }
 
-        // Each item belongs to the replica that began last.
-        let contradiction = |error| OpenError::Contradiction { group, error };
-        let replica = self.replicas.last_mut().filter(|it| it.group == group);
-        let replica = replica.ok_or(RestoreError::NoReplica).map_err(contradiction)?;
-
+    /// Begins a new replica, or adds the item to the replica that began last.
+    fn take(&mut self, replay: Replay<'_>) -> Result<(), OpenError> {
+        let group = replay.group();
         match replay {
-            Replay::Replica { .. } => {}
+            Replay::Replica { replica: incarnation, .. } => self.begin_replica(group, incarnation),
             Replay::Vote { term, vote, .. } => {
-                replica.restored.on_vote(term, vote).map_err(contradiction)?;
+                let replica = current_replica(&mut self.replicas, group)?;
+                let restored = replica.restored.on_vote(term, vote);
+                restored.map_err(|error| OpenError::Contradiction { group, error })?;
             }
             Replay::Snapshot { index, term, .. } => {
+                let replica = current_replica(&mut self.replicas, group)?;
                 replica.load((index, term), &self.machine_config, self.snapshot)?;
                 self.level = self.level.max(replica.state.level());
             }
-            Replay::Commit { commit, .. } => replica.restored.on_commit(commit),
-            Replay::Entry(entry @ Entry { header, payload, .. }) => {
-                if header.kind == kind::LEVEL {
-                    self.level = self.level.max(Level::decode(payload).unwrap_or_default());
-                }
-
-                // No entry can be applied at an unsupported level, or without the snapshot before
-                // it. Read on only so that `finish` can report the highest level.
-                if self.level > self.config.level_max || replica.is_damaged {
-                    return Ok(());
-                }
-
-                replica.restored.on_entry(entry).map_err(contradiction)?;
-                if header.index <= replica.restored.commit() {
-                    let kind = self.config.kinds.read(header.kind);
-                    replica.state.apply(header.index, header.time, kind, payload, &mut Vec::new());
-                    replica.restored.on_applied(header.index);
-
-                    // Keep the message bodies in memory within what is left of the budget.
-                    let files = self.page_files.as_deref_mut();
-                    replica.pages.update(group, &mut replica.state, self.pages_bytes, files);
-                }
+            Replay::Commit { commit, .. } => {
+                current_replica(&mut self.replicas, group)?.restored.on_commit(commit);
             }
+            Replay::Entry(entry) => self.take_entry(group, entry)?,
         }
-
         Ok(())
     }
 
-    /// Returns the replicas, in the order of their groups.
+    /// Adds an empty replica, which the following items fill.
+    fn begin_replica(&mut self, group: GroupId, incarnation: Incarnation) {
+        // The previous replica is now complete, and its pages leave less memory for this one.
+        let used_bytes = self.replicas.last().map_or(0, |it| it.pages.memory_bytes());
+        self.pages_bytes = self.pages_bytes.saturating_sub(used_bytes);
+        self.replicas.push((self.empty_replica)(group, incarnation));
+    }
+
+    /// Appends an entry to the current replica's log, and applies it if it is committed.
+    fn take_entry(&mut self, group: GroupId, entry: Entry<'_>) -> Result<(), OpenError> {
+        let replica = current_replica(&mut self.replicas, group)?;
+        let Entry { header, payload, .. } = entry;
+        if header.kind == kind::LEVEL {
+            self.level = self.level.max(Level::decode(payload).unwrap_or_default());
+        }
+
+        // No entry can be applied at an unsupported level, or without the snapshot before it. Read
+        // on only so that `finish` can report the highest level.
+        if self.level > self.config.level_max || replica.is_damaged {
+            return Ok(());
+        }
+
+        let appended = replica.restored.on_entry(entry);
+        appended.map_err(|error| OpenError::Contradiction { group, error })?;
+
+        if header.index <= replica.restored.commit() {
+            // No client waits for a replayed entry, so only its effect on the state matters.
+            let ignored_wakes = &mut Vec::new();
+            let kind = self.config.kinds.read(header.kind);
+            replica.state.apply(header.index, header.time, kind, payload, ignored_wakes);
+            replica.restored.on_applied(header.index);
+
+            // Keep the message bodies in memory within what is left of the budget.
+            let files = self.page_files.as_deref_mut();
+            replica.pages.update(group, &mut replica.state, self.pages_bytes, files);
+        }
+        Ok(())
+    }
+
+    /// Returns the replicas, in the order of their groups, or the reason why they cannot be used.
     pub fn finish(self) -> Result<Vec<Recovered>, OpenError> {
+        if let Some(error) = self.error {
+            return Err(error);
+        }
+
         let level = self.level;
         let known = self.config.level_max;
         if level > known {
@@ -148,5 +172,17 @@ impl Replayer<'_, '_> {
             replica.restored.check().map_err(|error| OpenError::Contradiction { group, error })?;
         }
         Ok(self.replicas)
+    }
+}
+
+/// The replica that began last, to which the WAL's next item belongs. Fails if there is none, or if
+/// it is not a replica of the item's `group`.
+fn current_replica(
+    replicas: &mut [Recovered],
+    group: GroupId,
+) -> Result<&mut Recovered, OpenError> {
+    match replicas.last_mut() {
+        Some(replica) if replica.group == group => Ok(replica),
+        _ => Err(OpenError::Contradiction { group, error: RestoreError::NoReplica }),
     }
 }

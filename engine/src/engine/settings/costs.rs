@@ -2,7 +2,8 @@
 //! [survey](super::survey).
 
 use super::lending::{announced_memory, cache_share, shards_by_node};
-use super::survey::Findings;
+use super::survey::{Findings, Holder};
+use crate::budget::ledger::Bound;
 use crate::budget::node::state_max;
 use crate::budget::{CACHE, RESOURCES, SHARE_OF_CACHE};
 use crate::engine::Engine;
@@ -27,6 +28,17 @@ const WARNINGS_MAX: usize = 16;
 struct Size {
     memory: u64,
     disk: u64,
+}
+
+/// The effect of a change to the cluster on one node.
+struct NodeChange {
+    node: NodeId,
+    /// The size of the node's shards before the change.
+    old: Size,
+    /// The size of the node's shards after the change.
+    new: Size,
+    /// The node's share of the cache after the change, in bytes.
+    cache_bytes: u64,
 }
 
 impl Findings {
@@ -59,6 +71,19 @@ impl Findings {
         }
     }
 
+    /// The queue or namespace that needs the most of `resource` in `shard`.
+    fn holder(&self, shard: usize, resource: usize) -> Option<&Holder> {
+        self.holders.get(&(shard as u32, resource))
+    }
+
+    /// The largest [holder](Findings::holder) of `resource` in the shards of `bound`, if the
+    /// holders of those shards together need more than the bound allows.
+    fn largest_holder_if_exceeded(&self, bound: &Bound, resource: usize) -> Option<&Holder> {
+        let holders = || bound.shards.iter().filter_map(|shard| self.holder(*shard, resource));
+        let needed_bytes: u64 = holders().map(|it| it.bytes).sum();
+        if needed_bytes > bound.bytes { holders().max() } else { None }
+    }
+
     fn size_of(&self, shards: &[usize]) -> Size {
         let mut size = Size::default();
         for usage in self.of(shards) {
@@ -86,55 +111,68 @@ impl Engine {
         let placement_before = shards_by_node(before);
         for (node, new_shards) in shards_by_node(after) {
             let old_shards = placement_before.get(&node).map_or(&[][..], Vec::as_slice);
+
+            // Warn if the node's share of the cache grows, and becomes too large for its disk.
+            let cache_bytes = cache_share(after, &new_shards);
+            let has_larger_cache = cache_bytes > cache_share(before, old_shards);
+            if has_larger_cache && cost.warnings.len() < WARNINGS_MAX {
+                cost.warnings.extend(outgrown_disk(after, node, cache_bytes));
+            }
+
             let old = findings.size_of(old_shards);
             let new = findings.size_of(&new_shards);
-
-            let cache = cache_share(after, &new_shards);
-            if cache > cache_share(before, old_shards) && cost.warnings.len() < WARNINGS_MAX {
-                cost.warnings.extend(outgrown_disk(after, node, cache));
+            let change = NodeChange { node, old, new, cache_bytes };
+            if let Some(needs) = self.growth_cost(findings, after, change) {
+                add_node(&mut cost, needs, "for its new replicas");
             }
-
-            // A cost is listed only for a node that answered the survey, and whose data grows.
-            let Some(free) = findings.nodes.get(&node) else { continue };
-            let grows = new.memory > old.memory || new.disk > old.disk;
-            if !grows {
-                continue;
-            }
-
-            // The new replicas must fit both the free memory and the node's limit on state.
-            let configured = cache.saturating_add(self.room_of(node).queue_memory_bytes);
-            let mut memory_free_bytes = free.memory_bytes;
-            if let Some(memory) = announced_memory(after, node) {
-                let left_for_state = state_max(memory, configured).saturating_sub(old.memory);
-                memory_free_bytes = memory_free_bytes.min(left_for_state);
-            }
-
-            let needs = NodeCost {
-                id: node.0,
-                memory_bytes: new.memory.saturating_sub(old.memory),
-                memory_free_bytes,
-                disk_bytes: new.disk.saturating_sub(old.disk),
-                disk_free_bytes: free.disk_bytes,
-            };
-            add_node(&mut cost, needs, "for its new replicas");
         }
         cost
     }
 
-    /// Describes the largest queue or namespace under each bound that the present data would fill.
-    pub(super) fn full_names(&self, findings: &Findings, meta: &Meta) -> BTreeSet<String> {
-        let holder = |shard: usize, resource| findings.holders.get(&(shard as u32, resource));
+    /// The additional memory and disk space that a node needs for a change, and what it has free.
+    /// `None` if the node did not answer the survey, or if its data does not grow.
+    fn growth_cost(
+        &self,
+        findings: &Findings,
+        after: &Meta,
+        change: NodeChange,
+    ) -> Option<NodeCost> {
+        let NodeChange { node, old, new, cache_bytes } = change;
+        let free = findings.nodes.get(&node)?;
+        let grows = new.memory > old.memory || new.disk > old.disk;
+        if !grows {
+            return None;
+        }
 
-        // A holder is the queue or namespace that needs the most of a resource in its shard. A
-        // bound is exceeded if the holders of all its shards together need more.
+        // The new replicas must fit the free memory. If the node's memory size is known, they must
+        // also fit its limit on replicated state, which depends on its cache and queue budgets.
+        let budgets_bytes = cache_bytes.saturating_add(self.room_of(node).queue_memory_bytes);
+        let memory_free_bytes = match announced_memory(after, node) {
+            Some(memory) => {
+                let left_for_state = state_max(memory, budgets_bytes).saturating_sub(old.memory);
+                free.memory_bytes.min(left_for_state)
+            }
+            None => free.memory_bytes,
+        };
+
+        Some(NodeCost {
+            id: node.0,
+            memory_bytes: new.memory.saturating_sub(old.memory),
+            memory_free_bytes,
+            disk_bytes: new.disk.saturating_sub(old.disk),
+            disk_free_bytes: free.disk_bytes,
+        })
+    }
+
+    /// Returns a warning for each queue or namespace that its present data would fill under the
+    /// placement and settings of `meta`. Each exceeded limit names only its largest one.
+    pub(super) fn full_names(&self, findings: &Findings, meta: &Meta) -> BTreeSet<String> {
         let mut full = BTreeSet::new();
+
+        // A bound limits how much of a resource a set of shards may use together.
         for (resource, bounds) in RESOURCES.into_iter().zip(self.bounds(meta)) {
             for bound in bounds {
-                let holders = || bound.shards.iter().filter_map(|shard| holder(*shard, resource));
-                let needed_bytes: u64 = holders().map(|it| it.bytes).sum();
-                if needed_bytes > bound.bytes
-                    && let Some(largest) = holders().max()
-                {
+                if let Some(largest) = findings.largest_holder_if_exceeded(&bound, resource) {
                     full.insert(describe_full(resource, &largest.name));
                 }
             }
@@ -142,7 +180,7 @@ impl Engine {
 
         // The budgets of namespaces must also fit each shard's own share of the cache.
         for shard in 0..meta.layout().count() as usize {
-            if let Some(namespace) = holder(shard, SHARE_OF_CACHE)
+            if let Some(namespace) = findings.holder(shard, SHARE_OF_CACHE)
                 && namespace.bytes > cache_share(meta, &[shard])
             {
                 full.insert(describe_full(CACHE, &namespace.name));

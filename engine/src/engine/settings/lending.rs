@@ -81,29 +81,22 @@ impl Engine {
         reported.unwrap_or_else(|| NodeRoom { taken_bytes: 0, ..self.own_room() })
     }
 
-    /// The bounds on each resource under the placement and settings of `meta`.
+    /// The bounds on each resource under the placement and settings of `meta`. A bound limits how
+    /// much of the resource a set of shards may use together. The resources are, in this order, the
+    /// cache, the queues' memory and the queues' disk space.
     pub(super) fn bounds(&self, meta: &Meta) -> PerResource<Vec<Bound>> {
-        // Only the cache, which is the first resource, has a bound for the whole cluster.
+        // Only the cache has a bound for the whole cluster.
         let all_shards = Vec::from_iter(0..meta.layout().count() as usize);
         let cluster_cache = Bound { bytes: cache_share(meta, &all_shards), shards: all_shards };
         let mut bounds = [alloc::vec![cluster_cache], Vec::new(), Vec::new()];
 
         // Each node adds a bound on every resource, for the shards that it hosts.
         for (node, shards) in shards_by_node(meta) {
-            let NodeRoom {
-                memory_bytes, taken_bytes, queue_memory_bytes, queue_disk_bytes, ..
-            } = self.room_of(node);
-            let memory = announced_memory(meta, node).unwrap_or(memory_bytes);
+            let room = self.room_of(node);
+            let memory_bytes = announced_memory(meta, node).unwrap_or(room.memory_bytes);
+            let cache_bytes = node_cache_max(&room, memory_bytes, cache_share(meta, &shards));
 
-            // The cache may grow to its share or to a part of the memory, whichever is larger, as
-            // far as the node has room for it. At least 1/16 of the room for state counts as
-            // available.
-            let share = cache_share(meta, &shards);
-            let state_room = evicts_at(state_max(memory, share.saturating_add(queue_memory_bytes)));
-            let available = state_room.saturating_sub(taken_bytes).max(state_room / 16);
-            let cache = share.max(memory / CACHE_PART).min(available);
-
-            let limits = [cache, queue_memory_bytes, queue_disk_bytes];
+            let limits = [cache_bytes, room.queue_memory_bytes, room.queue_disk_bytes];
             for (resource_bounds, bytes) in bounds.iter_mut().zip(limits) {
                 resource_bounds.push(Bound { bytes, shards: shards.clone() });
             }
@@ -111,6 +104,23 @@ impl Engine {
 
         bounds
     }
+}
+
+/// The size to which loans may raise a node's cache, in bytes. `room` is the node's last report,
+/// `memory_bytes` its memory size, and `share_bytes` the [`cache_share`] of its shards.
+fn node_cache_max(room: &NodeRoom, memory_bytes: u64, share_bytes: u64) -> u64 {
+    // The cache may have its share or a fixed part of the memory, whichever is larger.
+    let allowed_bytes = share_bytes.max(memory_bytes / CACHE_PART);
+
+    // The cache evicts entries once the node's whole replicated state reaches this size.
+    let budgets_bytes = share_bytes.saturating_add(room.queue_memory_bytes);
+    let eviction_bytes = evicts_at(state_max(memory_bytes, budgets_bytes));
+
+    // The node reports how much of that size the cache cannot have now. The rest is available, and
+    // counts as at least 1/16 of the size.
+    let available_bytes = eviction_bytes.saturating_sub(room.taken_bytes).max(eviction_bytes / 16);
+
+    allowed_bytes.min(available_bytes)
 }
 
 /// The existing shards that the placement puts on each node.
