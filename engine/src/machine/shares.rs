@@ -53,28 +53,34 @@ impl Machine {
     /// The `match` expressions that this reaches have no wildcard arm, so a new operation does not
     /// compile until it has a cost.
     pub fn growth(&self, principal: PrincipalId, command: &Command<'_>, add: Add<'_>) {
-        let takes_wait_slot =
-            |call: Call| Call::is_in_wait_window(call.sequence) && !self.registry.frees_call(call);
-        if command.call.is_some_and(takes_wait_slot) {
+        if command.call.is_some_and(|call| self.grows_wait_window(call)) {
             add(WaitingCalls, 1);
         }
 
+        // An acquire or a receive creates its missing owner as a lease, if it gives a TTL for one.
         let may_create_lease =
             matches!(command.op, Op::Lock(LockOp::Acquire(_)) | Op::Queue(QueueOp::Receive(_)));
-        if let Some(owner) = command.owner().filter(|it| it.lease_ms > 0 && may_create_lease) {
+        if let Some(owner) = command.owner()
+            && owner.lease_ms > 0
+            && may_create_lease
+        {
             add(Leases, self.lacks_owner(owner.id).into());
         }
 
-        if let Some(key) = command.key().filter(|_| is_recorded(command)) {
+        if let Some(key) = command.key()
+            && is_recorded(command)
+        {
             let is_new = self.lacks_record(principal, key);
             add(Records, is_new.into());
 
-            // The record answers a repeated write, which then adds nothing.
+            // The record answers a repeated write, whose operations then add nothing. The
+            // operations of a command with an owner are counted even if it is repeated.
             if !is_new && command.owner().is_none() {
                 return;
             }
         }
 
+        // Count the command's operation, or each operation of a batch.
         let Ok(()) = command.try_each_op(|op| {
             self.op_growth(command, op, add);
             Ok::<_, Infallible>(())
@@ -138,6 +144,13 @@ impl Machine {
             | CacheOp::Execute(_)
             | CacheOp::Hold(_) => {}
         }
+    }
+
+    /// True if a call takes a place in its session's window of calls that may wait, and does not
+    /// free the place of an earlier call.
+    #[inline]
+    fn grows_wait_window(&self, call: Call) -> bool {
+        Call::is_in_wait_window(call.sequence) && !self.registry.frees_call(call)
     }
 
     fn lacks_owner(&self, id: [u8; 16]) -> bool {

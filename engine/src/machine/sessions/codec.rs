@@ -39,9 +39,9 @@ use crate::ids::SessionId;
 use crate::level::Level;
 use crate::machine::Outcome;
 use crate::machine::codec::{
-    Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS, VERSION_OLDEST,
-    VERSION_OUTAGES, VERSION_OWNED, VERSION_PRINCIPALS, VERSION_TRANSACTIONS, put_bytes, put_count,
-    put_owed, saved_row, walk,
+    Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS, VERSION_LOCKS,
+    VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED, VERSION_PRINCIPALS, VERSION_TRANSACTIONS,
+    put_bytes, put_count, put_owed, saved_row, walk,
 };
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::slice::{Slice, SliceProgress, free_map_slice};
@@ -177,19 +177,8 @@ impl SessionRegistry {
         let principal = read_principal(from)?;
         let deadline = from.time()?;
         let window = Window { answered_below: from.u64()?, ..Window::default() };
-
-        let mut separate_below = 0;
-        let mut taken = Vec::new();
-        if from.version > VERSION_TRANSACTIONS {
-            separate_below = from.u64()?;
-            for _ in 0..from.u32()? {
-                taken.push(RevokedGrant { fence: from.u64()?, reason: from.bytes()?.into() });
-            }
-        }
-
-        // A 0 was written if the session had no window of separately numbered calls.
-        let separate = (separate_below > 0)
-            .then(|| Window { answered_below: separate_below, ..Window::default() }.into());
+        let separate = read_separate_window(from)?;
+        let revoked = read_revoked_grants(from)?;
 
         let row = Session {
             state,
@@ -197,7 +186,7 @@ impl SessionRegistry {
             principal,
             window,
             separate,
-            taken,
+            taken: revoked,
             ..Session::new(id, number, ttl_ms, deadline)
         };
         let slot = self.sessions.table.insert(row);
@@ -309,6 +298,29 @@ impl SessionRegistry {
     }
 }
 
+/// Reads a session's window of separately numbered calls, without the calls themselves. Returns
+/// `None` if the session has no such window.
+fn read_separate_window(from: &mut RowReader<'_>) -> Result<Option<Box<Window>>, Corrupt> {
+    if from.version < VERSION_LOCKS {
+        return Ok(None);
+    }
+
+    // A 0 was written if the session had no such window.
+    let answered_below = from.u64()?;
+    Ok((answered_below > 0).then(|| Box::new(Window { answered_below, ..Window::default() })))
+}
+
+/// Reads the revoked grants that a session remembers.
+fn read_revoked_grants(from: &mut RowReader<'_>) -> Result<Vec<RevokedGrant>, Corrupt> {
+    let mut revoked = Vec::new();
+    if from.version >= VERSION_LOCKS {
+        for _ in 0..from.u32()? {
+            revoked.push(RevokedGrant { fence: from.u64()?, reason: from.bytes()?.into() });
+        }
+    }
+    Ok(revoked)
+}
+
 /// Writes a session in the format of a feature level.
 pub(super) fn put_session(
     out: &mut Vec<u8>,
@@ -329,9 +341,10 @@ pub(super) fn put_session(
     out.put_u64(session.deadline.0);
     out.put_u64(session.window.answered_below);
 
-    let separate = session.separate.as_deref();
     if level.rules().extended_locks {
-        out.put_u64(separate.map_or(0, |separate| separate.answered_below));
+        // A 0 stands for a session without a window of separately numbered calls.
+        out.put_u64(session.separate.as_ref().map_or(0, |window| window.answered_below));
+
         put_count(out, session.taken.len());
         for RevokedGrant { fence, reason } in &session.taken {
             out.put_u64(*fence);
@@ -339,14 +352,25 @@ pub(super) fn put_session(
         }
     }
 
-    // If this session is a gateway's, skip the waiting calls that it makes for other sessions or
-    // leases. Each of those waits is written in the row of the session or lease that it is for.
+    put_calls(out, session, waiters, level);
+    if level.rules().gateways {
+        put_proxied_waits(out, slot, waiters, level);
+    }
+}
+
+/// Writes the calls in both of a session's windows, each with its outcome or its wait.
+///
+/// If the session is a gateway's, this skips the waiting calls that it makes for other sessions or
+/// leases. [`put_proxied_waits`] writes each of those in the row of the session or lease that it is
+/// for.
+fn put_calls(out: &mut Vec<u8>, session: &Session, waiters: &Waiters, level: Level) {
     let is_proxied = |call_state: &CallState| match call_state {
         CallState::Waiting(waiter) => waiters.rows[*waiter].wait.proxy.is_some(),
         CallState::Outcome(_) => false,
     };
-    let calls = session.window.calls.iter().chain(separate.into_iter().flat_map(|it| &it.calls));
-    let calls = calls.filter(|(_, call_state)| !is_proxied(call_state));
+    let separate_calls = session.separate.iter().flat_map(|window| &window.calls);
+    let all_calls = session.window.calls.iter().chain(separate_calls);
+    let calls = all_calls.filter(|(_, call_state)| !is_proxied(call_state));
 
     put_count(out, calls.clone().count());
     for (sequence, call_state) in calls {
@@ -356,13 +380,14 @@ pub(super) fn put_session(
             CallState::Waiting(waiter) => put_waiter(out, &waiters.rows[*waiter], level),
         }
     }
+}
 
-    if level.rules().gateways {
-        put_count(out, waiters.proxied_of(slot).count());
-        for waiter in waiters.proxied_of(slot) {
-            put_waiter(out, waiter, level);
-            put_proxy(out, waiter.wait.proxy.as_ref().expect("only proxied waits are listed"));
-        }
+/// Writes the waits that gateways began for the session in `slot`.
+fn put_proxied_waits(out: &mut Vec<u8>, slot: u32, waiters: &Waiters, level: Level) {
+    put_count(out, waiters.proxied_of(slot).count());
+    for waiter in waiters.proxied_of(slot) {
+        put_waiter(out, waiter, level);
+        put_proxy(out, waiter.wait.proxy.as_ref().expect("only proxied waits are listed"));
     }
 }
 

@@ -218,20 +218,21 @@ impl LockHistory {
     fn sum_up_ring<'a>(&'a self, ring: usize, now: Elapsed, all: &mut Vec<Activity<'a>>) {
         let within_ms = millis_since(self.complete_since(ring), now);
 
-        // `locks[i]` is the hash of the lock that `all[first + i]` describes.
-        let first = all.len();
-        let mut locks: Vec<u64> = Vec::new();
+        // `all` already has the locks of other rings. This ring's locks follow from `ring_start`
+        // on, and `lock_hashes` identifies them, in the same order.
+        let ring_start = all.len();
+        let mut lock_hashes: Vec<u64> = Vec::new();
         for row in self.ring(ring) {
-            let known = locks.iter().position(|lock| *lock == row.lock);
-            let at = known.unwrap_or(locks.len());
-            if known.is_none() {
-                let name = row.name.get();
-                let is_cut = u8::from(row.name.is_cut());
-                locks.push(row.lock);
-                all.push(Activity { grants: 0, waits: 0, waited_ms: 0, within_ms, is_cut, name });
-            }
+            let nth_lock = match lock_hashes.iter().position(|hash| *hash == row.lock) {
+                Some(nth_lock) => nth_lock,
+                None => {
+                    lock_hashes.push(row.lock);
+                    all.push(row.empty_activity(within_ms));
+                    lock_hashes.len() - 1
+                }
+            };
 
-            let activity = &mut all[first + at];
+            let activity = &mut all[ring_start + nth_lock];
             if row.end.is_of_wait() {
                 activity.waits += 1;
                 activity.waited_ms += row.lasted_ms();
@@ -256,6 +257,13 @@ impl HistoryRow {
         name: Text::NONE,
         note: Text::NONE,
     };
+
+    /// Returns an `Activity` for this row's lock, in which nothing is counted yet.
+    fn empty_activity(&self, within_ms: u64) -> Activity<'_> {
+        let name = self.name.get();
+        let is_cut = u8::from(self.name.is_cut());
+        Activity { grants: 0, waits: 0, waited_ms: 0, within_ms, is_cut, name }
+    }
 
     fn lasted_ms(&self) -> u64 {
         if self.since == Elapsed::ZERO { 0 } else { millis_since(self.since, self.until) }
@@ -333,16 +341,16 @@ impl SessionRegistry {
 
     /// Records a finished wait, if it was for a lock.
     pub(super) fn note_waited(&mut self, number: u64, wait: &Wait, outcome: &Outcome) {
-        let Some(owner) = wait.ask.owner(wait.session) else { return };
-
-        // An upgrade asks for exclusive mode. Waits for queues have no owner, and have returned
-        // above.
-        let (mode, weight) = match wait.ask {
-            WaitRequest::Lock { claim, .. } => (claim.mode, claim.weight),
-            WaitRequest::Upgrade { .. } | WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {
-                (LockMode::Exclusive, 0)
-            }
+        let claim = match &wait.ask {
+            WaitRequest::Lock { claim, .. } => Some(claim),
+            WaitRequest::Upgrade { .. } => None,
+            WaitRequest::Pop { .. } | WaitRequest::Receive(_) => return,
         };
+        let owner = wait.ask.owner(wait.session).expect("a wait for a lock has an owner");
+
+        // An upgrade has no claim. It asks for exclusive mode, and for no semaphore permits.
+        let mode = claim.map_or(LockMode::Exclusive, |it| it.mode);
+        let weight = claim.map_or(0, |it| it.weight);
 
         self.record_history(&HistoryEvent {
             lock: &wait.name,

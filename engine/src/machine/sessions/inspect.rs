@@ -34,47 +34,16 @@ impl SessionRegistry {
     /// When an invariant does not hold.
     pub(in crate::machine) fn verify(&self, census: &Census) {
         let mut owned = Census::default();
-        let mut ended_sessions = 0;
-        let mut release_jobs = 0;
-        let mut separate_calls = 0;
-
         for (slot, session) in self.sessions.table.iter() {
-            assert_eq!(self.sessions.table.find(&session.id), Some(slot));
-
-            let has_ended = session.state == SessionState::Ended;
-            ended_sessions += usize::from(has_ended && session.lease.is_none());
-
-            let has_release_job = self.unfinished.contains_key(&session.number);
-            assert_eq!(
-                has_release_job,
-                has_ended && !session.owned.is_empty(),
-                "pending releases have a deferred job"
-            );
-            release_jobs += usize::from(has_release_job);
-
-            assert!(!has_ended || session.window.calls.is_empty(), "an ended one has no calls");
-            self.verify_owned(slot, session, &mut owned);
-            assert!(!session.is_unused_lease(), "an unused lease is removed");
-            assert!(session.taken.len() <= REVOKED_GRANTS_REMEMBERED_MAX, "few are remembered");
-            assert!(session.taken.iter().all(|taken| session.owned.get(taken.fence).is_none()));
-
-            self.verify_calls(slot, session);
-            separate_calls += session.separate_count();
+            self.verify_session(slot, session, &mut owned);
         }
+        self.verify_session_totals(census.unserved);
 
-        assert_eq!(ended_sessions, self.sessions.ended_count, "ended sessions are counted");
-        assert_eq!(separate_calls, self.sessions.separate, "separately numbered calls are counted");
-        assert_eq!(
-            self.unfinished.len(),
-            release_jobs + census.unserved,
-            "each deferred job has pending work"
-        );
-
-        let waiters = owned.waiters;
+        // What the sessions own must be exactly what the services have.
         assert_eq!(owned.grants, census.grants, "every grant has an owner");
         assert_eq!(owned.messages, census.messages, "every message in flight has an owner");
-        assert_eq!(waiters, self.waiters.rows.len(), "every waiter has an owner");
-        assert_eq!(waiters, census.waiters, "every waiter is in a waitlist");
+        assert_eq!(owned.waiters, self.waiters.rows.len(), "every waiter has an owner");
+        assert_eq!(owned.waiters, census.waiters, "every waiter is in a waitlist");
 
         let resources = self.waiters.rows.iter().map(|(_, waiter)| waiter.resource);
         let for_locks = resources.filter(|it| matches!(it, Resource::Lock(_))).count();
@@ -89,7 +58,7 @@ impl SessionRegistry {
 
         // Each session, each waiter and each batch of idempotency records has one timer.
         let record_batches = self.verify_records();
-        let timers = self.sessions.table.len() + waiters + record_batches + census.timers;
+        let timers = self.sessions.table.len() + owned.waiters + record_batches + census.timers;
         assert_eq!(timers, self.timers.len(), "every timer belongs to something");
     }
 
@@ -99,6 +68,47 @@ impl SessionRegistry {
 
     pub(in crate::machine) fn is_lease(&self, slot: u32) -> bool {
         self.sessions.table[slot].lease.is_some()
+    }
+
+    /// Checks one session or lease, and counts the objects that it owns in `owned`.
+    fn verify_session(&self, slot: u32, session: &Session, owned: &mut Census) {
+        assert_eq!(self.sessions.table.find(&session.id), Some(slot));
+
+        let has_ended = session.state == SessionState::Ended;
+        let has_deferred_job = self.unfinished.contains_key(&session.number);
+        assert_eq!(
+            has_deferred_job,
+            has_pending_releases(session),
+            "pending releases have a deferred job"
+        );
+        assert!(!has_ended || session.window.calls.is_empty(), "an ended one has no calls");
+
+        self.verify_owned(slot, session, owned);
+        assert!(!session.is_unused_lease(), "an unused lease is removed");
+
+        // A session no longer owns the revoked grants that it remembers.
+        let revoked = &session.taken;
+        assert!(revoked.len() <= REVOKED_GRANTS_REMEMBERED_MAX, "few are remembered");
+        assert!(revoked.iter().all(|grant| session.owned.get(grant.fence).is_none()));
+
+        self.verify_calls(slot, session);
+    }
+
+    /// Recounts the ended sessions, the separately numbered calls and the deferred jobs. `unserved`
+    /// is the number of locks and queues whose next waiter could be served.
+    fn verify_session_totals(&self, unserved: usize) {
+        let sessions = || self.sessions.table.iter().map(|(_, session)| session);
+
+        let ended = sessions().filter(|it| it.state == SessionState::Ended && it.lease.is_none());
+        assert_eq!(ended.count(), self.sessions.ended_count, "ended sessions are counted");
+
+        let separate_calls: usize = sessions().map(Session::separate_count).sum();
+        assert_eq!(separate_calls, self.sessions.separate, "separately numbered calls are counted");
+
+        // A deferred job either releases an ended session's objects, or serves a waiter.
+        let release_jobs = sessions().filter(|it| has_pending_releases(it)).count();
+        let jobs = release_jobs + unserved;
+        assert_eq!(self.unfinished.len(), jobs, "each deferred job has pending work");
     }
 
     /// Checks the objects that a session owns, and counts them in `owned`.
@@ -238,4 +248,9 @@ impl Timers {
         let expiries = self.expiries.keys.len() + self.expiries.messages.len();
         self.sessions.len() + self.messages.len() + self.others.len() + expiries
     }
+}
+
+/// True if a session has ended, but still owns objects.
+fn has_pending_releases(session: &Session) -> bool {
+    session.state == SessionState::Ended && !session.owned.is_empty()
 }

@@ -199,8 +199,8 @@ impl SessionRegistry {
         (deadline <= now).then_some(Code::LockTimeout)
     }
 
-    /// Finishes a proxied wait that was removed from its waitlist: unlists it from its owner,
-    /// renews an owner that is a lease, records a grant, and answers any attached call.
+    /// Finishes a proxied wait that was removed from its waitlist: removes it from its owner,
+    /// updates an owner that is still live, and answers any attached call.
     #[cold]
     pub(super) fn end_proxied(
         &mut self,
@@ -208,7 +208,7 @@ impl SessionRegistry {
         proxy: &Proxy,
         ticket: u64,
         waiter: u32,
-        mut outcome: Outcome,
+        outcome: Outcome,
         context: &mut ApplyContext<'_>,
     ) {
         let listed = self.waiters.proxied.remove(&(owner, proxy.key));
@@ -216,27 +216,38 @@ impl SessionRegistry {
         self.sessions.table.row_mut(owner).waits -= 1;
         self.disown(owner, ticket, Owned::Waiter(waiter));
 
-        // A grant is provisional if no gateway call is attached to receive it.
-        let is_provisional = matches!(outcome, Outcome::Done { .. }) && self.needs_claim(proxy);
-
-        if self.is_session_over(owner, context.now) {
+        let answer = if self.is_session_over(owner, context.now) {
             // Report `OwnerUnknown`, because the gateway would take `SessionUnknown` to mean that
             // its own session has ended.
-            outcome = Outcome::refused(Code::OwnerUnknown);
-        } else if self.sessions.table[owner].lease.is_some() && !is_provisional {
-            // `outlast_wait` has extended the lease, whose ordinary TTL starts now. With a
-            // provisional grant it keeps the extension, to last until the gateway's next poll.
+            Outcome::refused(Code::OwnerUnknown)
+        } else {
+            self.update_owner_after_wait(owner, proxy, &outcome);
+            outcome
+        };
+
+        if let Some(caller) = proxy.caller {
+            self.answer_wait(caller.session, caller.sequence, ticket, waiter, answer, context);
+        }
+    }
+
+    /// Renews a live owner that is a lease, and writes the idempotency record of a grant, after a
+    /// proxied wait has ended with `outcome`. Does neither for a provisional grant.
+    fn update_owner_after_wait(&mut self, owner: u32, proxy: &Proxy, outcome: &Outcome) {
+        // A grant is provisional if no gateway call is attached to receive it. The poll that claims
+        // it writes its record, and a lease keeps its extended deadline to last until that poll.
+        let is_granted = matches!(outcome, Outcome::Done { .. });
+        let is_provisional = is_granted && self.needs_claim(proxy);
+        if is_provisional {
+            return;
+        }
+
+        // `outlast_wait` has extended a lease past the wait. Its ordinary TTL starts now.
+        if self.sessions.table[owner].lease.is_some() {
             self.renew(owner);
         }
 
-        // A provisional grant gets its idempotency record later, from the poll that claims it.
-        let is_granted = matches!(outcome, Outcome::Done { .. }) && !is_provisional;
         if is_granted && proxy.is_recorded {
-            self.record(self.principal(owner), proxy.key, &outcome);
-        }
-
-        if let Some(caller) = proxy.caller {
-            self.answer_wait(caller.session, caller.sequence, ticket, waiter, outcome, context);
+            self.record(self.principal(owner), proxy.key, outcome);
         }
     }
 }

@@ -14,13 +14,23 @@ use crate::machine::queues::messages::{MessageHandle, MessageState};
 use crate::machine::queues::{Pushed, Queue, Queues};
 use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::machine::{ApplyContext, Outcome};
+use alloc::vec::Vec;
 use wire::limits::FAN_OUT_MAX;
 use wire::queues::subscription::{self, Headers};
-use wire::queues::{Draft, Event, Policy, SubQueue, Unique, WhenFull};
+use wire::queues::{Body, Draft, Event, Policy, SubQueue, Unique, WhenFull};
 use wire::{Code, Detail};
 
 /// A subscription that crowds its shard drops one of this many waiting messages at once.
 const CROWDING_DROPS_ONE_IN: usize = 8;
+/// The new id to pass to `record_event` for an event that does not move its message.
+const NOT_MOVED: u64 = 0;
+
+/// The body that all copies of a message share.
+struct SharedBody<'a> {
+    body: Body<'a>,
+    /// The body's location, or `None` until the first copy has stored it.
+    stored_at: Option<BodyAt>,
+}
 
 impl Queue {
     /// The number of messages that are not in flight.
@@ -48,9 +58,11 @@ impl Queue {
 }
 
 impl Queues {
-    /// Checks that every subscription has room for those of `drafts` that it selects. `before`
-    /// totals the messages of a batch's earlier writes, which count for all subscriptions. `pushed`
-    /// includes `drafts` too.
+    /// Checks that every subscription has room for those of `drafts` that it selects, and sets
+    /// `pushed.copies`.
+    ///
+    /// `before` totals the messages of a batch's earlier writes, which count for all subscriptions.
+    /// `pushed` totals those messages and `drafts` together.
     #[inline(never)]
     pub(in crate::machine::queues) fn validate_fan_out(
         &self,
@@ -61,6 +73,7 @@ impl Queues {
     ) -> Result<(), Refusal> {
         let row = &self.queues[topic];
         pushed.copies = pushed.count * row.subscriptions().len();
+
         // A batch of writes was validated as a whole before its first write.
         if self.is_batch {
             return Ok(());
@@ -79,48 +92,89 @@ impl Queues {
 
         // First assume that every subscription gets all messages. Only if that does not fit,
         // evaluate the filters to find what each one really gets.
-        if self.validate_loads(topic, |_| *pushed).is_err() {
-            // The topic's own partition has the first load.
-            let mut loads = alloc::vec![before; 1 + row.subscriptions().len()];
-            for draft in drafts {
-                let headers = Headers::new(draft.headers);
-                for (load, queue) in loads.iter_mut().zip(self.with_subscriptions(topic)) {
-                    if self.queues[queue].selects(&headers) || self.queues[queue].retains_sends() {
-                        load.add(&draft);
-                    }
-                }
-            }
+        let fits_unfiltered = self.validate_loads(topic, |_| *pushed).is_ok();
+        if !fits_unfiltered {
+            let loads = self.filtered_loads(topic, before, drafts);
             self.validate_loads(topic, |nth| loads[nth])?;
         }
 
         self.validate_share(topic, pushed.bytes)
     }
 
-    /// Checks the namespace's quota and each subscription's policy. `load` returns the messages for
-    /// the nth of [`Queues::with_subscriptions`].
+    /// Returns the load of each of [`Queues::with_subscriptions`], in that order: `before`, plus
+    /// those of `drafts` that it would store.
+    fn filtered_loads(
+        &self,
+        topic: QueueId,
+        before: Pushed,
+        drafts: &mut dyn Iterator<Item = Draft<'_>>,
+    ) -> Vec<Pushed> {
+        let mut loads = alloc::vec![before; 1 + self.queues[topic].subscriptions().len()];
+        for draft in drafts {
+            let headers = Headers::new(draft.headers);
+            for (load, queue) in loads.iter_mut().zip(self.with_subscriptions(topic)) {
+                // A topic without a default subscription selects nothing, but may still store the
+                // message to retain it.
+                let row = &self.queues[queue];
+                if row.selects(&headers) || row.retains_sends() {
+                    load.add(&draft);
+                }
+            }
+        }
+        loads
+    }
+
+    /// Checks the namespace's quota and each subscription's capacity. A subscription's *load* is
+    /// the number and size of the messages that it would get. `load` returns that of the nth of
+    /// [`Queues::with_subscriptions`].
     #[inline]
     fn validate_loads(
         &self,
         topic: QueueId,
+        load: impl Fn(usize) -> Pushed + Copy,
+    ) -> Result<(), Refusal> {
+        self.validate_total_load(topic, load)?;
+        self.validate_each_load(topic, load)
+    }
+
+    /// Checks that the sum of the loads fits in the namespace's quota, if it has one.
+    #[inline]
+    fn validate_total_load(
+        &self,
+        topic: QueueId,
         load: impl Fn(usize) -> Pushed,
     ) -> Result<(), Refusal> {
-        if let Some(at) = self.queues[topic].quota {
-            let QuotaRow { quota, messages, bytes, .. } = &self.quotas[at];
+        let Some(at) = self.queues[topic].quota else { return Ok(()) };
+        let QuotaRow { quota, messages: used_messages, bytes: used_bytes, .. } = &self.quotas[at];
 
-            // Each copy counts towards the quota, except those of temporary subscriptions.
-            let all = || self.with_subscriptions(topic).enumerate();
-            let counted = || all().filter(|&(_, queue)| !self.is_temporary(queue));
-            let loads = || counted().map(|(nth, _)| load(nth));
-            let count: u64 = loads().map(|it| it.count as u64).sum();
-            let size: u64 = loads().map(|it| it.bytes).sum();
-
-            if count > 0
-                && (messages + count > quota.messages_max || bytes + size > quota.bytes_max)
-            {
-                return Err(self.when_full(topic, Code::NamespaceFull).into());
+        // Each copy counts towards the quota, except those of temporary subscriptions.
+        let mut new_messages = 0;
+        let mut new_bytes = 0;
+        for (nth, queue) in self.with_subscriptions(topic).enumerate() {
+            if !self.is_temporary(queue) {
+                let Pushed { count, bytes, .. } = load(nth);
+                new_messages += count as u64;
+                new_bytes += bytes;
             }
         }
 
+        if new_messages > 0
+            && (used_messages + new_messages > quota.messages_max
+                || used_bytes + new_bytes > quota.bytes_max)
+        {
+            return Err(self.when_full(topic, Code::NamespaceFull).into());
+        }
+        Ok(())
+    }
+
+    /// Checks that each subscription's load fits in its capacity. A refusal names the first
+    /// subscription that is full.
+    #[inline]
+    fn validate_each_load(
+        &self,
+        topic: QueueId,
+        load: impl Fn(usize) -> Pushed,
+    ) -> Result<(), Refusal> {
         for (nth, queue) in self.with_subscriptions(topic).enumerate() {
             let row = &self.queues[queue];
             let Pushed { count, bytes, .. } = load(nth);
@@ -157,21 +211,10 @@ impl Queues {
     }
 
     /// Checks that the topic, with all its subscriptions, is within one queue's share of the
-    /// shard's disk and memory. A refusal names the subscription that uses the most.
-    fn validate_share(&self, topic: QueueId, bytes: u64) -> Result<(), Refusal> {
-        let disk: fn(&Queue) -> u64 = |it| it.counts.bytes;
-        let memory: fn(&Queue) -> u64 = |it| it.memory;
-
-        // Subscriptions share their bodies, so the disk usage of each is compared on its own. The
-        // shard's total is compared first, because that needs no visit to each subscription.
-        let stored = self.bodies_bytes();
-        let disk_free = self.room.bodies_bytes.saturating_sub(stored + bytes);
-        let exceeds_disk_share = |used: u64| used / QUEUE_SHARE_OF_FREE >= disk_free;
-        if exceeds_disk_share(stored)
-            && self.usages(topic, disk).any(|(used, _)| exceeds_disk_share(used))
-        {
-            return Err(self.refusal_by_largest(topic, disk, Code::QueueDisk));
-        }
+    /// shard's disk and memory, and that no shortage of either is logged. `new_bytes` is the size
+    /// of the messages to add.
+    fn validate_share(&self, topic: QueueId, new_bytes: u64) -> Result<(), Refusal> {
+        self.validate_disk_share(topic, new_bytes)?;
 
         if self.shortage.has(Shortage::DATA) {
             let is_disk = self.shortage.has(Shortage::DISK);
@@ -179,11 +222,39 @@ impl Queues {
             return Err(self.when_full(topic, code).into());
         }
 
-        // Each subscription has its own rows, so their memory adds up.
-        let memory_free = self.room.rows_bytes.saturating_sub(self.memory);
-        let exceeds_memory_share = |used: u64| used / QUEUE_SHARE_OF_FREE >= memory_free;
-        if exceeds_memory_share(self.memory)
-            && exceeds_memory_share(self.usages(topic, memory).map(|(used, _)| used).sum())
+        self.validate_memory_share(topic)
+    }
+
+    /// Checks that no subscription exceeds one queue's share of the disk. Subscriptions share their
+    /// bodies, so their usages do not add up. A refusal names the one that uses the most.
+    #[inline]
+    fn validate_disk_share(&self, topic: QueueId, new_bytes: u64) -> Result<(), Refusal> {
+        let disk: fn(&Queue) -> u64 = |it| it.counts.bytes;
+        let used_by_shard = self.bodies_bytes();
+        let free = self.room.bodies_bytes.saturating_sub(used_by_shard + new_bytes);
+        let exceeds_share = |used: u64| used / QUEUE_SHARE_OF_FREE >= free;
+
+        // If the whole shard is within the share, so is each subscription, and none needs a visit.
+        if exceeds_share(used_by_shard)
+            && self.usages(topic, disk).any(|(used, _)| exceeds_share(used))
+        {
+            return Err(self.refusal_by_largest(topic, disk, Code::QueueDisk));
+        }
+        Ok(())
+    }
+
+    /// Checks that the subscriptions together are within one queue's share of the memory. Each has
+    /// its own rows, so their usages add up. A refusal names the one that uses the most.
+    #[inline]
+    fn validate_memory_share(&self, topic: QueueId) -> Result<(), Refusal> {
+        let memory: fn(&Queue) -> u64 = |it| it.memory;
+        let used_by_shard = self.memory;
+        let free = self.room.rows_bytes.saturating_sub(used_by_shard);
+        let exceeds_share = |used: u64| used / QUEUE_SHARE_OF_FREE >= free;
+
+        // If the whole shard is within the share, so is the topic, and its sum is not needed.
+        if exceeds_share(used_by_shard)
+            && exceeds_share(self.usages(topic, memory).map(|(used, _)| used).sum())
         {
             return Err(self.refusal_by_largest(topic, memory, Code::QueueMemory));
         }
@@ -280,29 +351,12 @@ impl Queues {
         draft: &Draft<'_>,
     ) {
         let headers = Headers::new(draft.headers);
-        let body = draft.body(id);
-
-        // The first copy stores the body, and each later one adds a reference to it.
-        let mut stored: Option<BodyAt> = None;
-        let mut store = |queues: &mut Queues| match stored {
-            Some(at) => {
-                queues.bodies.hold(at, body.bytes() as u32);
-                at
-            }
-            None => *stored.insert(queues.bodies.put(&body, queues.room.page_bytes)),
-        };
+        let mut shared = SharedBody { body: draft.body(id), stored_at: None };
 
         // A message is normally retained when the default subscription acknowledges it. A topic
         // without one retains it now.
         if self.queues[topic].retains_sends() {
-            let retained = self.queues[topic].side(SubQueue::Kept).expect("it is a partition");
-            let packed = MessageHandle::pack(body.bytes(), draft.priority);
-            let body_at = store(self);
-            let pushed = registry.clock();
-            let handle = MessageHandle { id, body: body_at, pushed, group: NIL, packed };
-            let message = self.insert(retained, handle);
-            self.link(registry, &message);
-            self.record_event(registry, &message, Event::Pushed, 0);
+            self.retain_sent(registry, topic, id, draft, &mut shared);
         }
 
         if !self.queues[topic].has_default() {
@@ -325,10 +379,47 @@ impl Queues {
             }
 
             let copy_id = if queue == topic { id } else { registry.issue() };
-            let body_at = store(self);
+            let body_at = self.store_shared_body(&mut shared);
             self.enqueue_stored(registry, queue, copy_id, body_at, draft);
             if let Some(replaced) = conflict {
                 self.remove(registry, &self.message(queue, replaced));
+            }
+        }
+    }
+
+    /// Adds a new message to a topic's retained messages, which are in its `Kept` sub-queue.
+    #[inline]
+    fn retain_sent(
+        &mut self,
+        registry: &mut SessionRegistry,
+        topic: QueueId,
+        id: u64,
+        draft: &Draft<'_>,
+        shared: &mut SharedBody<'_>,
+    ) {
+        let retained = self.queues[topic].side(SubQueue::Kept).expect("it is a partition");
+        let packed = MessageHandle::pack(shared.body.bytes(), draft.priority);
+        let body = self.store_shared_body(shared);
+        let handle = MessageHandle { id, body, pushed: registry.clock(), group: NIL, packed };
+
+        let message = self.insert(retained, handle);
+        self.link(registry, &message);
+        self.record_event(registry, &message, Event::Pushed, NOT_MOVED);
+    }
+
+    /// Returns the location of the body for one more copy of a message. The first copy stores the
+    /// body, and each later one adds a reference to it.
+    #[inline(always)]
+    fn store_shared_body(&mut self, shared: &mut SharedBody<'_>) -> BodyAt {
+        match shared.stored_at {
+            None => {
+                let at = self.bodies.put(&shared.body, self.room.page_bytes);
+                shared.stored_at = Some(at);
+                at
+            }
+            Some(at) => {
+                self.bodies.hold(at, shared.body.bytes() as u32);
+                at
             }
         }
     }
@@ -395,13 +486,14 @@ impl Queues {
         most: usize,
         must_drop: fn(&Queues, QueueId) -> bool,
     ) {
-        let mut from = 0;
+        let mut next_id = 0;
         let mut dropped = 0;
         let mut spared = 0;
         while dropped < most && must_drop(self, queue) {
-            let Some(handle) = self.queues[queue].backlog.from(from).next() else { break };
+            // Take the oldest message that was not visited yet. Spared ones stay in the backlog.
+            let Some(handle) = self.queues[queue].backlog.from(next_id).next() else { break };
             let message = self.message_of(queue, handle);
-            from = handle.id + 1;
+            next_id = handle.id + 1;
 
             let is_in_flight = matches!(self.state(&message), MessageState::InFlight { .. });
             if is_in_flight && spared < MESSAGES_SCANNED_MAX {
@@ -409,9 +501,10 @@ impl Queues {
                 continue;
             }
 
+            // Drop the message. The metrics and the trace show it as expired.
             self.unlink(registry, &message);
             self.discard(&message);
-            self.record_event(registry, &message, Event::Expired, 0);
+            self.record_event(registry, &message, Event::Expired, NOT_MOVED);
             dropped += 1;
         }
 

@@ -13,6 +13,19 @@ use wire::message::QueueSubscribe;
 use wire::queues::subscription::{self, Address};
 use wire::queues::{Row, Subscription, SubscriptionAction, partition};
 
+/// A client's request to create, update or delete a subscription other than the default one.
+struct Change<'a> {
+    /// The slot of the topic's partition 0.
+    topic: QueueId,
+    /// The subscription's name within its topic.
+    name: &'a [u8],
+    settings: Subscription<'a>,
+    /// The id of the requesting session, if the request is for a temporary subscription.
+    owner: Option<[u8; 16]>,
+    /// The version that the request replaces, or 0 to create the subscription.
+    replaced_version: u64,
+}
+
 impl Queues {
     /// Applies a `QueueSubscribe`. Returns the version of the change.
     #[cold]
@@ -46,41 +59,87 @@ impl Queues {
             return self.set_default(registry, topic, exists, &settings);
         }
 
-        // A queue with this name may also be a plain queue, or a subscription that has ended.
-        let found = self.queues.find(request.name).filter(|it| self.topic_of(*it) == topic);
+        // A plain queue or an ended subscription may have this name too, but is not in the topic.
+        let existing = self.queues.find(request.name).filter(|it| self.topic_of(*it) == topic);
+        let change = Change {
+            topic,
+            name: address.subscription,
+            owner: settings.is_temporary.then(|| registry.session_id(session).0),
+            settings,
+            replaced_version: request.version,
+        };
+        match existing {
+            Some(queue) if deletes => self.apply_deletion(registry, queue, change),
+            None if deletes => Err(Code::SubscriptionUnknown),
+            Some(queue) => self.apply_update(registry, queue, change, context),
+            None => self.apply_creation(registry, request.name, change, context),
+        }
+    }
 
-        // A temporary subscription belongs to its session, and only that session may change it. But
-        // a deletion without `is_temporary` needed the permission to manage, so it may end any.
-        let owner = settings.is_temporary.then(|| registry.session_id(session).0);
-        let has_other_owner = found.is_some_and(|queue| self.subscriber(queue).owner != owner);
-        let is_managers_deletion = deletes && owner.is_none();
-        if has_other_owner && !is_managers_deletion {
+    /// Deletes the subscription whose partition 0 is `queue`. Returns the version of the change.
+    fn apply_deletion(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: QueueId,
+        change: Change<'_>,
+    ) -> Result<u64, Code> {
+        // A request for a temporary subscription may delete only one of its own session. Any other
+        // request needed the permission to manage, so it may delete any subscription.
+        if change.owner.is_some() && self.subscriber(queue).owner != change.owner {
             return Err(Code::SubscriptionOwned);
         }
 
-        if deletes {
-            self.end_subscription(registry, found.ok_or(Code::SubscriptionUnknown)?);
-            return Ok(self.note_change(registry, topic));
-        }
+        self.end_subscription(registry, queue);
+        Ok(self.note_change(registry, change.topic))
+    }
 
-        // The request must name the version that it replaces, or 0 to create the subscription.
-        if request.version != self.version(found) {
+    /// Updates the subscription whose partition 0 is `queue`. Returns its new version.
+    fn apply_update(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: QueueId,
+        change: Change<'_>,
+        context: &mut ApplyContext<'_>,
+    ) -> Result<u64, Code> {
+        let Change { topic, name, settings, owner, replaced_version } = change;
+
+        // Only its own session may update a temporary subscription, and no update changes whether a
+        // subscription is temporary.
+        if self.subscriber(queue).owner != owner {
+            return Err(Code::SubscriptionOwned);
+        }
+        if replaced_version != self.version(Some(queue)) {
             return Err(Code::TopicChanged);
         }
-        let position = match found {
-            Some(queue) => self.subscriber(queue).position,
-            None => self.validate_creation(topic, request.name, owner)?,
-        };
+
+        let position = self.subscriber(queue).position;
+        let version = self.note_change(registry, topic);
+        let incarnation = self.partition(queue).incarnation;
+        let definition = Definition { position, incarnation, version, name, settings };
+        self.update_subscription(registry, queue, &definition, context);
+        Ok(version)
+    }
+
+    /// Creates a subscription whose partition 0 is named `queue_name`. Returns its version.
+    fn apply_creation(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue_name: &[u8],
+        change: Change<'_>,
+        context: &mut ApplyContext<'_>,
+    ) -> Result<u64, Code> {
+        let Change { topic, name, settings, owner, replaced_version } = change;
+
+        // A request with a version expects a subscription, which does not exist.
+        if replaced_version != 0 {
+            return Err(Code::TopicChanged);
+        }
+        let position = self.validate_creation(topic, queue_name, owner)?;
 
         // A subscription's incarnation is the version at which it was created.
         let version = self.note_change(registry, topic);
-        let incarnation = found.map_or(version, |queue| self.partition(queue).incarnation);
-        let name = address.subscription;
-        let definition = &Definition { position, incarnation, version, name, settings };
-        match found {
-            Some(queue) => self.update_subscription(registry, queue, definition, context),
-            None => self.create_subscription(registry, topic, definition, owner, context),
-        }
+        let definition = Definition { position, incarnation: version, version, name, settings };
+        self.create_subscription(registry, topic, &definition, owner, context);
         Ok(version)
     }
 

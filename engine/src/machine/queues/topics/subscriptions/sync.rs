@@ -166,8 +166,9 @@ impl Queues {
         Some(())
     }
 
-    /// Applies a page of changes to a topic's partition. Returns the version after which to fetch
-    /// the next page, if any.
+    /// Applies a page of changes to a topic's partition. Returns the version after which the
+    /// caller must now fetch the next page. Returns `None` if the page is ignored, if a timer will
+    /// repeat the fetch, or if the partition has caught up.
     pub(in crate::machine::queues) fn apply_changes(
         &mut self,
         registry: &mut SessionRegistry,
@@ -175,7 +176,8 @@ impl Queues {
         page: &[u8],
         context: &mut ApplyContext<'_>,
     ) -> Option<u64> {
-        // A repeated fetch gets a second answer, which no longer starts at the cursor.
+        // Ignore the page unless the partition is behind and the page starts at its cursor. The
+        // second answer to a repeated fetch, for example, no longer starts there.
         let cursor = self.queues[topic].changes_missing_after()?;
         let page = Page::only(page).ok().filter(|it| it.after == cursor)?;
 
@@ -198,6 +200,19 @@ impl Queues {
             }
         }
 
+        self.finish_page(registry, topic, &page)
+    }
+
+    /// Records that a whole page was applied. If the partition is still behind its coordinator,
+    /// returns the version after which to fetch the next page.
+    fn finish_page(
+        &mut self,
+        registry: &mut SessionRegistry,
+        topic: QueueId,
+        page: &Page<'_>,
+    ) -> Option<u64> {
+        // Each page advances the cursor, where the next fetch starts. Only the last page advances
+        // the version up to which all changes count as applied.
         let subscribers = self.subscribers_mut(topic);
         subscribers.cursor = page.upto;
         if page.is_last {
