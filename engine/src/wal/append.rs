@@ -35,29 +35,34 @@ pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
         panic!("a record of group {} contradicts the WAL: {what}", header.group);
     }
 
-    // `touched` lists the groups whose entries get their segment when the batch is sealed.
-    // `freeing` makes `seal` look for segments to free, and `reclaims` lets it write the batch even
-    // to an almost full WAL.
-    match header.kind {
-        RecordKind::Entries | RecordKind::Carry => {
-            assert!(opens_with(body, header.group, Index(header.first)), "entries are verbatim");
-            if !wal.touched.contains(&at) {
-                wal.touched.push(at);
-            }
-            if header.kind == RecordKind::Carry {
-                wal.freeing = true;
-                wal.reclaims = true;
-            }
+    if matches!(header.kind, RecordKind::Entries | RecordKind::Carry) {
+        assert!(opens_with(body, header.group, Index(header.first)), "entries are verbatim");
+        // The entries' segment is not known yet. `start_flight` fills it in for these groups.
+        if !wal.touched.contains(&at) {
+            wal.touched.push(at);
         }
-        RecordKind::Snapshot | RecordKind::Replica => {
+    }
+
+    note_effect_on_space(wal, header.kind);
+    push(wal, &header, body);
+    wal.next
+}
+
+/// Notes whether a record of this kind may let the WAL free a segment.
+#[inline]
+fn note_effect_on_space(wal: &mut Wal, kind: RecordKind) {
+    match kind {
+        // New entries make no older ones obsolete.
+        RecordKind::Entries => {}
+        // These records replace older entries. So `seal` must look for segments to free, and may
+        // write the batch even to an almost full WAL.
+        RecordKind::Carry | RecordKind::Snapshot | RecordKind::Replica => {
             wal.freeing = true;
             wal.reclaims = true;
         }
+        // After a truncation or a vote, `seal` only looks for segments to free.
         _ => wal.freeing = true,
     }
-
-    push(wal, &header, body);
-    wal.next
 }
 
 pub(super) fn store_commits(wal: &mut Wal) {
@@ -135,28 +140,61 @@ fn push(wal: &mut Wal, header: &RecordHeader, body: &[u8]) {
 /// Completes the pending batch, places it in a segment, and returns the write to carry out. Returns
 /// `None` if there is nothing to write, or the batch must wait for the previous write or for space.
 pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
+    // `wal.mark` requests an empty batch, which proves to recovery that the one before was synced.
     let has_nothing_to_write = wal.records == 0 && !wal.mark;
     if wal.in_flight.is_some() || has_nothing_to_write {
         return None;
     }
 
-    // `free` and `open` may add records, so note first whether the batch has any of its own.
-    let is_only_mark = wal.records == 0;
+    // `free` and `make_space` may add records, so note first whether the batch has any of its own.
+    let was_empty = wal.records == 0;
     free(wal);
-
-    // The last of the reserved space is only for batches that help to free a segment.
-    if wal.segments.is_in_last_reserve() && !wal.reclaims {
+    let has_space = make_space(wal);
+    if !has_space {
         return None;
     }
 
-    let stays_in_segment = wal.segments.fits(wal.pending.len()) && !wal.segments.should_leave();
-    if !stays_in_segment {
-        let is_open = open(wal);
-        if !is_open {
-            return None;
-        }
+    let mut write = place(wal);
+    // One empty batch in a row is enough, so `Wal::mark` requests no other after it.
+    wal.marked = was_empty;
+
+    // Recovery must find this batch, unless it is empty and opens no segment.
+    let opens_segment = write.offset == 0;
+    if !was_empty || opens_segment {
+        wal.needed = write.position;
     }
 
+    // Raise the high-water mark on request, and with each new segment, so that recovery detects
+    // the loss of that segment.
+    let is_raise_requested = core::mem::take(&mut wal.raises_high_water);
+    if is_raise_requested || opens_segment {
+        wal.high_water = wal.needed;
+        write.high_water_mark =
+            Some(HighWaterMark { position: wal.needed, ..wal.high_water_mark() });
+    }
+    Some(write)
+}
+
+/// Ensures that the newest segment can take the pending batch, by opening a new one if necessary.
+/// Returns false if the batch must wait for space.
+#[inline]
+fn make_space(wal: &mut Wal) -> bool {
+    // The last of the reserved space is only for batches that help to free a segment.
+    if wal.segments.is_in_last_reserve() && !wal.reclaims {
+        return false;
+    }
+
+    let stays_in_segment = wal.segments.fits(wal.pending.len()) && !wal.segments.should_leave();
+    if stays_in_segment {
+        return true;
+    }
+    open(wal)
+}
+
+/// Gives the pending batch the next pages of the newest segment, and makes it the batch in flight.
+/// Returns its write, without a high-water mark.
+#[inline]
+fn place(wal: &mut Wal) -> Write {
     // Pad the batch to whole pages, and fill in its header.
     let current = *wal.segments.live.back().expect("a segment is open");
     let length = wal.pending.len();
@@ -182,25 +220,7 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     let position = wal.next;
     assert!(position > wal.synced, "positions only grow");
     start_flight(wal, current.number);
-    wal.marked = is_only_mark;
-
-    // Recovery must find this batch, unless it is empty and opens no segment.
-    let opens_segment = offset == 0;
-    if !is_only_mark || opens_segment {
-        wal.needed = position;
-    }
-
-    // Opening a segment raises the high-water mark, so that recovery detects the loss of that
-    // segment.
-    let is_requested = core::mem::take(&mut wal.raises_high_water);
-    let high_water_mark = if is_requested || opens_segment {
-        wal.high_water = wal.needed;
-        Some(HighWaterMark { position: wal.needed, ..wal.high_water_mark() })
-    } else {
-        None
-    };
-
-    Some(Write { slot: current.slot, offset, length: padded, position, high_water_mark })
+    Write { slot: current.slot, offset, length: padded, position, high_water_mark: None }
 }
 
 /// Marks the pending batch as in flight, and starts a new, empty pending batch.

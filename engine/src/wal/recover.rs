@@ -57,13 +57,14 @@ pub(super) fn recover(
         replayed.replay(at, head)?;
     }
 
-    // A WAL without a live segment is new, and draws its id. Finish the checks for lost batches
-    // before `visit` sees anything.
+    // A WAL without a live segment is new, and draws its id.
     let id = match live.last() {
         Some(head) => head.batch.header.wal,
         None => rng.draw(),
     };
-    let torn = find_torn(segments, &live, id, &replayed)?;
+
+    // Finish the checks for lost batches before `visit` sees anything.
+    let torn = find_torn(segments, &live, &replayed)?;
     check_high_water_mark(high_water_mark, &live, replayed.last)?;
 
     replayed.visit(&live, visit)?;
@@ -80,8 +81,9 @@ pub(super) fn recover(
     let commits = groups.rows.iter().map(|row| row.commit);
     let stored_commits = groups.ids.iter().copied().zip(commits).collect();
 
-    // A step of 2 or more skips at least one batch number, which a torn batch may have used.
-    let gap = 2 + rng.draw() % GAP_MAX;
+    let next = draw_next_batch_number(&replayed, &mut rng);
+    // If the last batch has no group's record, `Wal::mark` need not add an empty one after it.
+    let ends_with_empty_batch = replayed.last_of_groups < replayed.last;
 
     let mut wal = Wal {
         segments_max: slots.max,
@@ -102,8 +104,8 @@ pub(super) fn recover(
         pending: AlignedVec::new(),
         records: 0,
         mark: false,
-        marked: replayed.last_of_groups < replayed.last,
-        next: Position(replayed.last.0.max(replayed.torn.0) + gap),
+        marked: ends_with_empty_batch,
+        next,
         sealed: replayed.last,
         synced: replayed.last,
         needed: replayed.last,
@@ -117,6 +119,15 @@ pub(super) fn recover(
     };
     append::begin(&mut wal);
     Ok(wal)
+}
+
+/// Chooses the number of this run's first batch: a random step above the number of every batch that
+/// replay has seen, intact or torn. [`GAP_MAX`] explains why.
+fn draw_next_batch_number(replayed: &Replayed, rng: &mut Random) -> Position {
+    let highest_seen = replayed.last.max(replayed.torn);
+    // A step of 2 or more skips at least one batch number, which a torn batch may have used.
+    let gap = 2 + rng.draw() % GAP_MAX;
+    Position(highest_seen.0 + gap)
 }
 
 /// The segments that are in use, oldest first.
@@ -223,49 +234,60 @@ fn newer(got: u32) -> WalError {
 fn find_torn(
     segments: &[(u32, &[u8])],
     live: &[Head<'_>],
-    id: u64,
     replayed: &Replayed,
 ) -> Result<Vec<Torn>, WalError> {
     assert!(replayed.ends.len() == live.len(), "each segment in use ends somewhere");
-    let newest = live.last().map_or(0, Head::number);
 
     let mut torn = Vec::new();
     for (slot, bytes) in segments.iter().copied() {
         // Scan the pages that replay has not read: the rest of a live segment, or a whole file.
-        let end = live.iter().position(|h| h.slot == slot).map_or(0, |at| replayed.ends[at]);
-        for page in (end..bytes.len()).step_by(PAGE_BYTES) {
-            let Some(claim) = batch::claim(bytes, page) else { continue };
-            let ours = live.is_empty() || claim.wal == id;
-
-            // Only batches past the end of the replayed WAL can be torn. Compare the segment number
-            // as well as the batch number, because older builds did not zero torn batches. Such a
-            // build may have left a torn batch in the next segment, and then written
-            // higher-numbered batches to the current segment.
-            let is_later = claim.number > replayed.last || claim.segment > newest;
-            if !ours || !is_later {
+        let replayed_to = live.iter().position(|h| h.slot == slot).map(|at| replayed.ends[at]);
+        for page in (replayed_to.unwrap_or(0)..bytes.len()).step_by(PAGE_BYTES) {
+            let Some(header) = batch::claim(bytes, page) else { continue };
+            if !is_past_end(&header, live.last(), replayed.last) {
                 continue;
             }
 
-            let offset = page as u64;
-            if !batch::is_whole(bytes, page) {
-                torn.push(Torn { slot, offset });
-                continue;
+            let is_intact = batch::is_whole(bytes, page);
+            if !is_intact {
+                torn.push(Torn { slot, offset: page as u64 });
+            } else if replayed.misses(&header) {
+                // If replay skipped this file, and the header proves that a synced batch is
+                // missing, the damage is at the file's start.
+                let is_first_batch_lost = replayed_to.is_none() && replayed.lacks(&header);
+                return Err(if is_first_batch_lost {
+                    unreadable_first_batch(slot)
+                } else {
+                    unreachable_batch(slot, page)
+                });
             }
-            if !replayed.misses(&claim) {
-                continue;
-            }
-
-            // Replay should have reached this intact batch, so the WAL is damaged.
-            let is_file_unread = end == 0;
-            if is_file_unread && replayed.lacks(&claim) {
-                let what = "the segment's first batch is unreadable, but later batches were synced";
-                return Err(WalError::Damaged { slot, offset: 0, what });
-            }
-            let what = "this batch is newer than the WAL's last batch, but is not adjacent to it";
-            return Err(WalError::Damaged { slot, offset, what });
         }
     }
     Ok(torn)
+}
+
+/// Whether `header` belongs to this WAL, and to a batch after its replayed end. Only such a batch
+/// can be torn. The WAL ends with batch `last` in the segment `newest`, if it has a live segment.
+fn is_past_end(header: &batch::BatchHeader, newest: Option<&Head<'_>>, last: Position) -> bool {
+    let is_of_this_wal = newest.is_none_or(|head| header.wal == head.batch.header.wal);
+
+    // Compare the segment number as well as the batch number, because older builds did not zero
+    // torn batches. Such a build may have left a torn batch in the next segment, and then written
+    // higher-numbered batches to the current segment.
+    let is_later = header.number > last || header.segment > newest.map_or(0, Head::number);
+    is_of_this_wal && is_later
+}
+
+/// The error for a file that replay skipped, although it contains synced batches.
+fn unreadable_first_batch(slot: u32) -> WalError {
+    let what = "the segment's first batch is unreadable, but later batches were synced";
+    WalError::Damaged { slot, offset: 0, what }
+}
+
+/// The error for an intact batch at `offset` that replay should have reached.
+fn unreachable_batch(slot: u32, offset: usize) -> WalError {
+    let what = "this batch is newer than the WAL's last batch, but is not adjacent to it";
+    WalError::Damaged { slot, offset: offset as u64, what }
 }
 
 /// Checks that recovery has found the batch that the high-water mark records as synced. `found` is

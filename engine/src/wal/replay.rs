@@ -126,42 +126,48 @@ impl Replayed {
         head: &Head<'_>,
         batch: &Batch<'_>,
     ) -> Result<(), WalError> {
-        let mut at = batch.offset + BATCH_HEADER_BYTES;
+        let is_oldest_segment = segment == 0;
+        let opens_segment = batch.offset == 0;
+
+        let mut record_at = batch.offset + BATCH_HEADER_BYTES;
         let mut records_read = 0;
         for (header, body) in batch.records() {
             // A segment's first record is a checkpoint, and no other record is.
-            let opens_segment = batch.offset == 0 && records_read == 0;
+            let expects_checkpoint = opens_segment && records_read == 0;
             let is_checkpoint = header.kind == RecordKind::Checkpoint;
-            if opens_segment != is_checkpoint {
+            if is_checkpoint != expects_checkpoint {
                 return Err(head.damaged(batch.offset, "a checkpoint is out of its place"));
             }
 
-            let offset = at + record::RECORD_HEADER_BYTES;
-            let place = Extent::At { segment, offset, length: body.len() };
+            let body_at = record_at + record::RECORD_HEADER_BYTES;
             let applied = match header.kind {
-                RecordKind::Checkpoint => self.checkpoint(segment == 0, body),
+                RecordKind::Checkpoint => self.apply_checkpoint(is_oldest_segment, body),
                 // `find_live` has already left out the segments that this record frees.
                 RecordKind::Free => Ok(()),
                 _ => {
                     self.last_of_groups = batch.header.number;
-                    self.of_group(&header, place)
+                    let place = Extent::At { segment, offset: body_at, length: body.len() };
+                    self.apply_to_group(&header, place)
                 }
             };
-            applied.map_err(|what| head.damaged(at, what))?;
+            applied.map_err(|what| head.damaged(record_at, what))?;
 
-            at = offset + body.len();
+            record_at = body_at + body.len();
             records_read += 1;
         }
 
-        let is_whole = at == batch.offset + batch.header.length as usize;
-        let lacks_checkpoint = batch.offset == 0 && records_read == 0;
-        if !is_whole || records_read != batch.header.records || lacks_checkpoint {
+        // The loop also ends at a malformed record, so check that it has read the whole batch.
+        let has_read_all = record_at == batch.offset + batch.header.length as usize
+            && records_read == batch.header.records;
+        let lacks_checkpoint = opens_segment && records_read == 0;
+        if !has_read_all || lacks_checkpoint {
             return Err(head.damaged(batch.offset, "a batch holds no well-formed records"));
         }
         Ok(())
     }
 
-    fn of_group(&mut self, header: &RecordHeader, place: Extent) -> Result<(), &'static str> {
+    /// Applies a record to the group that it names. `place` is the location of the record's body.
+    fn apply_to_group(&mut self, header: &RecordHeader, place: Extent) -> Result<(), &'static str> {
         let at = match header.kind {
             RecordKind::Replica => self.admit(header.group),
             _ => self.groups.find(header.group),
@@ -178,7 +184,7 @@ impl Replayed {
 
     /// Replays a checkpoint record. The oldest checkpoint initializes the state, and later ones
     /// must match the replayed state.
-    fn checkpoint(&mut self, oldest: bool, body: &[u8]) -> Result<(), &'static str> {
+    fn apply_checkpoint(&mut self, is_oldest: bool, body: &[u8]) -> Result<(), &'static str> {
         if !body.len().is_multiple_of(ROW_BYTES) {
             return Err("a checkpoint is no table of rows");
         }
@@ -195,21 +201,33 @@ impl Replayed {
                 return Err("a checkpoint contradicts itself");
             }
 
-            let known = &mut self.groups.rows[at];
-            if oldest {
-                *known = row;
-                // The entries that the oldest checkpoint counts were in earlier, freed segments.
-                if row.first() <= row.last {
-                    self.groups.spans[at].push(row.first(), row.last, Extent::Freed);
-                }
+            if is_oldest {
+                self.initialize_group(at, row);
+            } else {
+                self.reconcile_group(at, row)?;
             }
-
-            // Only the commit index may differ, because it can rise without a record.
-            if (GroupRow { commit: row.commit, ..*known }) != row {
-                return Err("a checkpoint contradicts what was replayed");
-            }
-            known.commit = known.commit.max(row.commit);
         }
+        Ok(())
+    }
+
+    /// Starts the group at position `at` from its `row` in the oldest checkpoint.
+    fn initialize_group(&mut self, at: usize, row: GroupRow) {
+        self.groups.rows[at] = row;
+        // The entries that the oldest checkpoint counts were in earlier, freed segments.
+        if row.first() <= row.last {
+            self.groups.spans[at].push(row.first(), row.last, Extent::Freed);
+        }
+    }
+
+    /// Checks that the group at position `at` matches its `row` in a later checkpoint, and keeps
+    /// the higher of the two commit indexes.
+    fn reconcile_group(&mut self, at: usize, row: GroupRow) -> Result<(), &'static str> {
+        let replayed = &mut self.groups.rows[at];
+        // Only the commit index may differ, because it can rise without a record.
+        if (GroupRow { commit: row.commit, ..*replayed }) != row {
+            return Err("a checkpoint contradicts what was replayed");
+        }
+        replayed.commit = replayed.commit.max(row.commit);
         Ok(())
     }
 

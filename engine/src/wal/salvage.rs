@@ -128,14 +128,7 @@ impl<'a> Remains<'a> {
             // A vote record with `last` set only repeats the vote, in order to store a commit
             // index. Ignore that index, because it may be that of entries in a hole.
             RecordKind::Vote if header.last > 0 => {}
-            RecordKind::Vote => {
-                // The term after the last entry's begins only here, so no other leader has replaced
-                // that entry.
-                if self.last().is_some_and(|it| it.header.term.0 + 1 == header.term.0) {
-                    self.is_last_in_doubt = false;
-                }
-                self.term = self.term.max(header.term);
-            }
+            RecordKind::Vote => self.on_vote(header.term),
             RecordKind::Truncate => self.truncate(Index(header.first)),
             RecordKind::Entries => {
                 self.on_entries(Index(header.first), body);
@@ -144,6 +137,17 @@ impl<'a> Remains<'a> {
             RecordKind::Carry => self.insert(body),
             RecordKind::Snapshot | RecordKind::Checkpoint | RecordKind::Free => {}
         }
+    }
+
+    /// Applies a record that enters `term`, or votes in it.
+    fn on_vote(&mut self, term: Term) {
+        // Only a leader of a later term can have replaced the last entry during a hole. If the term
+        // right after that entry's begins only here, the hole hides no such leader.
+        let follows_last_entry = self.last().is_some_and(|it| it.header.term.0 + 1 == term.0);
+        if follows_last_entry {
+            self.is_last_in_doubt = false;
+        }
+        self.term = self.term.max(term);
     }
 
     fn on_entries(&mut self, first: Index, bytes: &'a [u8]) {

@@ -23,6 +23,43 @@ pub struct Sizing {
     pub spare_bytes: Option<u64>,
 }
 
+/// The size that a WAL would have if neither the disk nor the segments in use constrained it.
+struct Wanted {
+    /// The limit on segments.
+    segments_max: u32,
+    /// The number of full segments at which snapshots should start, or `u32::MAX` if the limit
+    /// alone determines that number.
+    log_segments: u32,
+}
+
+impl Sizing {
+    /// The size that suits the state, for segments of `segment_bytes`.
+    fn wanted(&self, segment_bytes: u64) -> Wanted {
+        // Without a ceiling, the size does not follow the state.
+        let Some(ceiling) = self.ceiling else {
+            return Wanted { segments_max: self.usual, log_segments: u32::MAX };
+        };
+
+        // Add the current segment, which a snapshot does not free.
+        let segments_for = |bytes: u64| capped_count(bytes.div_ceil(segment_bytes) + 1);
+
+        // The log grows to a multiple of the state, as far as the usual limit allows. It grows
+        // beyond that only to become as large as the state.
+        let ample = segments_for(LOG_PER_STATE * self.state_bytes);
+        let within_usual = ample.min(reclaim_above(self.usual));
+        let log_segments = within_usual.max(segments_for(self.state_bytes));
+
+        // Invert `reclaim_above`, to find the limit under which the log can reach that length.
+        let needed = (4 * log_segments).div_ceil(3) + SEGMENTS_RESERVED;
+        Wanted { segments_max: needed.min(ceiling).max(self.usual), log_segments }
+    }
+}
+
+/// Converts a number of segments to `u32`, with a cap of 65,535.
+fn capped_count(segments: u64) -> u32 {
+    count(segments.min(u16::MAX.into()) as usize)
+}
+
 /// The number of full segments at which snapshots must start, so that they have the last 25 % of
 /// the unreserved ones.
 pub(super) fn reclaim_above(segments_max: u32) -> u32 {
@@ -74,39 +111,24 @@ impl Wal {
 
     /// Sets the limit on segments, and the length at which snapshots start. Returns true if the
     /// limit has changed.
-    pub fn fit(&mut self, Sizing { usual, ceiling, state_bytes, spare_bytes }: Sizing) -> bool {
+    pub fn fit(&mut self, sizing: Sizing) -> bool {
         let segment_bytes = self.segments.bytes();
-        let capped = |segments: u64| count(segments.min(u16::MAX.into()) as usize);
-        // Add the current segment, which a snapshot does not free.
-        let segments_for = |bytes: u64| capped(bytes.div_ceil(segment_bytes) + 1);
-
-        // `log_target` is the number of full segments at which snapshots should start. Without a
-        // ceiling, the size does not follow the state, and only the limit determines that number.
-        let mut log_target = u32::MAX;
-        let mut wanted = usual;
-        if let Some(ceiling) = ceiling {
-            // The log grows beyond what the usual limit allows only to become as large as the
-            // state.
-            let within_usual = segments_for(LOG_PER_STATE * state_bytes).min(reclaim_above(usual));
-            log_target = within_usual.max(segments_for(state_bytes));
-
-            // This is the inverse of `reclaim_above`.
-            let needed = (4 * log_target).div_ceil(3) + SEGMENTS_RESERVED;
-            wanted = needed.min(ceiling).max(usual);
-        }
+        let wanted = sizing.wanted(segment_bytes);
 
         // The limit must cover the segments in use, and fit the disk.
-        let least = self.segments_min();
-        let affordable = match spare_bytes {
-            Some(spare) => capped((self.bytes_min() + spare) / segment_bytes),
-            None => least,
+        let required = self.segments_min();
+        let affordable = match sizing.spare_bytes {
+            Some(spare) => capped_count((self.bytes_min() + spare) / segment_bytes),
+            None => required,
         };
-        let max = wanted.clamp(least, affordable);
+        let limit = wanted.segments_max.clamp(required, affordable);
 
-        let has_changed = self.segments_max != max;
-        self.reclaim_above = log_target.min(reclaim_above(max));
-        self.segments.max = max;
-        self.segments_max = max;
+        // Snapshots start at the wanted length, or earlier if the limit leaves no room for it.
+        self.reclaim_above = wanted.log_segments.min(reclaim_above(limit));
+
+        let has_changed = self.segments_max != limit;
+        self.segments.max = limit;
+        self.segments_max = limit;
         has_changed
     }
 }

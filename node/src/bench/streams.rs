@@ -176,49 +176,8 @@ impl Streams {
     ) -> io::Result<()> {
         let slot = (completion.token & !OPERATION) as usize;
         match completion.token & OPERATION {
-            RECEIVE => {
-                let bytes = self.buffers.filled(completion).filter(|bytes| !bytes.is_empty());
-                let stream = &mut self.streams[slot];
-                stream.receiving = completion.more();
-
-                // A receive without bytes means that the stream has ended or failed, unless it only
-                // ran out of buffers.
-                let is_out_of_buffers = completion.result == -libc::ENOBUFS;
-                if let Some(bytes) = bytes
-                    && !stream.closing
-                {
-                    on(slot, Event::Received(bytes));
-                } else if !is_out_of_buffers {
-                    self.close(slot)?;
-                }
-
-                self.buffers.give_back(completion);
-                if !self.streams[slot].receiving && !self.streams[slot].closing {
-                    self.receive(slot)?;
-                }
-            }
-            SEND => {
-                self.sends -= 1;
-                let stream = &mut self.streams[slot];
-                stream.sending = false;
-                match usize::try_from(completion.result) {
-                    Ok(sent) => stream.sent += sent,
-                    Err(_) => {
-                        // The send failed, so give up the rest.
-                        stream.sent = stream.in_flight.len();
-                        self.close(slot)?;
-                    }
-                }
-
-                // Send the rest after a short send.
-                let stream = &mut self.streams[slot];
-                if stream.sent < stream.in_flight.len() && !stream.closing {
-                    self.push_send(slot)?;
-                } else {
-                    stream.in_flight.clear();
-                    on(slot, Event::Sent);
-                }
-            }
+            RECEIVE => self.on_receive_completion(slot, completion, on)?,
+            SEND => self.on_send_completion(slot, completion, on)?,
             _ => {}
         }
 
@@ -228,6 +187,64 @@ impl Streams {
             stream.socket = None;
             on(slot, Event::Closed);
         }
+        Ok(())
+    }
+
+    /// Reports the received bytes to `on`, or begins to close a stream that has ended.
+    fn on_receive_completion(
+        &mut self,
+        slot: usize,
+        completion: &Completion,
+        on: &mut impl FnMut(usize, Event<'_>),
+    ) -> io::Result<()> {
+        let bytes = self.buffers.filled(completion).filter(|bytes| !bytes.is_empty());
+        let stream = &mut self.streams[slot];
+        stream.receiving = completion.more();
+
+        // A receive without bytes means that the stream has ended or failed, unless it only ran out
+        // of buffers.
+        let is_out_of_buffers = completion.result == -libc::ENOBUFS;
+        if let Some(bytes) = bytes
+            && !stream.closing
+        {
+            on(slot, Event::Received(bytes));
+        } else if !is_out_of_buffers {
+            self.close(slot)?;
+        }
+        self.buffers.give_back(completion);
+
+        // One receive yields many completions. After its last one, an open stream needs another.
+        if !self.streams[slot].receiving && !self.streams[slot].closing {
+            self.receive(slot)?;
+        }
+        Ok(())
+    }
+
+    /// Sends the rest after a short send, or reports to `on` that the send is over.
+    fn on_send_completion(
+        &mut self,
+        slot: usize,
+        completion: &Completion,
+        on: &mut impl FnMut(usize, Event<'_>),
+    ) -> io::Result<()> {
+        self.sends -= 1;
+        let stream = &mut self.streams[slot];
+        stream.sending = false;
+        match usize::try_from(completion.result) {
+            Ok(sent) => stream.sent += sent,
+            Err(_) => {
+                // A negative result means that the send failed, so give up the rest.
+                stream.sent = stream.in_flight.len();
+                self.close(slot)?;
+            }
+        }
+
+        let stream = &mut self.streams[slot];
+        if stream.sent < stream.in_flight.len() && !stream.closing {
+            return self.push_send(slot);
+        }
+        stream.in_flight.clear();
+        on(slot, Event::Sent);
         Ok(())
     }
 

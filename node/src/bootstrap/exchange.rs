@@ -254,6 +254,35 @@ fn malformed(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Exchan
     ExchangeError::Unreachable(io::Error::new(ErrorKind::InvalidData, why))
 }
 
+/// The error code with which to refuse an invalid frame.
+fn code_of_invalid_frame(error: &WireError) -> Code {
+    match error {
+        WireError::Version { .. } => Code::WrongVersion,
+        WireError::TooLarge { .. } => Code::TooLarge,
+        WireError::Malformed => Code::BadMessage,
+        _ => Code::BadFrame,
+    }
+}
+
+/// Whether a `NotReady` reply lists the peers that this node is waiting for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PeerList {
+    Shown,
+    Hidden,
+}
+
+impl PeerList {
+    /// If security is required, only the built-in administrator may see the list. No other
+    /// principal can be recognised, because no access policy is loaded yet.
+    fn for_client(security: &Security, credential: &Credential) -> PeerList {
+        let is_admin = matches!(
+            credential,
+            Credential::Initial(_) | Credential::Delegated(PrincipalId::ADMIN)
+        );
+        if is_admin || !security.is_required() { PeerList::Shown } else { PeerList::Hidden }
+    }
+}
+
 /// A blocking connection that sends and receives whole frames.
 pub struct Exchange {
     channel: Channel,
@@ -416,57 +445,67 @@ impl Exchange {
     fn answer_client(
         &mut self,
         driver: &Arc<Driver>,
-        mut request: u64,
+        request: u64,
         hello: Option<Hello<'_>>,
     ) -> io::Result<()> {
-        let mut may_see_peers = true;
+        // Without security, there is no credential to check.
+        let Some(security) = &driver.security else {
+            return self.refuse_as_not_ready(driver, request, PeerList::Shown);
+        };
+
+        // A member's link sends its first messages right after its `PeerHello`, without a client's
+        // `Hello`. Its certificate is its credential.
         let remote = self.channel.remote().unwrap_or(&Remote::Unknown);
-
-        // A member's link sends its first messages right after its hello. Its certificate is its
-        // credential.
         let is_link = hello.is_none() && matches!(remote, Remote::Node(_));
-        if let Some(security) = &driver.security
-            && !is_link
-        {
-            let presented = hello.as_ref().map_or(&[][..], |hello| hello.credentials);
-            let credential = match security.credential(remote, presented, clock::unix_ms()) {
-                Ok(credential) => credential,
-                Err((code, text)) => return self.deny(Cause::Identity, &Refusal { code, text }),
-            };
-
-            // The `NotReady` reply can list the peers that this node is waiting for. If security is
-            // required, only the built-in administrator may see that list. No other principal can
-            // be recognised, because no access policy is loaded yet.
-            may_see_peers = !security.is_required()
-                || matches!(
-                    credential,
-                    Credential::Initial(_) | Credential::Delegated(PrincipalId::ADMIN)
-                );
-
-            // A hello with this name only carries the credential. The request to answer is in the
-            // next frame.
-            if hello.is_some_and(|hello| hello.name == gate::QUESTION_NAME) {
-                let Ok((question, _)) = self.receive()? else {
-                    return self.refuse(0, Code::BadFrame);
-                };
-                request = question.request;
-                // `tercet cluster add-node` sends a `PeerHello` to learn a new node's id and
-                // incarnation, so answer with this node's hello. A node without a cluster cannot
-                // verify the client's token. Answering anyway is safe: neither value is a secret,
-                // and the request's body is not parsed.
-                if question.kind == PeerHello::KIND {
-                    let own = driver.feed(|it, _| it.hello());
-                    if let Some(own) = own.filter(|own| own.cluster == ClusterId::NONE.0) {
-                        return self.answer_hello(request, &own);
-                    }
-                }
-            }
+        if is_link {
+            return self.refuse_as_not_ready(driver, request, PeerList::Shown);
         }
 
+        let presented = hello.as_ref().map_or(&[][..], |hello| hello.credentials);
+        let peer_list = match security.credential(remote, presented, clock::unix_ms()) {
+            Ok(credential) => PeerList::for_client(security, &credential),
+            Err((code, text)) => return self.deny(Cause::Identity, &Refusal { code, text }),
+        };
+
+        // A hello with this name only carries the credential. The request to answer is in the next
+        // frame.
+        if hello.is_some_and(|hello| hello.name == gate::QUESTION_NAME) {
+            return self.answer_question(driver, peer_list);
+        }
+        self.refuse_as_not_ready(driver, request, peer_list)
+    }
+
+    /// Receives and answers the request that follows a hello named [`gate::QUESTION_NAME`].
+    fn answer_question(&mut self, driver: &Arc<Driver>, peer_list: PeerList) -> io::Result<()> {
+        let Ok((question, _)) = self.receive()? else {
+            return self.refuse(0, Code::BadFrame);
+        };
+
+        // `tercet cluster add-node` sends a `PeerHello` to learn a new node's id and incarnation,
+        // so answer with this node's hello. A node without a cluster cannot verify the client's
+        // token. Answering anyway is safe: neither value is a secret, and the request's body is not
+        // parsed.
+        if question.kind == PeerHello::KIND {
+            let own_hello = driver.feed(|it, _| it.hello());
+            if let Some(own_hello) = own_hello.filter(|it| it.cluster == ClusterId::NONE.0) {
+                return self.answer_hello(question.request, &own_hello);
+            }
+        }
+        self.refuse_as_not_ready(driver, question.request, peer_list)
+    }
+
+    /// Refuses `request` with `NotReady`. The text names the peers that this node is waiting for,
+    /// unless `peer_list` hides them.
+    fn refuse_as_not_ready(
+        &mut self,
+        driver: &Arc<Driver>,
+        request: u64,
+        peer_list: PeerList,
+    ) -> io::Result<()> {
         let mut text = Code::NotReady.advice().to_owned();
         let peers = driver.feed(|it, _| it.waiting_for().to_owned());
         if let Some(peers) = peers
-            && may_see_peers
+            && peer_list == PeerList::Shown
             && !peers.is_empty()
         {
             text = format!("{text}. It waits for {peers}");
@@ -478,17 +517,11 @@ impl Exchange {
     /// continues.
     fn answer_one(&mut self, driver: &Arc<Driver>) -> io::Result<bool> {
         let (Header { kind, request, .. }, body) = match self.receive()? {
-            Err(e) => {
-                let code = match e {
-                    WireError::Version { .. } => Code::WrongVersion,
-                    WireError::TooLarge { .. } => Code::TooLarge,
-                    WireError::Malformed => Code::BadMessage,
-                    _ => Code::BadFrame,
-                };
-                self.refuse(0, code)?;
+            Ok((header, body)) => (header, body.to_vec()),
+            Err(error) => {
+                self.refuse(0, code_of_invalid_frame(&error))?;
                 return Ok(false);
             }
-            Ok((header, body)) => (header, body.to_vec()),
         };
 
         let security = driver.security.as_deref();
@@ -497,27 +530,48 @@ impl Exchange {
             return Ok(false);
         }
 
-        // Only an announcement has several frames. A roll call or a client gets one reply, which
-        // ends the exchange.
-        let own_hello = self.on_announcement_frame(driver, kind, &body);
+        // Only an announcement has several frames.
+        if matches!(kind, PeerHello::KIND | Nodes::KIND | Birth::KIND) {
+            return self.answer_announcement_frame(driver, kind, &body);
+        }
+
+        // A roll call or a client gets one reply, which ends the exchange.
         match kind {
-            Nodes::KIND => return Ok(true),
-            PeerHello::KIND | Birth::KIND => {
-                let Some(own_hello) = own_hello else { return Ok(false) };
-                self.send(PeerHello::KIND, |b| own_hello.encode(b))?;
-                return Ok(true);
-            }
-            RollCall::KIND => {
-                let Ok(call) = RollCall::view(&body) else { return Ok(false) };
-                let reply = driver.feed(|it, now| it.on_call(now, &call));
-                if let Some(reply) = reply {
-                    self.send(RollCallReply::KIND, |b| reply.encode(b))?;
-                }
-            }
+            RollCall::KIND => self.answer_roll_call(driver, &body)?,
             Hello::KIND => self.answer_client(driver, request, Hello::view(&body).ok())?,
             _ => self.answer_client(driver, request, None)?,
         }
         Ok(false)
+    }
+
+    /// Handles one frame of an announcement, and replies with this node's hello if the frame needs
+    /// a reply. Returns true if the exchange continues.
+    fn answer_announcement_frame(
+        &mut self,
+        driver: &Arc<Driver>,
+        kind: Kind,
+        body: &[u8],
+    ) -> io::Result<bool> {
+        let reply = self.on_announcement_frame(driver, kind, body);
+        match reply {
+            Some(own_hello) => {
+                self.send(PeerHello::KIND, |b| own_hello.encode(b))?;
+                Ok(true)
+            }
+            // The member list needs no reply.
+            None if kind == Nodes::KIND => Ok(true),
+            // This node may not answer, or `driver` has stopped.
+            None => Ok(false),
+        }
+    }
+
+    /// Passes a roll call to `driver`, and sends its reply. Sends nothing if the call is malformed,
+    /// or `driver` has stopped.
+    fn answer_roll_call(&mut self, driver: &Arc<Driver>, body: &[u8]) -> io::Result<()> {
+        let Ok(call) = RollCall::view(body) else { return Ok(()) };
+        let reply = driver.feed(|it, now| it.on_call(now, &call));
+        let Some(reply) = reply else { return Ok(()) };
+        self.send(RollCallReply::KIND, |b| reply.encode(b))
     }
 
     /// Sends `hello` as the reply to `request`. It is normally this node's own hello. If the

@@ -47,24 +47,29 @@ impl Replica {
             return false;
         }
 
-        // Offer the last file if it is the durable snapshot, and the log has all later entries. It
-        // replaces any earlier offer, whose snapshot in memory is freed.
+        // Offer the last file if it is the durable snapshot, and the log has all later entries.
         let durable = self.snapshots.durable();
         let log_continues_file = durable.next() >= self.raft.log().first_index();
         if let Some(((index, term), bytes)) = self.stream.file
             && index == durable
             && log_continues_file
         {
+            // The file replaces any earlier offer, so no snapshot needs to stay in memory.
             self.raft.withdraw_offer();
             self.snapshots.retain_only(None, None);
             self.raft.on_snapshot_ready(step.now, index, term, bytes);
             return true;
         }
 
-        // Wait for a new file, unless it would be no newer than the last one.
-        self.stream.is_awaited = self.applied > durable;
-        step.shared.is_snapshot_awaited |= self.stream.is_awaited;
-        self.stream.is_awaited
+        // Use memory if a new file would be no newer than the durable snapshot.
+        if self.applied <= durable {
+            return false;
+        }
+
+        // Ask the engine for a new file.
+        self.stream.is_awaited = true;
+        step.shared.is_snapshot_awaited = true;
+        true
     }
 
     /// Reports that the file of the durable snapshot is damaged. It is no longer sent, and the next
