@@ -383,7 +383,6 @@ impl Raft {
         let configuration = log.configuration();
         let knows_members = *configuration != Configuration::UNKNOWN;
         assert!(knows_members || snapshot == Index::ZERO, "a snapshot names the members");
-        let is_sole_voter = knows_members && configuration.voters().all(|m| m.node == config.node);
 
         // If a log entry has a later term than the stored one, the stored vote does not apply to
         // that term.
@@ -393,8 +392,17 @@ impl Raft {
         let last = log.last_index();
         let stickiness = stickiness(config.election_timeout_min, configuration);
         let sticky_for = if may_vote_at_once(term, last) { Duration::ZERO } else { stickiness };
-        // A stickiness period above this node's own setting delays its campaign by the difference.
-        let campaign_delay = timeout + (stickiness - config.election_timeout_min);
+
+        let is_sole_voter = knows_members && configuration.voters().all(|m| m.node == config.node);
+        let campaign_delay = if is_sole_voter {
+            // A sole voter needs no election timeout, but still waits for `sticky_for`. The
+            // previous leader may have just removed itself from the group, and may still serve
+            // reads under its lease.
+            sticky_for
+        } else {
+            // A stickiness period above this node's own setting adds the difference to the timeout.
+            timeout + (stickiness - config.election_timeout_min)
+        };
 
         Raft {
             group: config.group,
@@ -418,9 +426,7 @@ impl Raft {
             role: Role::Follower(Follower::new(None, commit)),
             sticky_until: now + sticky_for,
             timeout,
-            // Even a sole voter waits for `sticky_for` before it campaigns. The previous leader may
-            // have just removed itself from the group, and may still serve reads under its lease.
-            campaign_at: now + if is_sole_voter { sticky_for } else { campaign_delay },
+            campaign_at: now + campaign_delay,
             installing: None,
             pinned: None,
             may_have_lost: false,

@@ -161,22 +161,23 @@ impl Raft {
             return;
         }
 
-        // A leader that is a voter confirms every timestamp itself. One that is no voter adds no
-        // echo to those of its followers.
-        let echo_of_everything = Some(Time::MAX);
-        let own = self.is_voter().then_some(echo_of_everything);
+        // Each voter contributes its newest echo, or `None` if it has none. The leader confirms
+        // every timestamp itself, so it contributes `Time::MAX`, but only if it is a voter.
+        let leader_if_voter = self.is_voter().then_some(Some(Time::MAX));
         let Role::Leader(leader) = &mut self.role else { return };
 
         let voters = leader.followers.iter().filter(|f| f.counts());
-        let echoes = voters.map(|f| f.echoed).chain(own);
+        let echoes = voters.map(|f| f.echoed).chain(leader_if_voter);
         let confirmed = self.log.configuration().majority_reaches(echoes);
         leader.confirmed = leader.confirmed.max(confirmed);
 
-        // Only a follower that has the stickiness entry counts towards the lease.
+        // The lease relies on followers refusing votes for the whole stickiness period. So an echo
+        // counts towards it only if the follower has the log entry that set this period.
+        let stickiness_index = leader.agreed;
         let voters = leader.followers.iter().filter(|f| f.counts());
-        let agreed = leader.agreed;
-        let echoes = voters.map(|f| if f.matched >= agreed { f.echoed } else { None }).chain(own);
-        leader.leased = leader.leased.max(self.log.configuration().majority_reaches(echoes));
+        let echoes = voters.map(|f| if f.matched >= stickiness_index { f.echoed } else { None });
+        let leased = self.log.configuration().majority_reaches(echoes.chain(leader_if_voter));
+        leader.leased = leader.leased.max(leased);
         assert!(leader.leased <= leader.confirmed, "a lease implies confirmation");
     }
 

@@ -50,14 +50,9 @@ impl Raft {
             // A snapshot costs CPU and memory, so none is created for an unresponsive follower.
             let needs_snapshot = matches!(follower.state, ProgressState::Snapshot(_));
             if needs_snapshot && follower.is_heard(now, timeout) {
+                round.send_snapshot(follower, now, out);
                 if round.usable_offer().is_none() {
                     snapshot_wanted_by.get_or_insert(follower.node);
-                }
-
-                let has_begun = round.begin_snapshot(follower, now);
-                round.send_pieces(follower, out);
-                if has_begun {
-                    out.events.push(Event::SnapshotSent { to: follower.node });
                 }
             }
         }
@@ -192,6 +187,16 @@ impl Round<'_> {
     /// can continue from it.
     fn usable_offer(&self) -> Option<Offer> {
         self.offer.filter(|offer| offer.index >= self.log.first_index().prev())
+    }
+
+    /// Starts or continues the transfer to a follower that needs a snapshot. Reports the start of a
+    /// transfer as an event.
+    fn send_snapshot(&self, follower: &mut Progress, now: Time, out: &mut Output) {
+        let has_begun = self.begin_snapshot(follower, now);
+        self.send_pieces(follower, out);
+        if has_begun {
+            out.events.push(Event::SnapshotSent { to: follower.node });
+        }
     }
 
     /// Starts the transfer to a follower that waits for a snapshot, if a usable one is offered.

@@ -101,6 +101,10 @@ impl Raft {
     }
 
     /// Advances or rewinds a snapshot transfer to the offset that the follower reports.
+    ///
+    /// Unlike an append reply, this reply does not confirm leadership. It does not name the
+    /// sender's incarnation, so it could come from a replica that is not a member. Heartbeats
+    /// continue during the snapshot transfer, and their replies provide the confirmation.
     pub(super) fn on_snapshot_reply(
         &mut self,
         from: NodeId,
@@ -116,32 +120,10 @@ impl Raft {
             return;
         }
 
-        let stamp = leader.stamp;
         let Some(follower) = leader.followers.iter_mut().find(|f| f.node == from) else { return };
-
-        // Unlike an append reply, this reply does not confirm leadership. It does not name the
-        // sender's incarnation, so it could come from a replica that is not a member. Heartbeats
-        // continue during the snapshot transfer, and their replies provide the confirmation.
-        let floor = follower.floor;
-        let total = leader.offer.map_or(0, |o| o.total);
-        if let ProgressState::Snapshot(Sending::Pieces { index, received, sent, moved_at }) =
-            &mut follower.state
-            && *index == Index(m.index)
-            && m.received <= total
-        {
-            if m.received > *received {
-                *received = m.received;
-                *sent = (*sent).max(m.received);
-                *moved_at = self.now;
-            } else if m.received < *sent && Time(m.sent_at) >= floor {
-                // A piece was lost, or the follower discarded its pieces, so resume from the offset
-                // that it reports. Replies to pieces still in flight will report the same offset.
-                // Raise `floor` so that those replies are ignored and do not rewind the transfer
-                // again.
-                *received = m.received;
-                *sent = m.received;
-                follower.floor = stamp + core::time::Duration::from_nanos(1);
-            }
+        let offered_bytes = leader.offer.map_or(0, |offer| offer.total);
+        if m.received <= offered_bytes {
+            follower.on_pieces_received(self.now, m, leader.stamp);
         }
     }
 
@@ -251,6 +233,36 @@ fn is_offer_needed(followers: &[Progress], now: Time, timeout: Duration) -> bool
     let needs =
         |f: &Progress| matches!(f.state, ProgressState::Snapshot(_)) && f.is_heard(now, timeout);
     followers.iter().any(needs)
+}
+
+impl Progress {
+    /// Moves this follower's snapshot transfer to the offset in its reply, unless the reply is
+    /// about another snapshot. `stamp` is the timestamp of the leader's newest messages.
+    fn on_pieces_received(&mut self, now: Time, m: &peer::SnapshotReply, stamp: Time) {
+        let ProgressState::Snapshot(Sending::Pieces { index, received, sent, moved_at }) =
+            &mut self.state
+        else {
+            return;
+        };
+        if *index != Index(m.index) {
+            return;
+        }
+
+        if m.received > *received {
+            *received = m.received;
+            *sent = (*sent).max(m.received);
+            *moved_at = now;
+        } else if m.received < *sent && Time(m.sent_at) >= self.floor {
+            // A piece was lost, or the follower discarded its pieces, so resume from the offset
+            // that it reports.
+            *received = m.received;
+            *sent = m.received;
+
+            // Replies to pieces still in flight will report the same offset. Raise `floor` above
+            // their timestamps, so that they do not rewind the transfer again.
+            self.floor = stamp + Duration::from_nanos(1);
+        }
+    }
 }
 
 impl Follower {

@@ -106,47 +106,19 @@ pub fn merge(
 
     let machine = Machine::of_survivor(config, state_of(&survivors[newest])?)?;
     let mut merged = Merged { newest, level: machine.level(), ..Merged::default() };
-    let mut donors = None;
+    let files = PageFiles { survivors, load };
+    let mut merger = PageMerger { group, config, newest, machine: &machine, files, donors: None };
 
     // For each page, the slots whose bodies no survivor has, in ascending order.
     let mut missing = BTreeMap::<u64, Vec<usize>>::new();
     for page in machine.pages() {
-        let usage = machine.bodies().usage(page).expect("it is in use");
-        let mut read_copy = |survivor: usize| {
-            let file = load(survivor, page)?;
-            BodyPage::from_file_of((survivors[survivor].group, page), &file).ok()
-        };
-
-        // An unreadable file counts as a page without bodies.
-        let own = read_copy(newest).unwrap_or_default();
-
-        // The donors are opened, and their copies read, only for a page that lacks a body.
-        let mut copies = Vec::new();
-        if usage.places().any(|place| own.body(place).is_none()) {
-            if donors.is_none() {
-                donors = Some(open_donors(config, survivors, newest, &machine)?);
-            }
-            for donor in donors.iter().flatten() {
-                copies.push((donor, read_copy(donor.position)));
-            }
+        let merged_page = merger.merge_page(page)?;
+        merged.borrowed += merged_page.borrowed;
+        if !merged_page.missing.is_empty() {
+            missing.insert(page, merged_page.missing);
         }
-
-        let mut bodies = Vec::new();
-        for place in usage.places() {
-            if let Some(body) = own.body(place) {
-                bodies.push((place, body));
-            } else if let Some(body) = borrow_body(&copies, page, place) {
-                merged.borrowed += 1;
-                bodies.push((place, body));
-            } else {
-                missing.entry(page).or_default().push(place);
-            }
-        }
-
-        if !bodies.is_empty() {
-            let file =
-                BodyPage::write_file(Vec::new(), (group, page), merged.level, bodies.into_iter());
-            each(&file);
+        if let Some(file) = &merged_page.file {
+            each(file);
         }
     }
 
@@ -156,6 +128,90 @@ pub fn merge(
     merged.lost = machine.bodiless(has_body);
     merged.incomplete = missing.into_keys().collect();
     Ok(merged)
+}
+
+/// The survivors' page files.
+struct PageFiles<'a, 'load> {
+    survivors: &'a [SurvivorState<'a>],
+    load: &'a mut LoadPage<'load>,
+}
+
+impl PageFiles<'_, '_> {
+    /// Returns a survivor's copy of `page`, or `None` if its file is missing or unreadable.
+    fn read(&mut self, survivor: usize, page: u64) -> Option<BodyPage> {
+        let file = (self.load)(survivor, page)?;
+        BodyPage::from_file_of((self.survivors[survivor].group, page), &file).ok()
+    }
+}
+
+/// Rebuilds the page files that the newest survivor's state refers to.
+struct PageMerger<'a, 'load> {
+    /// The shard being rebuilt.
+    group: GroupId,
+    config: MachineConfig,
+    /// The index of the newest survivor.
+    newest: usize,
+    /// The newest survivor's state.
+    machine: &'a Machine,
+    files: PageFiles<'a, 'load>,
+    /// The other survivors. `None` until a page lacks a body.
+    donors: Option<Vec<Donor>>,
+}
+
+/// The result of [`PageMerger::merge_page`].
+#[derive(Default)]
+struct MergedPage {
+    /// The new page file, or `None` if none of its bodies was found.
+    file: Option<Vec<u8>>,
+    /// The number of bodies that came from donors.
+    borrowed: u64,
+    /// The slots whose bodies no survivor has, in ascending order.
+    missing: Vec<usize>,
+}
+
+impl PageMerger<'_, '_> {
+    /// Rebuilds one page. Each body comes from the newest survivor's copy, or else from a donor's.
+    fn merge_page(&mut self, page: u64) -> Result<MergedPage, Corrupt> {
+        let PageMerger { group, machine, .. } = *self;
+        let usage = machine.bodies().usage(page).expect("it is in use");
+
+        // An unreadable file counts as a page without bodies.
+        let newest_copy = self.files.read(self.newest, page).unwrap_or_default();
+        let lacks_a_body = usage.places().any(|place| newest_copy.body(place).is_none());
+        let donor_copies = if lacks_a_body { self.read_donor_copies(page)? } else { Vec::new() };
+
+        let mut merged = MergedPage::default();
+        let mut bodies = Vec::new();
+        for place in usage.places() {
+            if let Some(body) = newest_copy.body(place) {
+                bodies.push((place, body));
+            } else if let Some(body) = borrow_body(&donor_copies, page, place) {
+                merged.borrowed += 1;
+                bodies.push((place, body));
+            } else {
+                merged.missing.push(place);
+            }
+        }
+
+        if !bodies.is_empty() {
+            let bodies = bodies.into_iter();
+            let file = BodyPage::write_file(Vec::new(), (group, page), machine.level(), bodies);
+            merged.file = Some(file);
+        }
+        Ok(merged)
+    }
+
+    /// Returns each donor with its copy of `page`, if that is readable. The first call loads the
+    /// donors' states.
+    fn read_donor_copies(&mut self, page: u64) -> Result<Vec<(&Donor, Option<BodyPage>)>, Corrupt> {
+        if self.donors.is_none() {
+            let donors = open_donors(self.config, self.files.survivors, self.newest, self.machine)?;
+            self.donors = Some(donors);
+        }
+
+        let donors = self.donors.iter().flatten();
+        Ok(donors.map(|donor| (donor, self.files.read(donor.position, page))).collect())
+    }
 }
 
 /// Returns the index of the survivor with the newest state, or of the first one on a tie.

@@ -334,32 +334,41 @@ impl Access {
         id: TenantId,
         applicant: Applicant<'_>,
     ) -> Result<(), Rejection> {
-        let Applicant { session, session_owner, .. } = applicant;
         let tenant = self.tenant(id);
 
-        // Let an existing session have `SESSION_CONNECTIONS` connections even beyond the quota. A
-        // failover can move clients to an engine at which their quota is used up, and they must
-        // still renew their locks.
-        let is_of_session = |login: &&Login| login.tenant == id && login.session == session;
-        let renews_session = || {
-            session_owner == Some(tenant.principal)
-                && self.logins.values().filter(is_of_session).count() < SESSION_CONNECTIONS
-        };
+        // A failover can move clients to an engine at which their quota or share is used up, and
+        // they must still renew their locks. So both limits make an exception for renewals.
+        let is_for_renewal = || self.is_needed_by_session(id, applicant);
 
         // A quota of 0 means no limit.
         let quota = tenant.quota.connections;
         let is_at_quota = quota != 0 && tenant.connections >= quota;
-        if is_at_quota && !renews_session() {
+        if is_at_quota && !is_for_renewal() {
             return Err(Rejection::Quota);
         }
 
-        let own_slots = tenant.connections.into();
-        let has_room = self.slots.room(own_slots) > 0
-            || (self.slots.admits_renewal(own_slots) && renews_session());
-        if tenant.standing() == Standing::Tenant && !has_room {
+        // An administrator is not limited to a share of the slots.
+        if tenant.standing() == Standing::Unrestricted {
+            return Ok(());
+        }
+
+        // A renewal may exceed the share only while enough slots remain for other tenants.
+        let slots_used = tenant.connections.into();
+        let is_share_used_up = self.slots.room(slots_used) == 0;
+        let may_exceed_share = || self.slots.admits_renewal(slots_used) && is_for_renewal();
+        if is_share_used_up && !may_exceed_share() {
             return Err(Rejection::Share);
         }
         Ok(())
+    }
+
+    /// True if the applicant names an existing session of tenant `id`, and that session has fewer
+    /// than `SESSION_CONNECTIONS` connections.
+    fn is_needed_by_session(&self, id: TenantId, applicant: Applicant<'_>) -> bool {
+        let Applicant { session, session_owner, .. } = applicant;
+        let is_of_session = |login: &&Login| login.tenant == id && login.session == session;
+        session_owner == Some(self.tenant(id).principal)
+            && self.logins.values().filter(is_of_session).count() < SESSION_CONNECTIONS
     }
 
     fn find_or_add(&mut self, policy: &Policy, principal: PrincipalId) -> TenantId {

@@ -9,7 +9,7 @@ use super::base::stage::{Awaited, Proposal};
 use crate::budget::node::Shortage;
 use crate::budget::{Demand, Grant, PerResource, RESOURCES, Report};
 use crate::entry::kind;
-use crate::ids::{GroupId, Index};
+use crate::ids::{GroupId, Index, NodeId};
 use crate::machine::Machine;
 use crate::shard::envelopes::Envelopes;
 use crate::shard::replica::Replica;
@@ -62,6 +62,63 @@ pub struct Borrowing {
     /// The limits at which a wait has timed out. Writes do not wait again until the limit changes
     /// or has room.
     denied: PerResource<Option<u64>>,
+}
+
+/// The conditions under which some writes are refused as `Busy`.
+struct Pressure {
+    /// A node that stores the shard and is nearly out of memory.
+    critical_node: Option<NodeId>,
+    /// True while large writes are slowed, so that a replica can catch up.
+    is_slowed: bool,
+    /// True while sessions are short of room.
+    lacks_sessions: bool,
+}
+
+impl Pressure {
+    fn of(replica: &Replica, machine: &Machine, step: &Step<'_>) -> Pressure {
+        Pressure {
+            critical_node: replica.storing_nodes().find(|it| step.shared.rooms.is_critical(*it)),
+            is_slowed: step.shared.throttle.rate.is_some(),
+            lacks_sessions: machine.shortage().has(Shortage::SESSIONS),
+        }
+    }
+
+    /// True if any of the conditions applies.
+    fn may_refuse_writes(&self) -> bool {
+        self.critical_node.is_some() || self.is_slowed || self.lacks_sessions
+    }
+
+    /// Refuses a write that carries data as `Busy`, if a node lacks the memory for it or it exceeds
+    /// the slowed rate. Returns true if it was refused.
+    fn refuses_data(
+        &self,
+        machine: &Machine,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) -> bool {
+        if let Some(node) = self.critical_node
+            && command.carries_data()
+            && !machine.adds_nothing(command)
+        {
+            let text = alloc::format!(
+                "node {node} is close to its memory budget, and nothing was done. Retry, lower the load, or raise --memory"
+            );
+            step.responder().busy(proposal.caller, &text);
+            return true;
+        }
+
+        if !self.is_slowed || !command.carries_data() {
+            return false;
+        }
+        let exceeds_rate = !step.shared.throttle.admits(step.now, proposal.body.len());
+        if exceeds_rate {
+            let text =
+                "large writes are slowed while a replica catches up, and nothing was done. Retry";
+            step.responder().busy(proposal.caller, text);
+        }
+        exceeds_rate
+    }
 }
 
 /// True if the data that cannot be evicted is so close to its limit that a write may be refused.
@@ -118,66 +175,54 @@ impl Borrowing {
         self.credit = 0;
         let State::Data(machine) = &cx.replica.state else { return false };
 
-        // Refuse new data while a node that stores the shard is nearly out of memory.
-        let critical = cx.replica.storing_nodes().find(|node| step.shared.rooms.is_critical(*node));
-        if let Some(node) = critical
-            && command.carries_data()
-            && !machine.adds_nothing(command)
-        {
-            let text = alloc::format!(
-                "node {node} is close to its memory budget, and nothing was done. Retry, lower the load, or raise --memory"
-            );
-            step.responder().busy(proposal.caller, &text);
+        let pressure = Pressure::of(cx.replica, machine, step);
+        let is_data_refused = pressure.refuses_data(machine, step, proposal, command);
+        if is_data_refused {
             return true;
         }
-
-        let is_slowed = step.shared.throttle.rate.is_some();
-        let is_throttled = is_slowed
-            && command.carries_data()
-            && !step.shared.throttle.admits(step.now, proposal.body.len());
-        if is_throttled {
-            let text =
-                "large writes are slowed while a replica catches up, and nothing was done. Retry";
-            step.responder().busy(proposal.caller, text);
-            return true;
-        }
-
-        let lacks_sessions = machine.shortage().has(Shortage::SESSIONS);
-        if lacks_sessions && matches!(command.op, Op::Session(SessionOp::Open { .. })) {
-            let is_refused = self.refuses_session(machine, step, proposal);
-            if is_refused {
+        if pressure.lacks_sessions && matches!(command.op, Op::Session(SessionOp::Open { .. })) {
+            let is_session_refused = self.refuses_session(machine, step, proposal);
+            if is_session_refused {
                 return true;
             }
         }
 
-        // Estimate the demand once this write and the unapplied entries are applied. During a wait,
-        // `incoming` already includes those entries.
-        let unapplied_bytes = if self.is_waiting() {
-            0
-        } else {
-            cx.replica.raft.log().bytes_after(cx.replica.applied)
-        };
-        let incoming_bytes = unapplied_bytes + proposal.body.len() as u64;
+        // Estimate the demand once this write and the unapplied entries are applied. If the limits
+        // are too tight for it, `review` starts a wait for a loan.
+        let incoming_bytes = self.uncounted_log_bytes(cx.replica) + proposal.body.len() as u64;
         self.add_incoming(machine, command, incoming_bytes);
         let room_bytes = self.review(cx.replica, step);
 
-        // No loan is awaited, so the write goes ahead. The credit stays at zero while a refusal
-        // above may apply to the next write, or while a grant is about to change the limits.
         if !self.is_waiting() {
-            let inspects_all =
-                critical.is_some() || is_slowed || lacks_sessions || self.proposed != NONE;
-            let credit = room_bytes.saturating_sub(incoming_bytes).min(CREDIT_BYTES_MAX);
-            self.credit = if inspects_all { 0 } else { credit as i64 };
+            // The write goes ahead. The next inspection estimates `incoming` afresh from the log.
             self.incoming = [0; 3];
+            self.renew_credit(&pressure, room_bytes.saturating_sub(incoming_bytes));
             return false;
         }
 
         // All writes of keys and messages wait for the loan, so that they keep their order.
-        let waits = command.may_push() || command.keys_written().next().is_some();
-        if waits {
+        let must_wait = command.may_push() || command.keys_written().next().is_some();
+        if must_wait {
             cx.hold_back(step, Awaited::Loan, proposal);
         }
-        waits
+        must_wait
+    }
+
+    /// The bytes of unapplied log entries that `incoming` does not include yet. During a wait, it
+    /// already includes them.
+    fn uncounted_log_bytes(&self, replica: &Replica) -> u64 {
+        if self.is_waiting() { 0 } else { replica.raft.log().bytes_after(replica.applied) }
+    }
+
+    /// Lets up to `spare_bytes` of requests pass without inspection. There is no credit while the
+    /// next write may have to be refused, or while a grant is about to change the limits.
+    fn renew_credit(&mut self, pressure: &Pressure, spare_bytes: u64) {
+        let is_grant_unapplied = self.proposed != NONE;
+        self.credit = if pressure.may_refuse_writes() || is_grant_unapplied {
+            0
+        } else {
+            spare_bytes.min(CREDIT_BYTES_MAX) as i64
+        };
     }
 
     /// True while writes wait for a loan.

@@ -90,20 +90,32 @@ impl Base {
         if let Some((read, _)) = self.reads.first() {
             at = at.min(read.deadline);
         }
-
-        // While the state machine has a pending deadline, a tick is needed at that deadline, or
-        // earlier to replicate the clock. Only one tick is in flight at a time.
-        if self.ticked <= replica.applied
-            && let Some(due) = replica.due
-        {
-            let raft = &replica.raft;
-            let replicate_at =
-                raft.clock_moment(raft.log().last_time() + proposals::CLOCK_REPLICATED_EVERY);
-            let tick_at = raft.clock_moment(due).min(replicate_at);
-            at = at.min(tick_at.max(self.retry_at));
+        if let Some(tick_at) = self.next_tick_at(replica) {
+            at = at.min(tick_at);
         }
 
+        // Due renewals are proposed at once: `retry_at` is in the future only after a refusal.
         if self.renewals.is_due() { at.min(self.retry_at) } else { at }
+    }
+
+    /// The time at which to propose the next tick. `None` while a tick is in flight, or if the
+    /// state machine has no pending deadline.
+    #[inline]
+    fn next_tick_at(&self, replica: &Replica) -> Option<Time> {
+        let is_tick_in_flight = self.ticked > replica.applied;
+        if is_tick_in_flight {
+            return None;
+        }
+        let deadline = replica.due?;
+
+        // A tick is needed at the deadline, or earlier to record the clock in the log.
+        let raft = &replica.raft;
+        let replicate_at =
+            raft.clock_moment(raft.log().last_time() + proposals::CLOCK_REPLICATED_EVERY);
+        let needed_at = raft.clock_moment(deadline).min(replicate_at);
+
+        // After a refused proposal, the next one waits for `retry_at`.
+        Some(needed_at.max(self.retry_at))
     }
 
     /// Answers all waiting requests when the replica loses leadership.

@@ -67,34 +67,33 @@ impl Context<'_> {
     /// Decides whether to ask the voters how long the shard was down. Called after an election, and
     /// when the shard reaches `Level::OUTAGES`.
     pub fn begin_outage(&mut self, step: &mut Step<'_>) {
-        // The meta group has no expiry clock, and so no outage to count.
-        self.base.outage = Outage::Counted;
         if self.replica.group.shard().is_none() {
-            return;
-        }
-
-        if !self.replica.rules().outages {
+            // The meta group has no expiry clock, and so no outage to count.
+            self.base.outage = Outage::Counted;
+        } else if !self.replica.rules().outages {
             self.base.outage = Outage::BelowLevel;
-            return;
+        } else if self.can_rule_out_outage(step) {
+            self.end_outage(step);
+        } else {
+            let poll = Poll { began: step.now, ask_at: step.now, answers: BTreeMap::new() };
+            self.base.outage = Outage::Asking(Box::new(poll));
         }
+    }
 
+    /// True if this leader knows, without asking the voters, that there is no outage to count.
+    fn can_rule_out_outage(&self, step: &Step<'_>) -> bool {
         // Outages are counted only from `Level::OUTAGES` on. If this leader itself raised the
         // feature level, it has led ever since the shard reached that level, so there is no outage.
         let has_raised_level = self.base.raised > Index::ZERO;
         if has_raised_level {
-            return self.end_outage(step);
+            return true;
         }
 
         // After an ordinary election, this node has the previous leader's report of the expiry
-        // clock, and has measured no outage since.
+        // clock, rather than a reading restored from disk, and has measured no outage since.
         let reading = step.shared.readings.get(self.replica.group);
         let has_leaders_report = reading.is_some_and(|it| !it.is_from_stamp);
-        if has_leaders_report && !self.replica.lacks_an_outage(step) {
-            return self.end_outage(step);
-        }
-
-        let poll = Poll { began: step.now, ask_at: step.now, answers: BTreeMap::new() };
-        self.base.outage = Outage::Asking(Box::new(poll));
+        has_leaders_report && !self.replica.lacks_an_outage(step)
     }
 
     /// Records a voter's measurement.

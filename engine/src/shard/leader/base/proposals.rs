@@ -26,29 +26,12 @@ const RENEWAL_TABLE_SLACK: usize = 1024;
 
 impl Context<'_> {
     /// Proposes the entries that are due: renewals first, then a tick, the stickiness period, a
-    /// state check, and bootstrap entries.
+    /// state check, and bootstrap entries. Also removes ended sessions from the renewal table.
     pub fn propose_due_entries(&mut self, step: &mut Step<'_>) {
         if self.base.renewals.is_due() {
-            let mut renewals = core::mem::take(&mut step.shared.scratch);
-            self.base.renewals.write_due(&mut renewals);
-            let proposed = self.propose_own(step, kind::RENEW, &renewals);
-            step.shared.scratch = renewals;
-            if proposed.is_some() {
-                self.base.renewals.on_proposed();
-            } else {
-                self.base.retry_at = step.now + OWN_RETRY;
-            }
+            self.propose_renewals(step);
         }
-
-        // Remove ended sessions from the renewal table once they make up most of it.
-        let remembered = self.base.renewals.len();
-        // The first test is implied by the second, and spares the access to the state machine.
-        if remembered > RENEWAL_TABLE_SLACK
-            && remembered > RENEWAL_TABLE_SLACK + 2 * self.replica.state.sessions()
-        {
-            let state = &self.replica.state;
-            self.base.renewals.sweep(|session| state.session_ttl(session).is_some());
-        }
+        self.sweep_renewal_table();
 
         // Timers fire only when an entry is applied. So propose a tick, instead of waiting for the
         // next client call.
@@ -66,22 +49,66 @@ impl Context<'_> {
         }
 
         if step.now >= self.replica.checks.due_at() {
-            let needs_check = self.replica.plan_check(step);
-            if needs_check && self.replica.rules().scaling {
-                self.propose_own(step, kind::STATE_CHECK, &[]);
-            }
+            self.on_state_check_due(step);
         }
 
         // The meta shard has bootstrap entries to propose until they are applied. Wait until the
         // whole log is applied, because it may already contain them.
         if self.replica.raft.last_index() == self.replica.applied {
-            for (kind, payload) in self.replica.state.bootstrap_entries() {
-                assert!(
-                    step.shared.kinds.since(*kind) == Some(Level::OLDEST),
-                    "bootstrap entries exist at the oldest level"
-                );
-                self.replica.raft.propose_internal(step.now, *kind, payload).ok();
-            }
+            self.propose_bootstrap_entries(step);
+        }
+    }
+
+    /// Proposes the session renewals that are due, in one entry. If it is refused, they remain due.
+    #[inline]
+    fn propose_renewals(&mut self, step: &mut Step<'_>) {
+        // The scratch buffer is moved out of `step` for a moment, because `propose_own` needs both.
+        let mut payload = core::mem::take(&mut step.shared.scratch);
+        self.base.renewals.write_due(&mut payload);
+        let proposed = self.propose_own(step, kind::RENEW, &payload);
+        step.shared.scratch = payload;
+
+        if proposed.is_some() {
+            self.base.renewals.on_proposed();
+        } else {
+            self.base.retry_at = step.now + OWN_RETRY;
+        }
+    }
+
+    /// Removes ended sessions from the renewal table once they make up most of it.
+    #[inline]
+    fn sweep_renewal_table(&mut self) {
+        // A small table is never swept, and this test spares the access to the state machine.
+        let rows = self.base.renewals.len();
+        if rows <= RENEWAL_TABLE_SLACK {
+            return;
+        }
+
+        let state = &self.replica.state;
+        if rows > RENEWAL_TABLE_SLACK + 2 * state.sessions() {
+            self.base.renewals.sweep(|session| state.session_ttl(session).is_some());
+        }
+    }
+
+    /// Schedules the next state check, and proposes the current one if it is needed and the feature
+    /// level allows it. A state check is an entry without a payload, at which each replica hashes
+    /// its state.
+    fn on_state_check_due(&mut self, step: &mut Step<'_>) {
+        let needs_check = self.replica.plan_check(step);
+        if needs_check && self.replica.rules().scaling {
+            self.propose_own(step, kind::STATE_CHECK, &[]);
+        }
+    }
+
+    /// Proposes the bootstrap entries that the state machine still lacks, if any.
+    #[inline]
+    fn propose_bootstrap_entries(&mut self, step: &Step<'_>) {
+        for (kind, payload) in self.replica.state.bootstrap_entries() {
+            assert!(
+                step.shared.kinds.since(*kind) == Some(Level::OLDEST),
+                "bootstrap entries exist at the oldest level"
+            );
+            self.replica.raft.propose_internal(step.now, *kind, payload).ok();
         }
     }
 

@@ -169,31 +169,36 @@ impl Directory {
             return None;
         }
 
-        // Take at most one holder beyond the limit, which is enough to detect that the limit is
-        // exceeded.
-        let mut near_caches: BTreeSet<NearCacheId> = BTreeSet::new();
-        near_caches.extend(self.holders().take(LEASE_HOLDERS_MAX + 1));
-
-        // Keep the earlier leaders' lease holders that have not yet reported dropping their
-        // entries, because their leases may still be valid. If those holders are unknown, log an
-        // empty list, which means that any client may hold a lease.
-        let are_known = match &self.lease_holders.call {
-            Some(RollCall { missed, .. }) => {
-                near_caches.extend(missed.iter().flatten());
-                missed.is_some()
-            }
-            None => true,
-        };
-        if !are_known || near_caches.len() > LEASE_HOLDERS_MAX {
-            near_caches.clear();
-        } else if near_caches.is_empty() {
-            near_caches.insert(NOBODY);
-        }
+        let near_caches = self.holders_to_list();
 
         // A list that differs stays marked as changed, so it is returned again if its proposal is
         // refused.
         let differs = !near_caches.iter().eq(&self.lease_holders.newest);
         self.lease_holders.is_changed = differs;
         differs.then(|| near_caches.into_iter().collect())
+    }
+
+    /// The list of lease holders that the log should have now. It is empty, which means that any
+    /// client may hold a lease, if they are unknown or too many. It has only [`NOBODY`] if there
+    /// are none.
+    fn holders_to_list(&self) -> BTreeSet<NearCacheId> {
+        // Take at most one holder beyond the limit, which is enough to detect that the limit is
+        // exceeded.
+        let mut near_caches = BTreeSet::new();
+        near_caches.extend(self.holders().take(LEASE_HOLDERS_MAX + 1));
+
+        // Keep the earlier leaders' lease holders that have not yet reported dropping their
+        // entries, because their leases may still be valid.
+        if let Some(roll_call) = &self.lease_holders.call {
+            let Some(earlier_holders) = &roll_call.missed else { return BTreeSet::new() };
+            near_caches.extend(earlier_holders);
+        }
+
+        if near_caches.len() > LEASE_HOLDERS_MAX {
+            near_caches.clear();
+        } else if near_caches.is_empty() {
+            near_caches.insert(NOBODY);
+        }
+        near_caches
     }
 }

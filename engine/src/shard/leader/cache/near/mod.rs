@@ -485,21 +485,13 @@ impl Directory {
     /// cache starts a new epoch whenever it drops all of its entries.
     fn on_poll(&mut self, now: Time, poll: &CacheFollow, last: Index) -> bool {
         let id = SessionId(poll.agent);
-        let CacheFollow { epoch, dropped, .. } = poll;
         let until = now + LEASE;
 
         match self.near_caches.get_mut(&id) {
-            Some(near_cache) if near_cache.epoch > *epoch => return false,
-            Some(near_cache) if near_cache.epoch == *epoch => {
-                // The poll acknowledges the invalidations up to the number `dropped`.
-                let acknowledged =
-                    near_cache.invalidations.partition_point(|it| it.number <= *dropped);
-                self.counts.acknowledged += acknowledged as u64;
-                let dropped_keys: Vec<CacheKey> =
-                    near_cache.invalidations.drain(..acknowledged).map(|it| it.key).collect();
-                for key in &dropped_keys {
-                    near_cache.keys.remove(key);
-                }
+            Some(near_cache) if near_cache.epoch > poll.epoch => false,
+            Some(near_cache) if near_cache.epoch == poll.epoch => {
+                let dropped_keys = near_cache.take_acknowledged(poll.dropped);
+                self.counts.acknowledged += dropped_keys.len() as u64;
 
                 // A near cache that does not acknowledge in time gets no renewal, so it delays
                 // writers only until its lease expires.
@@ -510,34 +502,41 @@ impl Directory {
                 for key in &dropped_keys {
                     self.remove_holder(id, key);
                 }
+                self.reset_timer(id);
+                true
             }
-            earlier_record => {
-                // The near cache is new, or has begun a new epoch by dropping all its entries. In
-                // the second case, count its pending invalidations as acknowledged. Then start a
-                // fresh record.
-                match earlier_record {
-                    Some(near_cache) => {
-                        self.counts.acknowledged += near_cache.invalidations.len() as u64
-                    }
-                    None => self.lease_holders.note_change(),
-                }
+            Some(near_cache) => {
+                // The poll has a newer epoch, so the near cache has dropped all of its entries.
+                // That acknowledges every pending invalidation.
+                self.counts.acknowledged += near_cache.invalidations.len() as u64;
                 self.forget(id);
-
-                // A near cache that closes has dropped its entries, so it leaves the list of lease
-                // holders, and a roll call need not wait for it.
-                let is_closed = *epoch == EPOCH_CLOSED;
-                if is_closed {
-                    self.lease_holders.note_change();
-                    self.on_announced(now, id);
-                }
-
-                if self.near_caches.len() >= NEAR_CACHES_MAX {
-                    return false;
-                }
-                self.register(id, *epoch, until, last);
+                self.begin_epoch(now, poll, until, last)
+            }
+            None => {
+                // The near cache is new, so the log's list of lease holders may lack it.
+                self.lease_holders.note_change();
+                self.begin_epoch(now, poll, until, last)
             }
         }
+    }
 
+    /// Starts the poll's epoch for a near cache that has no record, with a lease that expires at
+    /// `until`. `last` is the last index of the log. Returns false if there are too many near
+    /// caches.
+    fn begin_epoch(&mut self, now: Time, poll: &CacheFollow, until: Time, last: Index) -> bool {
+        let id = SessionId(poll.agent);
+
+        // A near cache that closes has dropped its entries, so it leaves the list of lease holders,
+        // and a roll call need not wait for it.
+        if poll.epoch == EPOCH_CLOSED {
+            self.lease_holders.note_change();
+            self.on_announced(now, id);
+        }
+
+        if self.near_caches.len() >= NEAR_CACHES_MAX {
+            return false;
+        }
+        self.register(id, poll.epoch, until, last);
         self.reset_timer(id);
         true
     }
@@ -582,19 +581,26 @@ impl Directory {
     ) -> bool {
         let id = SessionId(fill.agent);
         let slot = self.slot(fill.key);
+
+        // Making room may invalidate this very key, so it comes before the checks.
         self.make_room(now, id);
 
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return false };
-
-        // Caching is unsafe without a valid lease, and while a write of the key is unapplied or
-        // waits for invalidations. All holders of a key must also have the same kind of entry.
         let has_lease = near_cache.epoch == fill.epoch && now < near_cache.until;
-        let is_written = applied < self.unseen || applied < self.written[slot];
+
+        // The log may have a write of this key that is not applied yet.
+        let may_be_outdated = applied < self.unseen || applied < self.written[slot];
+
+        // A key gets no new holder during its invalidation, and all of its holders must have the
+        // same kind of entry.
         let record = self.keys.get(fill.key);
         let conflicts =
             record.is_some_and(|record| record.awaited > 0 || record.content != content);
-        let is_closed = self.closed_until.is_some() || now < self.paused_until;
-        if !has_lease || conflicts || is_closed || is_written {
+
+        // No key is cached while writes wait for the leases of earlier leaders, or during a pause
+        // that lets a write of several keys proceed.
+        let is_caching_suspended = self.closed_until.is_some() || now < self.paused_until;
+        if !has_lease || conflicts || is_caching_suspended || may_be_outdated {
             return false;
         }
 
@@ -623,6 +629,17 @@ impl Directory {
 }
 
 impl NearCacheState {
+    /// Removes the invalidations up to the sequence number `acknowledged`, and their keys, from
+    /// this record. Returns those keys.
+    fn take_acknowledged(&mut self, acknowledged: u64) -> Vec<CacheKey> {
+        let count = self.invalidations.partition_point(|it| it.number <= acknowledged);
+        let keys: Vec<CacheKey> = self.invalidations.drain(..count).map(|it| it.key).collect();
+        for key in &keys {
+            self.keys.remove(key);
+        }
+        keys
+    }
+
     /// True if the lease may be renewed: the near cache is not cut off, and has acknowledged its
     /// invalidations in time.
     fn may_renew(&self, now: Time) -> bool {
