@@ -98,6 +98,23 @@ struct Peer {
 }
 
 impl Peer {
+    /// Records the arrival of a pulse that the peer sent when its clock read `sent_at`.
+    fn record_arrival(&mut self, now: Time, sent_at: u64) {
+        // All engines of a peer send their pulses at the same moments, and the short gaps between
+        // those pulses would lower the failure detector's mean interval. So only the first pulse of
+        // each period measures an interval (`heard`). The others only end the silence (`begin`).
+        let is_first_of_period =
+            self.heard.is_none_or(|(last, _)| period_of(last) < period_of(sent_at));
+        if is_first_of_period {
+            self.suspicion.heard(now);
+        } else {
+            self.suspicion.begin(now);
+        }
+
+        // Keep the peer's newest timestamp, which this engine's next pulse echoes.
+        self.heard = self.heard.max(Some((sent_at, now)));
+    }
+
     /// Records whether the latest round trip was slow relative to the minimum election timeout. If
     /// the last `SLOW_ROUND_TRIPS_MIN` round trips were all slow, returns their median, which
     /// single outliers do not affect. Otherwise returns `None`.
@@ -189,28 +206,13 @@ impl Peers {
             return;
         }
         let Some(peer) = self.by_node.get_mut(&node) else { return };
+        peer.record_arrival(now, pulse.sent_at);
 
-        // All engines of a peer send their pulses at the same moments. Measure an interval only for
-        // the first pulse of each period. Otherwise the short gaps between simultaneous pulses
-        // would lower the failure detector's mean interval.
-        let is_first_of_period =
-            peer.heard.is_none_or(|(last, _)| period_of(last) < period_of(pulse.sent_at));
-        if is_first_of_period {
-            peer.suspicion.heard(now);
-        } else {
-            peer.suspicion.begin(now);
-        }
+        // The checks of the link's speed and of the peer's clock both need a round trip.
+        let Some(round_trip_ns) = round_trip_ns(now, pulse) else { return };
+        peer.round_trip = Some(Duration::from_nanos(round_trip_ns));
 
-        // Keep the peer's newest timestamp, which this engine's next pulse echoes.
-        peer.heard = peer.heard.max(Some((pulse.sent_at, now)));
-
-        // Only an echo of one of this node's timestamps measures a round trip.
-        if pulse.echo == NO_ECHO || pulse.echo > now.0 {
-            return;
-        }
-        let round_trip = (now.0 - pulse.echo).saturating_sub(pulse.held);
-        peer.round_trip = Some(Duration::from_nanos(round_trip));
-
+        // Report a slow link, unless one was reported recently.
         let slow_median = peer.slow_round_trip(timeout_min);
         if let Some(round_trip) = slow_median
             && self.slow_link_muted_until.is_none_or(|until| until <= now)
@@ -219,11 +221,12 @@ impl Peers {
             effects.notes.push(Note::SlowLink { node, round_trip, timeout_min });
         }
 
+        peer.drift.sample(now, pulse.sent_at, round_trip_ns, pulse.held);
+        let Some(ppm) = peer.drift.exceeds(DRIFT_PPM_MAX) else { return };
+
         // Too much drift starts or extends the distrust of leases. Only its start is reported.
-        peer.drift.sample(now, pulse.sent_at, round_trip, pulse.held);
-        let Some(rate) = peer.drift.exceeds(DRIFT_PPM_MAX) else { return };
         if self.distrust_until.is_none_or(|until| until < now) {
-            effects.notes.push(Note::ClockDrift { node, ppm: rate });
+            effects.notes.push(Note::ClockDrift { node, ppm });
         }
         self.distrust_until = Some(now + DISTRUST);
     }
@@ -234,8 +237,10 @@ impl Peers {
             return;
         }
 
-        // The engine counts as out of client slots until it is no longer almost full.
-        self.is_exhausted &= self.is_full;
+        // An engine that ran out of client slots recovers once it is no longer almost full.
+        if !self.is_full {
+            self.is_exhausted = false;
+        }
 
         // Schedule the next pulse at a multiple of the pulse interval. Raft heartbeats are aligned
         // in the same way, so one loop iteration sends both.
@@ -243,23 +248,30 @@ impl Peers {
         self.pulse_at = if self.by_node.is_empty() { None } else { Some(next) };
 
         for node in &self.linked {
-            // Echo the peer's newest timestamp, with the time for which it was held here.
-            let (echo, heard_at) =
-                self.by_node.get(node).and_then(|peer| peer.heard).unwrap_or((NO_ECHO, now));
-            let held = now.0 - heard_at.0;
-            let pulse = Pulse { sent_at: now.0, echo, held };
-            let header = Header::new(Pulse::KIND, 0);
-            wire::frame(effects.peers.to(node.0), &header, |b| pulse.encode(b));
-
-            if self.is_full {
-                let header = Header::new(ClientsFull::KIND, 0);
-                let report = ClientsFull { valid_ms: FULL_VALID_MS };
-                wire::frame(effects.peers.to(node.0), &header, |b| report.encode(b));
-            }
+            self.send_pulse(now, *node, effects);
         }
 
         let silent = self.by_node.iter().filter(|(_, peer)| peer.suspicion.phi(now) >= SUSPECTED);
         self.suspected = silent.map(|(node, _)| *node).collect();
+    }
+
+    /// Sends a pulse to `node`, followed by a `ClientsFull` report if this engine has almost no
+    /// free slot for client connections.
+    fn send_pulse(&self, now: Time, node: NodeId, effects: &mut Effects) {
+        // Echo the peer's newest timestamp, if there is one, so that the peer can measure the round
+        // trip. The peer subtracts `held`, the time that the timestamp has spent here.
+        let pulse = match self.by_node.get(&node).and_then(|peer| peer.heard) {
+            Some((echo, heard_at)) => Pulse { sent_at: now.0, echo, held: now.0 - heard_at.0 },
+            None => Pulse { sent_at: now.0, echo: NO_ECHO, held: 0 },
+        };
+        let header = Header::new(Pulse::KIND, 0);
+        wire::frame(effects.peers.to(node.0), &header, |b| pulse.encode(b));
+
+        if self.is_full {
+            let header = Header::new(ClientsFull::KIND, 0);
+            let report = ClientsFull { valid_ms: FULL_VALID_MS };
+            wire::frame(effects.peers.to(node.0), &header, |b| report.encode(b));
+        }
     }
 
     /// The time of the next pulse.
@@ -283,6 +295,16 @@ impl Peers {
             drift_ppm: peer.drift.ppm(),
         })
     }
+}
+
+/// The round trip that a received pulse completes, in nanoseconds: the age of the timestamp that it
+/// echoes, minus the time that the timestamp spent at the peer. Returns `None` if the pulse has no
+/// echo, or one from the future, which cannot be a timestamp of this node.
+fn round_trip_ns(now: Time, pulse: &Pulse) -> Option<u64> {
+    if pulse.echo == NO_ECHO || pulse.echo > now.0 {
+        return None;
+    }
+    Some((now.0 - pulse.echo).saturating_sub(pulse.held))
 }
 
 /// The number of the pulse period that contains the clock reading `nanos`.

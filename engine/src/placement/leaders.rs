@@ -32,15 +32,7 @@ pub(super) fn choose(
     before: &[NodeId],
     home: &str,
 ) -> Vec<usize> {
-    let is_home = |node: &usize| {
-        let (_, profile) = nodes[*node];
-        !home.is_empty() && profile.zone == home
-    };
-    let eligible_among = |group_voters: &Vec<usize>| -> Vec<usize> {
-        let has_home = group_voters.iter().any(is_home);
-        group_voters.iter().copied().filter(|node| !has_home || is_home(node)).collect()
-    };
-    let eligible: Vec<_> = voters.iter().map(eligible_among).collect();
+    let eligible: Vec<_> = voters.iter().map(|group| eligible_voters(nodes, group, home)).collect();
 
     // Start with each group's previous leader, or with its first eligible voter if the previous
     // leader is no longer eligible.
@@ -50,26 +42,45 @@ pub(super) fn choose(
     };
     let mut leaders: Vec<_> = eligible.iter().zip(before).map(initial_leader).collect();
 
-    // Balance only the data shards' leaders, because the meta group causes almost no load. Shard
-    // `n` is group `n + 1`, and `led` lists the shards that each engine leads.
+    // Leave out group 0, the meta group, because it causes almost no load.
+    balance_shards(nodes, &eligible[1..], &mut leaders[1..]);
+    leaders
+}
+
+/// The voters of one group that may lead it: those in the zone `home`, or all of them if `home` is
+/// empty or has none of the voters.
+fn eligible_voters(nodes: &[Candidate<'_>], voters: &[usize], home: &str) -> Vec<usize> {
+    let is_home = |node: &usize| {
+        let (_, profile) = nodes[*node];
+        !home.is_empty() && profile.zone == home
+    };
+    let has_home = voters.iter().any(is_home);
+    voters.iter().copied().filter(|node| !has_home || is_home(node)).collect()
+}
+
+/// Changes `leaders` so that the engines lead about the same number of data shards. `leaders` has
+/// the node that leads each shard, and `eligible` the nodes that may lead it.
+fn balance_shards(nodes: &[Candidate<'_>], eligible: &[Vec<usize>], leaders: &mut [usize]) {
+    // List the shards that each engine leads.
     let mut loads = Loads::new(nodes);
     let mut led = alloc::vec![BTreeSet::new(); loads.engines()];
-    for (shard, leader) in leaders[1..].iter().enumerate() {
+    for (shard, leader) in leaders.iter().enumerate() {
         let engine = loads.engine(*leader, shard);
         led[engine].insert(shard);
         loads.add(engine);
     }
 
-    // The searches share `floors`, their record of the engines that are not worth a visit.
+    // Move shards between those lists. The searches for such moves share `floors`, their record of
+    // the engines that are not worth a visit.
     let mut floors = alloc::vec![Cost::default(); loads.engines()];
-    loads.balance(|loads, engine| relieve(engine, &eligible[1..], &mut led, &mut floors, loads));
+    loads.balance(|loads, engine| relieve(engine, eligible, &mut led, &mut floors, loads));
 
+    // Each shard's leader is the node of the engine that now lists the shard.
     for (engine, shards) in led.iter().enumerate() {
         for shard in shards {
-            leaders[1 + shard] = loads.node(engine);
+            leaders[*shard] = loads.node(engine);
         }
     }
-    leaders
 }
 
 /// Takes one leadership off the engine `start`, by the shortest chain of leadership transfers that
@@ -117,24 +128,35 @@ fn search(
     while let Some(from) = queue.pop_front() {
         for &shard in &led[from] {
             for to in eligible[shard].iter().map(|node| loads.engine(*node, shard)) {
-                if to == start || floors[to] >= saved || reached.contains_key(&to) {
+                // Skip an engine through which no chain can improve the balance, and visit each of
+                // the others only once.
+                let is_hopeless = floors[to] >= saved;
+                if is_hopeless || to == start || reached.contains_key(&to) {
                     continue;
                 }
 
-                let last = Transfer { shard, from, to };
+                // End the chain at `to` if that improves the balance. Otherwise `to` must pass
+                // another shard on, so search from there.
+                let transfer = Transfer { shard, from, to };
                 if loads.next_cost(to) < saved {
-                    // Follow the transfers back to `start`.
-                    let previous = |transfer: &Transfer| reached.get(&transfer.from).copied();
-                    return Some(core::iter::successors(Some(last), previous).collect());
+                    return Some(chain_ending_with(transfer, &reached));
                 }
-                reached.insert(to, last);
+                reached.insert(to, transfer);
                 queue.push_back(to);
             }
         }
     }
 
+    // The search failed, so every chain through a visited engine costs at least `saved`.
     for engine in reached.keys() {
         floors[*engine] = saved;
     }
     None
+}
+
+/// Lists the transfers of a chain backwards, from `last` to the one that leaves the search's start.
+/// `reached` maps each engine in between to the transfer that reached it.
+fn chain_ending_with(last: Transfer, reached: &BTreeMap<usize, Transfer>) -> Vec<Transfer> {
+    let previous = |transfer: &Transfer| reached.get(&transfer.from).copied();
+    core::iter::successors(Some(last), previous).collect()
 }

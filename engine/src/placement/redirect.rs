@@ -20,6 +20,13 @@ pub struct Blocked {
     pub down: Vec<NodeId>,
 }
 
+impl Blocked {
+    /// True if `node` is running.
+    fn is_up(&self, node: NodeId) -> bool {
+        !self.down.contains(&node)
+    }
+}
+
 /// Redirects the group's pending replica moves whose target node is down, each to a running node.
 /// Returns the group's new placement, or `None` if nothing can change.
 ///
@@ -33,22 +40,7 @@ pub fn redirect(
     blocked: &Blocked,
 ) -> Option<Replicas> {
     let before = placement.get(blocked.group.0 as usize)?;
-    let is_up = |node: &NodeId| !blocked.down.contains(node);
-
-    // A down node that has no voting replica yet is a target to replace.
-    let (mut chosen, down_targets): (Vec<NodeId>, Vec<NodeId>) =
-        before.nodes.iter().copied().partition(|it| is_up(it) || blocked.voters.contains(it));
-    let voters_min = META_VOTERS_MIN.max(settings.replicas as usize);
-    for target in down_targets {
-        let may_drop_target = blocked.group == GroupId::META
-            && chosen.iter().copied().filter(is_up).count() >= voters_min;
-        match substitute(placement, nodes, &chosen, blocked) {
-            Some(node) => chosen.push(node),
-            None if may_drop_target => {}
-            None => chosen.push(target),
-        }
-    }
-
+    let mut chosen = replace_down_targets(placement, nodes, settings, blocked);
     let is_unchanged = before.nodes.iter().all(|node| chosen.contains(node));
     if is_unchanged {
         return None;
@@ -56,14 +48,42 @@ pub fn redirect(
 
     // Choose the preferred leader. Keep the old one if it is still in `chosen`. Otherwise prefer a
     // running node, and then one in the leader zone. On a tie, `max_by_key` picks the last node,
-    // which favours the replacement nodes pushed above.
+    // which favours the substitutes at the end of `chosen`.
     let home = Some(settings.leader_zone.as_str());
-    let rank =
-        |node: &NodeId| (*node == before.preferred, is_up(node), zone_of(nodes, *node) == home);
+    let rank = |node: &NodeId| {
+        (*node == before.preferred, blocked.is_up(*node), zone_of(nodes, *node) == home)
+    };
     let preferred = chosen.iter().copied().max_by_key(rank)?;
 
     chosen.sort_unstable();
     Some(Replicas { nodes: chosen, observers: before.observers.clone(), preferred })
+}
+
+/// Returns the blocked group's voters in `placement`, after replacing each *down target*: a node
+/// that is down and has no voting replica yet. The other voters come first in the result.
+fn replace_down_targets(
+    placement: &[Replicas],
+    nodes: &[Candidate<'_>],
+    settings: &Settings,
+    blocked: &Blocked,
+) -> Vec<NodeId> {
+    let planned = &placement[blocked.group.0 as usize].nodes;
+    let is_down_target = |node: &NodeId| !blocked.is_up(*node) && !blocked.voters.contains(node);
+    let (down_targets, mut chosen): (Vec<NodeId>, Vec<NodeId>) =
+        planned.iter().copied().partition(is_down_target);
+
+    // A target without a substitute stays, unless the meta group has enough running voters.
+    let voters_min = META_VOTERS_MIN.max(settings.replicas as usize);
+    for target in down_targets {
+        let may_drop_target = blocked.group == GroupId::META
+            && chosen.iter().filter(|node| blocked.is_up(**node)).count() >= voters_min;
+        match substitute(placement, nodes, &chosen, blocked) {
+            Some(node) => chosen.push(node),
+            None if may_drop_target => {}
+            None => chosen.push(target),
+        }
+    }
+    chosen
 }
 
 /// The best running node to add to `chosen`. Prefers the zone with the fewest replicas, then a node

@@ -27,17 +27,35 @@ enum Asked {
 }
 
 impl Raft {
-    /// Starts a pre-vote.
+    /// Starts a pre-vote: asks the other voters whether they would elect this replica in the next
+    /// term. A sole voter has nobody to ask, and starts the real election immediately.
     pub(super) fn start_pre_vote(&mut self, out: &mut Output) {
         assert!(self.installing.is_none(), "no campaign during a snapshot install");
         assert!(self.may_campaign() || self.is_learner(), "only an electable replica campaigns");
         assert!(!self.is_leader(), "a leader does not campaign");
 
-        // The group may have been unable to serve since the election timer was last restarted,
-        // which was `campaign_delay` before it expired.
-        let silence = self.now.since(self.campaign_at) + self.campaign_delay();
-        self.suspect_pause(self.now.saturating_sub(silence));
+        // The group may have been unable to serve since the election timer was last restarted.
+        // Record that as a possible pause (see `pauses.rs`), before the timer restarts again.
+        self.suspect_pause(self.now.saturating_sub(self.election_timer_age()));
+        self.schedule_pre_vote_retry();
 
+        self.role = Role::PreCandidate(Tally { granted: self.own_vote() });
+        if self.is_sole_voter() {
+            self.campaign(Asked::No, out);
+        } else {
+            self.ask_for_votes(self.term.next(), PRE_VOTE, Asked::No, out);
+        }
+    }
+
+    /// The time since an expired election timer was last restarted. The timer ran for
+    /// `campaign_delay`, and expired at `campaign_at`. A timer that still runs, as when a learner
+    /// must campaign, counts as having just expired.
+    fn election_timer_age(&self) -> Duration {
+        self.now.since(self.campaign_at) + self.campaign_delay()
+    }
+
+    /// Restarts the election timer with a new random timeout, so that a failed pre-vote is retried.
+    fn schedule_pre_vote_retry(&mut self) {
         self.draw_timeout();
         if self.preference == Preference::Preferred && self.never_led() {
             // The preferred leader of a new group retries after one heartbeat interval, so that it
@@ -45,13 +63,6 @@ impl Raft {
             // dropped, because at bootstrap one end of a connection comes up before the other.
             self.campaign_at = self.now + self.heartbeat;
         }
-
-        self.role = Role::PreCandidate(Tally { granted: self.own_vote() });
-        if self.is_sole_voter() {
-            self.campaign(Asked::No, out);
-            return;
-        }
-        self.ask_for_votes(self.term.next(), PRE_VOTE, Asked::No, out);
     }
 
     /// Starts an election without a pre-vote, because the leader gave up its lease to transfer
@@ -88,28 +99,17 @@ impl Raft {
     }
 
     /// Grants, refuses or ignores a candidate's request for a vote or a pre-vote.
+    ///
+    /// A candidate outside this replica's configuration may get a vote too. It may have been added
+    /// while this replica lagged, and may be the only survivor with the full log. Voting for it is
+    /// safe, because the candidate's configuration decides which votes count. A vote only promises
+    /// that this replica grants no other vote in the term.
     pub(super) fn on_vote(&mut self, from: NodeId, m: &peer::Vote, out: &mut Output) {
-        // `known` is `None` for a candidate outside this replica's configuration, which may still
-        // get a vote. It may have been added while this replica lagged, and may be the only
-        // survivor with the full log. Voting for it is safe, because the candidate's configuration
-        // decides which votes count. A vote only promises that this replica grants no other vote in
-        // the term.
-        //
-        // The stored vote names a node but no incarnation, so it could be granted to two
-        // incarnations of one node. Once this replica has voted in a term, it therefore refuses any
-        // incarnation but the configured one. This check is only a precaution. A new incarnation
-        // campaigns only after the entry that added it is committed, and the old incarnation lacks
-        // that entry and so cannot win.
-        let known = self.configuration().member(from);
-        let other_incarnation =
-            known.is_some_and(|member| member.incarnation != Incarnation(m.incarnation));
-
         // Send a refusal instead of ignoring the request, because the refusal carries the current
         // term. A candidate that is one term behind would otherwise never learn it, and would
         // repeat the same pre-vote for ever.
         let term = Term(m.term);
-        let has_voted_in_term = term == self.term && self.vote.is_some();
-        if term < self.term || (other_incarnation && has_voted_in_term) {
+        if term < self.term || self.risks_vote_for_two_incarnations(from, m) {
             self.refuse_vote(from, m.pre, out);
             return;
         }
@@ -127,24 +127,8 @@ impl Raft {
             return;
         }
 
-        let is_up_to_date = self.is_up_to_date(m);
-        if term > self.term {
-            // A higher term is adopted even if the candidate gets no vote.
-            let vote = is_up_to_date.then_some(from);
-            self.become_follower(term, None);
-            self.set_vote(term, vote, out);
-        } else if is_up_to_date && self.may_vote_for(from) {
-            // For a repeated request, the vote is stored already.
-            if self.vote.is_none() {
-                self.set_vote(term, Some(from), out);
-            }
-        } else {
-            self.refuse_vote(from, REAL_VOTE, out);
-            return;
-        }
-
-        // This replica may have adopted a higher term above without voting.
-        if !self.has_vote(from) {
+        let is_granted = self.cast_vote(from, m, out);
+        if !is_granted {
             self.refuse_vote(from, REAL_VOTE, out);
             return;
         }
@@ -153,6 +137,46 @@ impl Raft {
         self.campaign_at = self.now + self.timeout;
         let body = self.vote_reply(term, REAL_VOTE, GRANTED);
         out.send(from, Hold::AfterSync, Body::VoteReply(body));
+    }
+
+    /// True if this replica has already voted in the request's term, and its configuration lists
+    /// the candidate's node with another incarnation than the request's.
+    ///
+    /// The stored vote names a node but no incarnation, so it could be granted to two incarnations
+    /// of one node. Refusing such a request is only a precaution. A new incarnation campaigns only
+    /// after the entry that added it is committed, and the old incarnation lacks that entry and so
+    /// cannot win.
+    fn risks_vote_for_two_incarnations(&self, from: NodeId, m: &peer::Vote) -> bool {
+        let listed = self.configuration().member(from);
+        let is_other_incarnation =
+            listed.is_some_and(|member| member.incarnation != Incarnation(m.incarnation));
+        let has_voted_in_term = Term(m.term) == self.term && self.vote.is_some();
+        is_other_incarnation && has_voted_in_term
+    }
+
+    /// Decides a request for a real vote in the current term or a higher one, and stores any change
+    /// of the term or the vote. Returns true if the candidate has this replica's vote.
+    fn cast_vote(&mut self, from: NodeId, m: &peer::Vote, out: &mut Output) -> bool {
+        let term = Term(m.term);
+        let is_up_to_date = self.is_up_to_date(m);
+
+        // A higher term is adopted even if the candidate gets no vote.
+        if term > self.term {
+            let vote = is_up_to_date.then_some(from);
+            self.become_follower(term, None);
+            self.set_vote(term, vote, out);
+            return self.has_vote(from);
+        }
+
+        if !is_up_to_date || !self.may_vote_for(from) {
+            return false;
+        }
+
+        // For a repeated request, the vote is stored already.
+        if self.vote.is_none() {
+            self.set_vote(term, Some(from), out);
+        }
+        true
     }
 
     /// Answers whether the candidate would get this replica's vote. The term and the vote stay as

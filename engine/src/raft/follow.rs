@@ -20,16 +20,20 @@ impl Raft {
             return;
         }
 
-        // Only an append that does not simply continue this log can contradict its entries.
+        // Ignore a leader that lacks committed entries of this replica (a *conflict*, see
+        // `conflict.rs`). An append that simply continues this log contradicts no entry, so it
+        // needs the check only while an earlier conflict lasts. The check may begin or end one.
         let prev = Index(m.prev_index);
-        let continues = prev == self.log.last_index() && Term(m.prev_term) == self.log.last_term();
-        if !continues || self.conflict.is_some() {
+        let prev_term = Term(m.prev_term);
+        let continues_log = prev == self.log.last_index() && prev_term == self.log.last_term();
+        if !continues_log || self.conflict.is_some() {
             let is_ignored = self.ignores_append(from, m, out);
             if is_ignored {
                 return;
             }
         }
 
+        // Accept the sender as the leader of its term, unless that term has another leader.
         let is_following = self.follow_leader(from, Term(m.term), m.sent_at, out);
         if !is_following {
             return;
@@ -40,11 +44,14 @@ impl Raft {
             self.follower().due.acknowledge = true;
             return;
         }
-        if let Some(hint) = self.conflict_hint(prev, Term(m.prev_term)) {
+
+        // If the logs differ at `prev`, reject the append, and say where the leader should retry.
+        if let Some(hint) = self.conflict_hint(prev, prev_term) {
             self.follower().due.reject = Some(hint);
             return;
         }
 
+        // Once it has the entries, this log matches the leader's up to the end of the message.
         let appended = self.take_entries(m.entries, out);
         let last_in_message = Index(m.prev_index + u64::from(m.count));
         let follower = self.follower();
@@ -157,22 +164,23 @@ impl Raft {
     fn take_entries(&mut self, mut run: &[u8], out: &mut Output) -> bool {
         // Skip the entries that the log already has. A committed entry counts as present, even if
         // it is no longer in memory.
-        while !run.is_empty() {
+        let first_missing = loop {
+            if run.is_empty() {
+                return false;
+            }
             let e = entry::read_unchecked(run).expect("the run was verified");
             let index = e.header.index;
             let length = e.bytes.len();
             let is_present = index <= self.commit || self.log.term_at(index) == Some(e.header.term);
             if !is_present {
-                // If the log has a different entry at this index, remove it and all later ones.
-                if index <= self.log.last_index() {
-                    self.truncate(index, out);
-                }
-                break;
+                break index;
             }
             run = &run[length..];
-        }
-        if run.is_empty() {
-            return false;
+        };
+
+        // If the log has a different entry at that index, remove it and all later ones.
+        if first_missing <= self.log.last_index() {
+            self.truncate(first_missing, out);
         }
 
         self.log.extend(run);

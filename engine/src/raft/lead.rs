@@ -252,45 +252,61 @@ impl Raft {
             self.adopt_term(Term(m.term), out);
             return;
         }
+
+        // Only a reply of this leader's term, about an index in its log, counts.
         let Role::Leader(leader) = &mut self.role else { return };
         let index = Index(m.index);
         if Term(m.term) < self.term || index > self.log.last_index() {
             return;
         }
 
-        let stamp = leader.stamp;
         let follower = leader.followers.iter_mut().find(|f| f.node == from);
         let follower = follower.expect("every other member is followed");
-        follower.on_echo(self.now, m.sent_at, stamp);
+        follower.on_echo(self.now, m.sent_at, leader.stamp);
 
-        if m.reject == 0 {
+        // Both kinds of reply echo a timestamp of this leader, and so help to confirm that it still
+        // leads.
+        let is_acknowledgement = m.reject == 0;
+        if is_acknowledgement {
             follower.on_agreed(index, Time(m.sent_at), self.log.first_index());
             self.confirm();
             self.advance_commit(out);
-            return;
+        } else {
+            self.on_append_rejected(from, m, out);
+            self.confirm();
         }
+    }
 
-        // A rejection changes no progress if it answers an outdated message, or if the follower is
-        // getting a snapshot anyway. It still confirms the leadership.
+    /// Chooses what to send next to a follower that has rejected an append of this leader's term.
+    /// The rejection has the index and term at which the follower suggests to retry.
+    fn on_append_rejected(&mut self, from: NodeId, m: &peer::AppendReply, out: &mut Output) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let follower = leader.followers.iter_mut().find(|f| f.node == from);
+        let follower = follower.expect("every other member is followed");
+
+        // Ignore the rejection if it answers a message from before `floor`, when the leader last
+        // changed what it sends, or if the follower is getting a snapshot anyway.
         let is_stale = Time(m.sent_at) < follower.floor;
         if is_stale || matches!(follower.state, ProgressState::Snapshot(_)) {
-            self.confirm();
             return;
         }
 
         // The messages in flight will be rejected too, and must not restart the probing. So move
         // the floor just past the newest timestamp that was sent.
-        follower.floor = stamp + Duration::from_nanos(1);
+        follower.floor = leader.stamp + Duration::from_nanos(1);
 
-        // Find the last index at which the logs can still match. A rejection below `promised`
-        // proves that the follower has lost entries that it had acknowledged.
-        let agreed = self.log.last_with_term_at_most(index, Term(m.index_term));
-        if index < follower.promised {
-            self.on_reverted(from, agreed.unwrap_or(index), out);
+        // Find the last index at which the logs can still match.
+        let index = Index(m.index);
+        let match_max = self.log.last_with_term_at_most(index, Term(m.index_term));
+
+        // The follower had acknowledged the entries up to `promised` before the rejected message
+        // was sent. So a rejection below that index proves that it has lost some of them.
+        let has_lost_entries = index < follower.promised;
+        if has_lost_entries {
+            self.on_reverted(from, match_max.unwrap_or(index), out);
         } else {
-            follower.on_rejected(agreed, self.log.first_index());
+            follower.on_rejected(match_max, self.log.first_index());
         }
-        self.confirm();
     }
 
     /// Commits up to the highest index that is durable on a majority, if that entry is of the
@@ -357,14 +373,8 @@ impl Raft {
         // handed to the WAL. Each step below can only keep more.
         let emitted = self.durability.emitted();
         let mut drop_to = self.log.kept_from(self.limits.log_kept).min(index).min(emitted);
-
-        // A long log keeps a tail, which is limited in bytes and in entries, unless the tail has
-        // only small requests.
-        let before_tail = Index(index.0.saturating_sub(TAIL_ENTRIES_MAX));
-        if let Some(tail_bytes) = self.limits.log_tail
-            && self.log.has_large_after(before_tail)
-        {
-            drop_to = drop_to.min(self.log.kept_from(tail_bytes).max(before_tail));
+        if let Some(before_tail) = self.index_before_tail() {
+            drop_to = drop_to.min(before_tail);
         }
 
         // Lagging followers and a shard split each pin the log, up to a limit of their own.
@@ -378,6 +388,21 @@ impl Raft {
         }
 
         self.log.drop_to(drop_to);
+    }
+
+    /// Returns the index after which a long log, one with a `log_tail` limit, keeps its newest
+    /// entries (its *tail*) in memory. Returns `None` if the log is not long, or if its recent
+    /// requests are all small.
+    fn index_before_tail(&self) -> Option<Index> {
+        let tail_bytes = self.limits.log_tail?;
+        let limit_by_entries = Index(self.applied.0.saturating_sub(TAIL_ENTRIES_MAX));
+        if !self.log.has_large_after(limit_by_entries) {
+            return None;
+        }
+
+        // Both limits apply, so the one that leaves the shorter tail decides.
+        let limit_by_bytes = self.log.kept_from(tail_bytes);
+        Some(limit_by_bytes.max(limit_by_entries))
     }
 
     /// Returns the index after which the log must stay in memory, so that responsive followers can

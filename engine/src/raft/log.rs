@@ -358,34 +358,43 @@ impl Log {
 
         // Each round copies as many entries as fit into the last chunk, as one slice.
         while !entries.is_empty() {
-            let mut next = entry::read_unchecked(entries).expect("the entries were verified");
-            self.make_room(next.bytes.len());
-            let chunk_number = self.chunk_last();
-            let chunk = self.chunks.back().expect("room was made");
-            let start = chunk.bytes.len();
-            let room = chunk.limit - start;
-
-            // Index the entries at the offsets that they will have after the copy below.
-            let mut taken = 0;
-            loop {
-                assert_eq!(next.header.index, self.last.index.next(), "the log has no gap");
-                assert!(next.header.term >= self.last.term, "terms never fall");
-                let length = next.bytes.len();
-                self.index_entry(chunk_number, start + taken, &next.header, next.payload, length);
-                taken += length;
-
-                if taken == entries.len() {
-                    break;
-                }
-                next = entry::read_unchecked(&entries[taken..]).expect("the entries were verified");
-                if taken + next.bytes.len() > room {
-                    break;
-                }
-            }
+            let first = entry::read_unchecked(entries).expect("the entries were verified");
+            self.make_room(first.bytes.len());
+            let taken = self.index_fitting_entries(first, entries);
 
             let chunk = self.chunks.back_mut().expect("room was made");
             chunk.bytes.extend_from_slice(&entries[..taken]);
             entries = &entries[taken..];
+        }
+    }
+
+    /// Indexes as many of `entries` as fit into the last chunk, at the offsets to which the caller
+    /// then copies them. Returns their length in bytes. `first` is the first of `entries`, already
+    /// decoded, and must fit.
+    #[inline(always)]
+    fn index_fitting_entries<'a>(&mut self, first: Entry<'a>, entries: &'a [u8]) -> usize {
+        let chunk_number = self.chunk_last();
+        let chunk = self.chunks.back().expect("room was made");
+        let start = chunk.bytes.len();
+        let room = chunk.limit - start;
+
+        let mut next = first;
+        let mut taken = 0;
+        loop {
+            assert_eq!(next.header.index, self.last.index.next(), "the log has no gap");
+            assert!(next.header.term >= self.last.term, "terms never fall");
+            let length = next.bytes.len();
+            self.index_entry(chunk_number, start + taken, &next.header, next.payload, length);
+            taken += length;
+
+            // Continue only if there is another entry, and it fits too.
+            if taken == entries.len() {
+                return taken;
+            }
+            next = entry::read_unchecked(&entries[taken..]).expect("the entries were verified");
+            if taken + next.bytes.len() > room {
+                return taken;
+            }
         }
     }
 
@@ -423,18 +432,31 @@ impl Log {
         self.base = new_base;
         self.configurations.drop_to(upto);
 
-        // Recycle the chunks before the one with the first remaining entry, if an entry remains.
-        let first_needed = self.places.front().map(|place| place.chunk);
-        while !self.chunks.is_empty() && first_needed != Some(self.chunk_first) {
-            if first_needed.is_none() && self.chunks.len() == 1 {
-                // No entry is left in the last chunk, so reuse it in place.
-                self.chunks[0].bytes.clear();
-                break;
+        self.recycle_dropped_chunks();
+    }
+
+    /// Recycles the chunks at the front whose entries have all been dropped.
+    fn recycle_dropped_chunks(&mut self) {
+        if let Some(first_needed) = self.places.front().map(|place| place.chunk) {
+            while self.chunk_first != first_needed {
+                self.recycle_first_chunk();
             }
-            let chunk = self.chunks.pop_front().expect("a chunk is there");
-            self.chunk_first = self.chunk_first.wrapping_add(1);
-            self.recycle(chunk);
+        } else {
+            // No entry is left. Keep only the last chunk, and reuse it in place.
+            while self.chunks.len() > 1 {
+                self.recycle_first_chunk();
+            }
+            if let Some(last) = self.chunks.back_mut() {
+                last.bytes.clear();
+            }
         }
+    }
+
+    /// Removes the chunk at the front, and keeps its memory for reuse if that is worthwhile.
+    fn recycle_first_chunk(&mut self) {
+        let chunk = self.chunks.pop_front().expect("a chunk is there");
+        self.chunk_first = self.chunk_first.wrapping_add(1);
+        self.recycle(chunk);
     }
 
     /// Discards all entries. The new base is (`index`, `term`), with `configuration` in effect.

@@ -236,38 +236,55 @@ impl Restore {
     fn step(&mut self) -> Result<Option<usize>, Corrupt> {
         let bytes_read = match self.next {
             RestoreStep::Opening | RestoreStep::Head => return self.read_head(),
-            RestoreStep::Ended { bytes: 0 } => {
-                self.next = RestoreStep::Row { section: 0 };
-                0
-            }
+
+            RestoreStep::Ended { bytes: 0 } => self.skip_to(RestoreStep::Row { section: 0 }),
             RestoreStep::Ended { bytes } => self.read_ended(bytes)?,
+
             RestoreStep::Row { section } if section == SECTIONS.len() => {
-                self.next = first_order_step(0);
-                0
+                self.skip_to(first_order_step(0))
             }
             RestoreStep::Row { section } if self.left[section] == 0 => {
-                self.next = RestoreStep::Row { section: section + 1 };
-                0
+                self.skip_to(RestoreStep::Row { section: section + 1 })
             }
-            RestoreStep::Row { section } => {
-                let Some(row) = self.whole_row() else { return Ok(None) };
-                self.left[section] -= 1;
-                // `whole_row` has moved past the row, and `read_part` reads from its start.
-                self.at -= row.len();
-                self.read_part(section, row.len())?
-            }
+            RestoreStep::Row { section } => return self.start_row(section),
             RestoreStep::Rest { section, bytes } => self.read_part(section, bytes)?,
+
             RestoreStep::Order { section } => {
-                let order_next = SECTIONS[section].order.expect("there is an order to put rows in");
-                let progress = order_next(&mut self.machine)?;
-                if progress == SliceProgress::Done {
-                    self.next = first_order_step(section + 1);
-                }
+                self.rebuild_order(section)?;
                 0
             }
             RestoreStep::End => 0,
         };
         Ok(Some(bytes_read))
+    }
+
+    /// Moves on to the step `next`, because the current step has nothing left to read. Returns the
+    /// number of bytes read, which is 0.
+    fn skip_to(&mut self, next: RestoreStep) -> usize {
+        self.next = next;
+        0
+    }
+
+    /// Reads a section's next row, or its first part if the row takes several steps. Returns the
+    /// number of bytes read, or `None` until the whole row has arrived.
+    fn start_row(&mut self, section: usize) -> Result<Option<usize>, Corrupt> {
+        let Some(row) = self.whole_row() else { return Ok(None) };
+        self.left[section] -= 1;
+
+        // `whole_row` has moved past the row, and `read_part` reads from its start.
+        self.at = row.start;
+        self.read_part(section, row.len()).map(Some)
+    }
+
+    /// Continues to rebuild a section's ordered structures. Once they are complete, moves on to the
+    /// next section that has any.
+    fn rebuild_order(&mut self, section: usize) -> Result<(), Corrupt> {
+        let order_next = SECTIONS[section].order.expect("there is an order to put rows in");
+        let progress = order_next(&mut self.machine)?;
+        if progress == SliceProgress::Done {
+            self.next = first_order_step(section + 1);
+        }
+        Ok(())
     }
 
     /// Returns the loaded state machine.

@@ -102,6 +102,14 @@ pub struct SplitCursor {
     has_found: bool,
 }
 
+/// The work that is left for one slice of the scan for foreign rows.
+struct ScanBudget {
+    /// The number of slots that the leader may still inspect.
+    slots: usize,
+    /// The number of steps that the slice's `SPLIT_DROP` entry has left for dropping more rows.
+    steps: u64,
+}
+
 impl Machine {
     /// Continues, by one slice, the leader's scan for foreign rows: those that a split has moved to
     /// another shard. Returns the kind of the entry to propose next, and writes its payload to
@@ -141,37 +149,15 @@ impl Machine {
             "a walk in another phase would skip every table"
         );
 
-        let mut slots_left = SPLIT_SLOTS_MAX;
-        let mut steps_left = u64::from(STEPS_PER_TICK_MAX);
+        let mut budget =
+            ScanBudget { slots: SPLIT_SLOTS_MAX, steps: u64::from(STEPS_PER_TICK_MAX) };
         while let Some(table) = TABLES.get(cursor.table) {
-            // A table of another phase is skipped, as if it had no slots.
-            let is_in_phase = table.phase == cursor.phase;
-            let slots = if is_in_phase { (table.slots)(self) } else { 0 };
-            while cursor.slot < slots {
-                if slots_left == 0 || payload.len() >= SPLIT_DROP_BYTES_MAX {
+            if table.phase == cursor.phase {
+                let is_table_done = self.scan_table(cursor, &mut budget, payload);
+                if !is_table_done {
                     return false;
                 }
-                slots_left -= 1;
-
-                let row = (table.row)(self, cursor.slot);
-                if let Some(row) = row.filter(|it| !self.owns(it.name)) {
-                    cursor.has_found = true;
-                    payload.put_u8(cursor.table as u8);
-                    put_key(payload, row.name);
-                    put_key(payload, row.label);
-
-                    // Dropping a row takes one step, and one more for each of its `parts`, such as
-                    // a lock's grants. If this entry can drop only some of those, stop without
-                    // advancing the cursor, so that the next entry lists the row again.
-                    let steps = 1 + row.parts;
-                    if steps > steps_left {
-                        return false;
-                    }
-                    steps_left -= steps;
-                }
-                cursor.slot += 1;
             }
-
             cursor.table += 1;
             cursor.slot = 0;
         }
@@ -181,6 +167,44 @@ impl Machine {
         cursor.table = 0;
         cursor.has_found = false;
         is_clean
+    }
+
+    /// Continues the scan of the table at `cursor`, and appends its foreign rows to `payload`.
+    /// Returns true at the end of the table, and false if `budget` runs out or `payload` fills up
+    /// before that.
+    fn scan_table(
+        &self,
+        cursor: &mut SplitCursor,
+        budget: &mut ScanBudget,
+        payload: &mut Vec<u8>,
+    ) -> bool {
+        let table = &TABLES[cursor.table];
+        let slots = (table.slots)(self);
+        while cursor.slot < slots {
+            if budget.slots == 0 || payload.len() >= SPLIT_DROP_BYTES_MAX {
+                return false;
+            }
+            budget.slots -= 1;
+
+            let foreign_row = (table.row)(self, cursor.slot).filter(|it| !self.owns(it.name));
+            if let Some(row) = foreign_row {
+                cursor.has_found = true;
+                payload.put_u8(cursor.table as u8);
+                put_key(payload, row.name);
+                put_key(payload, row.label);
+
+                // Dropping a row takes one step, and one more for each of its `parts`, such as a
+                // lock's grants. If this entry can drop only some of those, stop without advancing
+                // the cursor, so that the next entry lists the row again.
+                let steps = 1 + row.parts;
+                if steps > budget.steps {
+                    return false;
+                }
+                budget.steps -= steps;
+            }
+            cursor.slot += 1;
+        }
+        true
     }
 
     /// Applies a [`SPLIT_DROP`](kind::SPLIT_DROP) entry. Dropped waiters get no reply, because

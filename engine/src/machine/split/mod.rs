@@ -285,8 +285,8 @@ impl Machine {
         assert_eq!(self.phase(), Phase::Frozen, "a range is halved once per cut");
 
         let whole = self.range().expect("a frozen shard has a range");
-        let shard = Reader::new(payload).u32();
-        let Some(half) = whole.halves().into_iter().find(|half| Ok(half.shard) == shard) else {
+        let Ok(shard) = Reader::new(payload).u32() else { return };
+        let Some(half) = whole.halves().into_iter().find(|half| half.shard == shard) else {
             return;
         };
 
@@ -296,11 +296,14 @@ impl Machine {
             self.outbox.clear();
         }
 
+        // Take half of the names, and with them half of each cache namespace's budget.
         self.split.range = Some(half);
-        let halves = 2;
-        self.cache.divide_namespace_budgets(halves, self.registry.level());
+        let shard_count = 2;
+        self.cache.divide_namespace_budgets(shard_count, self.registry.level());
         self.enter(Phase::Clearing);
 
+        // Drop the pending changes of topics in the other half, because the other shard continues
+        // them. The queues recognize those topics by the registry's range.
         assert_eq!(self.registry.range(), Some(half), "the services see only the new half");
         self.queues.drop_foreign_changes(&self.registry);
     }
