@@ -96,11 +96,15 @@ impl Leader {
     /// due. Called before the loop iteration's proposals are flushed as one batch.
     #[inline]
     pub fn before_flush(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
+        // Reads share a read barrier only until the next flush.
         self.barrier = None;
 
+        // Propose the writes that waited for near caches to drop their keys.
         while let Some(awaited) = self.services.next_released(step.now) {
             self.propose_staged(replica, step, awaited);
         }
+
+        // Propose the writes that waited for a loan from the node's budget, if that wait is over.
         if self.borrowing.wake_at <= step.now {
             let is_released = self.borrowing.on_timer(replica, step);
             if is_released {
@@ -108,11 +112,17 @@ impl Leader {
             }
         }
 
+        // Refuse the staged writes that have timed out, and propose those that waited for a
+        // leadership transfer that has failed.
         self.maintain_stage(replica, step);
+
+        // Propose the leader's own entries, such as an outage, session renewals or a tick.
         self.base.with(replica).advance_outage(step);
         self.base.with(replica).propose_due_entries(step);
 
-        if let Some(awaited) = self.services.before_flush(&mut self.base.with(replica), step) {
+        // Propose cache evictions, and then the writes that waited for the space that they free.
+        let released = self.services.before_flush(&mut self.base.with(replica), step);
+        if let Some(awaited) = released {
             self.propose_staged(replica, step, awaited);
         }
 

@@ -208,20 +208,23 @@ impl Outbox {
         }
 
         // If the whole batch was accepted before, only acknowledge it again.
-        let Some((batch_count, _)) = fitting_prefix(mail.mails, |_| true) else { return };
+        let Some(batch_count) = message_count(mail.mails) else { return };
         let taken = cx.replica.state.last_accepted_from(from);
-        if mail.first.saturating_add(batch_count) <= taken.saturating_add(1) {
+        let next_expected = taken.saturating_add(1);
+        let batch_end = mail.first.saturating_add(batch_count);
+        if batch_end <= next_expected {
             return self.to_acknowledge.push(from);
         }
 
         // Messages are accepted in order, and with one entry per sender in flight.
-        let is_gap = mail.first > taken + 1;
-        let accepting = self.accepting.get(&from);
-        let under_way = accepting.is_some_and(|index| *index > cx.replica.applied);
-        if is_gap || under_way {
+        let is_gap = mail.first > next_expected;
+        let last_proposed = self.accepting.get(&from);
+        let is_in_flight = last_proposed.is_some_and(|index| *index > cx.replica.applied);
+        if is_gap || is_in_flight {
             return;
         }
 
+        // The entry contains the sender, the first message's sequence number, and the messages.
         let mut payload = Vec::new();
         payload.put_u32(mail.from);
         payload.put_u64(mail.first);
@@ -274,6 +277,12 @@ fn has_early_control_message(cx: &Context<'_>, step: &Step<'_>, mail: &Mail<'_>)
     let is_from_split = mail.from > step.shared.bootstrap_shards;
     let lacks_range = matches!(&cx.replica.state, State::Data(it) if it.range().is_none());
     !cx.replica.is_at(level) || (is_from_split && lacks_range)
+}
+
+/// The number of messages in a batch. `None` if the batch is empty, malformed or over a limit.
+fn message_count(messages: &[u8]) -> Option<u64> {
+    let any_size = |_| true;
+    fitting_prefix(messages, any_size).map(|(count, _)| count)
 }
 
 /// The count and size in bytes of the longest prefix of `messages` whose size `fits` accepts.

@@ -61,8 +61,9 @@ impl Leader {
             return;
         }
 
-        let mut warm = core::mem::take(&mut replica.warm);
-        let passed = replica.passed();
+        // The buffer for prefetched keys is reused, so it is put back at the end.
+        let mut prefetched = core::mem::take(&mut replica.warm);
+        let is_barrier_passed = replica.passed();
 
         // Until an outage is counted, the state may show keys that expired during it. So only reads
         // that have timed out are answered meanwhile.
@@ -72,7 +73,7 @@ impl Leader {
         let mut scans = 0;
         for position in 0..self.base.reads.len() {
             let Some((read, _)) = self.base.reads.first() else { break };
-            let is_ready = is_outage_counted && passed(read.until);
+            let is_ready = is_outage_counted && is_barrier_passed(read.until);
             if !is_ready && step.now < read.deadline {
                 break;
             }
@@ -80,7 +81,8 @@ impl Leader {
             // Load the keys of each batch of reads into the CPU cache together.
             let position_in_batch = position % PREFETCH_MAX;
             if position_in_batch == 0 {
-                replica.state.warm(self.base.reads.asks().map(|ask| ask.read().key()), &mut warm);
+                let keys = self.base.reads.asks().map(|ask| ask.read().key());
+                replica.state.warm(keys, &mut prefetched);
             }
 
             // Scans are expensive, so those beyond the limit of one loop iteration must retry.
@@ -93,10 +95,11 @@ impl Leader {
                 }
             }
 
-            let probe = warm.probe(position_in_batch);
+            // The prefetch has already hashed the key, and the lookup reuses that hash.
+            let probe = prefetched.probe(position_in_batch);
             self.serve_first(replica, step, probe, read.caller, read.deadline);
         }
-        replica.warm = warm;
+        replica.warm = prefetched;
     }
 
     /// Answers the oldest read from the applied state. The read may instead have to wait: for a

@@ -22,6 +22,7 @@ pub(super) struct Run {
     calls: usize,
     /// The bytes by which it may still grow.
     room: usize,
+    /// The run's last call, relative to which the next one is packed.
     previous: Call,
 }
 
@@ -41,24 +42,20 @@ impl Run {
         let Proposal { kind, body, .. } = *proposal;
         let goes_in_run =
             body.len() <= RUN_BODY_BYTES_MAX && run::admits(command) && replica.rules().runs;
-        let raft = &mut replica.raft;
+        if !goes_in_run {
+            return propose_alone(replica, step, proposal);
+        }
+
+        // The call's packed size is known only after packing, so check for its upper bound.
         let packed_bytes_max = body.len() + PACKED_EXTRA_BYTES_MAX;
-        if !step.has_room(if goes_in_run { packed_bytes_max } else { body.len() }) {
+        if !step.has_room(packed_bytes_max) {
             return None;
         }
 
-        // A write that cannot go in a run gets an entry of its own.
-        if !goes_in_run {
-            let index = raft.propose(kind, 0, raft.clock(step.now), body).ok()?;
-            step.take_room(body.len());
-            return Some(index);
-        }
-
-        let needs_new_run = self.at != step.now
-            || self.calls == RUN_CALLS_MAX
-            || self.room < packed_bytes_max
-            || !raft.may_grow();
-        if needs_new_run {
+        // Begin a new run, unless the last one is still open in the log and can take this call.
+        let raft = &mut replica.raft;
+        let joins_last_run = self.can_take(step.now, packed_bytes_max) && raft.may_grow();
+        if !joins_last_run {
             let time = raft.clock(step.now);
             let room = raft.propose_open(kind::RUN, time, packed_bytes_max, RUN_BYTES_MAX).ok()?;
             *self = Run { at: step.now, room, ..Run::NONE };
@@ -67,10 +64,37 @@ impl Run {
             step.take_room(0);
         }
 
+        // Append the call to the run, and charge its actual size to the run and to the WAL.
         let bytes = raft.grow(|out| Request::repack(kind, body, &mut self.previous, out));
         self.calls += 1;
         self.room -= bytes;
         step.shared.proposed += bytes;
         Some(raft.last_index())
     }
+
+    /// True if a call that arrives `now` is as old as the run's calls, and the run has room for one
+    /// more call of that many bytes.
+    #[inline(always)]
+    fn can_take(&self, now: Time, bytes: usize) -> bool {
+        self.at == now && self.calls != RUN_CALLS_MAX && self.room >= bytes
+    }
+}
+
+/// Proposes a write as an entry of its own. Returns `None` if the WAL has no room or Raft refuses.
+#[inline(always)]
+fn propose_alone(
+    replica: &mut Replica,
+    step: &mut Step<'_>,
+    proposal: &Proposal<'_>,
+) -> Option<Index> {
+    let Proposal { kind, body, .. } = *proposal;
+    if !step.has_room(body.len()) {
+        return None;
+    }
+
+    let raft = &mut replica.raft;
+    let no_principal = 0;
+    let index = raft.propose(kind, no_principal, raft.clock(step.now), body).ok()?;
+    step.take_room(body.len());
+    Some(index)
 }

@@ -205,14 +205,13 @@ impl Services {
         let read = &ask.read();
         let replica = &*cx.replica;
 
-        // Reply `Busy` if a split has paused the shard, or has moved the read's name to another
-        // shard. A plain read of a key skips this check, because the state machine repeats it.
-        if !matches!(read, Read::Entry { .. })
-            && matches!(&replica.state, State::Data(machine) if machine.refuses(read))
-        {
+        if is_blocked_by_split(&replica.state, read) {
             step.responder().error(caller, Code::Busy, Hint::retry(5));
             return Served::Yes;
         }
+
+        // A key must not be reported as missing while a near cache may still serve it. With an idle
+        // directory, no near cache can.
         if !self.near_caches.directory.is_idle() {
             let is_refused = self.refuses_read(replica, step, caller, read);
             if is_refused {
@@ -240,6 +239,7 @@ impl Services {
                         .serve_fill(replica, step, probe, read, caller, deadline);
                 }
             }
+            // The read is about a session that belongs to another principal.
             _ if names_foreign_session(replica, step, caller, read) => {
                 step.responder().deny_foreign(caller);
             }
@@ -293,6 +293,14 @@ impl Services {
         let at = self.deadlocks.wake_at().min(self.queues.wake_at());
         at.min(self.near_caches.wake_at()).min(self.evictions.wake_at(replica))
     }
+}
+
+/// True if a split has paused the shard, or has moved the read's name to another shard. A plain
+/// read of a key is not checked here, because the state machine checks it when it is served.
+#[inline(always)]
+fn is_blocked_by_split(state: &State, read: &Read<'_>) -> bool {
+    !matches!(read, Read::Entry { .. })
+        && matches!(state, State::Data(machine) if machine.refuses(read))
 }
 
 /// True if a read names a session, and that session is another principal's.

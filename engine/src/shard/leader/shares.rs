@@ -78,46 +78,66 @@ impl Shares {
         write: &Write<'_>,
         fill_of: impl Fn(SharedTable) -> Fill,
     ) -> Result<(), SharedTable> {
-        let machine = replica.state.machine();
-        let last = replica.raft.last_index();
+        self.release_applied(replica);
 
+        let earlier_reservations = self.unapplied.len();
+        let Err(full_table) = self.reserve(now, replica, write, fill_of) else { return Ok(()) };
+
+        // A table has no room. The write is refused unless it adds nothing after all, and in either
+        // case it needs none of the space that it reserved in other tables.
+        for (_, table, amount) in self.unapplied.drain(earlier_reservations..) {
+            self.tables[table as usize].unapplied -= amount;
+        }
+        if replica.state.machine().adds_nothing(write.command) { Ok(()) } else { Err(full_table) }
+    }
+
+    /// Releases the space that applied writes had reserved, because the tables now include it.
+    #[inline]
+    fn release_applied(&mut self, replica: &Replica) {
         // Once the whole log is applied, release all of `unapplied`. That includes writes that were
         // admitted but never proposed, whose recorded index lies past the end of the log.
-        let applied = if replica.applied == last { Index(u64::MAX) } else { replica.applied };
+        let is_all_applied = replica.applied == replica.raft.last_index();
+        let release_up_to = if is_all_applied { Index(u64::MAX) } else { replica.applied };
+
         while let Some(&(index, table, amount)) = self.unapplied.front()
-            && index <= applied
+            && index <= release_up_to
         {
             self.tables[table as usize].unapplied -= amount;
             self.unapplied.pop_front();
         }
+    }
 
-        // Reserve space in each table that the write grows, up to the first that has no room.
-        let earlier_reservations = self.unapplied.len();
+    /// Reserves space in each table that the write grows. Stops at the first table in which the
+    /// tenant has no room, and returns it as the error. The reservations made until then remain.
+    #[inline]
+    fn reserve(
+        &mut self,
+        now: Time,
+        replica: &Replica,
+        write: &Write<'_>,
+        fill_of: impl Fn(SharedTable) -> Fill,
+    ) -> Result<(), SharedTable> {
+        let machine = replica.state.machine();
+        let last = replica.raft.last_index();
+
+        // `growth` reports every table and cannot be stopped, so skip the tables after an error.
         let mut result = Ok(());
         machine.growth(write.holder.principal, write.command, &mut |table, amount| {
             if amount == 0 || result.is_err() {
                 return;
             }
             let accounts = &mut self.tables[table as usize];
-            let demand = Demand { table, amount, fill: fill_of(table) };
-            let is_admitted = accounts.admits(now, machine, write, demand);
-            if is_admitted {
+            let demand =
+                Demand { table, amount, applied: fill_of(table), reserved: accounts.unapplied };
+            let is_within_share = accounts.charge_tenant(now, machine, write, demand);
+            if is_within_share {
                 accounts.unapplied += amount;
                 self.unapplied.push_back((Index(last.0 + 1), table, amount));
             } else {
                 result = Err(table);
             }
         });
-        if result.is_ok() {
-            return result;
-        }
-
-        // A table has no room. The write is refused unless it adds nothing after all, and in either
-        // case it needs none of the reserved space.
-        for (_, table, amount) in self.unapplied.drain(earlier_reservations..) {
-            self.tables[table as usize].unapplied -= amount;
-        }
-        if machine.adds_nothing(write.command) { Ok(()) } else { result }
+        result
     }
 }
 
@@ -127,67 +147,102 @@ struct Demand {
     table: SharedTable,
     amount: u64,
     /// The table's usage and capacity in the applied state.
-    fill: Fill,
+    applied: Fill,
+    /// The space in the table that unapplied writes have reserved.
+    reserved: u64,
+}
+
+impl Demand {
+    /// The table's usage once all unapplied writes are applied.
+    fn total_rows(self) -> u64 {
+        self.applied.used + self.reserved
+    }
+
+    /// True if the write stays within the share of a tenant that has `tenant_rows` in the table.
+    fn fits_with(self, tenant_rows: u64) -> bool {
+        let fill = Fill { used: self.total_rows(), ..self.applied };
+        self.amount <= fill.room(tenant_rows)
+    }
 }
 
 impl Accounts {
-    /// True if a write stays within its tenant's share of this table. Advances the count of the
-    /// tenant's rows by one step if the decision needs a count.
-    fn admits(&mut self, now: Time, machine: &Machine, write: &Write<'_>, demand: Demand) -> bool {
-        let Demand { table, amount, fill: applied } = demand;
-        let fill = Fill { used: applied.used + self.unapplied, ..applied };
-
+    /// Returns true if a write stays within its tenant's share of this table. If the decision needs
+    /// a count of the tenant's rows, advances that count by one step, and adds an admitted write to
+    /// the tenant's account.
+    fn charge_tenant(
+        &mut self,
+        now: Time,
+        machine: &Machine,
+        write: &Write<'_>,
+        demand: Demand,
+    ) -> bool {
         // No count is needed if the write fits even if all rows are the tenant's, or if it does not
         // fit even if none is.
-        if amount <= fill.room(fill.used) {
+        if demand.fits_with(demand.total_rows()) {
             self.tenants.clear();
             return true;
         }
-        if amount > fill.room(0) {
+        if !demand.fits_with(0) {
             return false;
         }
 
-        // Estimate the tenant's rows as its count, plus what it has reserved since or all growth of
-        // the table since, whichever is more.
-        let fits = |account: &Account| {
-            let growth = applied.used.saturating_sub(account.used_before);
-            amount <= fill.room(account.tally.own + account.added.max(growth))
-        };
-        let added = self.unapplied;
-        let new_count = |refused_until| Account {
-            tally: Tally::default(),
-            used_before: applied.used,
-            added,
-            refused_until,
-        };
+        let tenant = write.holder.principal;
+        let account = self.tenants.entry(tenant).or_insert_with(|| Account::uncounted(demand));
 
         // Count again if the estimate from the last count would refuse the write, unless a recent
         // count has already led to a refusal.
-        let account = self.tenants.entry(write.holder.principal).or_insert_with(|| new_count(None));
-        if account.tally.is_complete && !fits(account) {
+        if account.tally.is_complete && !account.has_room_for(demand) {
             if account.refused_until.is_some_and(|until| now < until) {
                 return false;
             }
-            *account = new_count(account.refused_until);
+            *account =
+                Account { refused_until: account.refused_until, ..Account::uncounted(demand) };
         }
 
-        // Take one step of the count. If the completed count leaves no room, refuse for a time that
-        // grows with the cost of the count.
         if !account.tally.is_complete {
-            account.tally = machine.count(table, write.holder, account.tally);
-            account.used_before = applied.used;
-            if account.tally.is_complete {
-                let until = now + REFUSAL_PER_STEP * account.tally.full_steps();
-                account.refused_until = (!fits(account)).then_some(until);
-            }
+            account.advance_count(now, machine, write, demand);
         }
 
-        // While a count is incomplete, an earlier refusal stays in force.
-        let is_admitted =
-            fits(account) && (account.tally.is_complete || account.refused_until.is_none());
+        let is_admitted = account.has_room_for(demand) && !account.is_refused_during_count();
         if is_admitted {
-            account.added += amount;
+            account.added += demand.amount;
         }
         is_admitted
+    }
+}
+
+impl Account {
+    /// An account whose count is about to begin.
+    fn uncounted(demand: Demand) -> Account {
+        Account {
+            tally: Tally::default(),
+            used_before: demand.applied.used,
+            added: demand.reserved,
+            refused_until: None,
+        }
+    }
+
+    /// True if the write fits by the estimate of the tenant's rows. The estimate is the count, plus
+    /// what the tenant has reserved since or all growth of the table since, whichever is more.
+    fn has_room_for(&self, demand: Demand) -> bool {
+        let growth = demand.applied.used.saturating_sub(self.used_before);
+        demand.fits_with(self.tally.own + self.added.max(growth))
+    }
+
+    /// True if the last count led to a refusal, which stays in force until the new count completes.
+    fn is_refused_during_count(&self) -> bool {
+        !self.tally.is_complete && self.refused_until.is_some()
+    }
+
+    /// Takes one step of the count. If that completes the count and the write does not fit, the
+    /// tenant is refused for a time that grows with the cost of the count.
+    fn advance_count(&mut self, now: Time, machine: &Machine, write: &Write<'_>, demand: Demand) {
+        self.tally = machine.count(demand.table, write.holder, self.tally);
+        self.used_before = demand.applied.used;
+
+        if self.tally.is_complete {
+            let until = now + REFUSAL_PER_STEP * self.tally.full_steps();
+            self.refused_until = (!self.has_room_for(demand)).then_some(until);
+        }
     }
 }

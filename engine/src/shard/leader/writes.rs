@@ -64,11 +64,22 @@ impl Leader {
             return step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
 
-        // The first of these that takes the write is responsible for its reply.
-        let is_taken = self.borrowing.delays(&mut self.base.with(replica), step, proposal, command)
-            || self.services.intercepts(&mut self.base.with(replica), step, proposal, command)
-            || self.propose(replica, step, proposal, command);
-        if is_taken {
+        // The write may have to wait for a loan from the node's budget, or for a service. Whichever
+        // of them stages or refuses the write is responsible for its reply.
+        let is_delayed =
+            self.borrowing.delays(&mut self.base.with(replica), step, proposal, command);
+        if is_delayed {
+            return;
+        }
+        let is_intercepted =
+            self.services.intercepts(&mut self.base.with(replica), step, proposal, command);
+        if is_intercepted {
+            return;
+        }
+
+        // A proposed write is answered when its entry is applied.
+        let is_proposed = self.propose(replica, step, proposal, command);
+        if is_proposed {
             return;
         }
 
@@ -236,6 +247,7 @@ impl Leader {
                 continue;
             }
 
+            // The write may have to wait again, for a leadership transfer or for a service.
             let cx = &mut self.base.with(replica);
             if cx.replica.raft.is_transferring() {
                 cx.hold_back(step, Awaited::Transfer, proposal);
@@ -248,7 +260,9 @@ impl Leader {
 
             // Once one write is refused for lack of room, refuse all later ones so that none
             // overtakes it.
-            has_room = has_room && self.propose(replica, step, proposal, command);
+            if has_room {
+                has_room = self.propose(replica, step, proposal, command);
+            }
             if !has_room {
                 step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
             }

@@ -401,29 +401,14 @@ impl Deadlocks {
     /// Confirms a cycle's next edges, as far as they are in this shard. Then passes the cycle on,
     /// or breaks it if its confirmation round is complete.
     fn confirm(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mut cycle: Confirmation) {
+        // The round begins here, and the cycle's age is measured from this moment.
         if cycle.confirmed == 0 {
             cycle.began = (cx.replica.raft.term(), step.now);
         }
 
-        // Confirm the next edges that are in this shard. If one has changed, drop the cycle.
-        while let Some(edge) =
-            cycle.edges.get(cycle.confirmed).filter(|it| it.group == cx.replica.group)
-        {
-            // Each edge's wait is blocked by the transaction that waits in the following edge.
-            let holder = &cycle.edges[(cycle.confirmed + 1) % cycle.edges.len()].wait.by;
-            let Some((lock, fence)) = cx.replica.state.blocking_grant(&edge.wait, holder) else {
-                return;
-            };
-            if fence != edge.fence {
-                return;
-            }
-
-            // Collect the locks' names for the victim's error, until they fill its detail.
-            let name_bytes: usize = cycle.locks.iter().map(|name| name.len()).sum();
-            if cycle.locks.len() == cycle.confirmed && name_bytes < DETAIL_BYTES_MAX {
-                cycle.locks.push(lock.into());
-            }
-            cycle.confirmed += 1;
+        let is_intact = confirm_local_edges(cx.replica, &mut cycle);
+        if !is_intact {
+            return;
         }
         assert!(cycle.confirmed <= cycle.edges.len(), "each edge is seen once more");
 
@@ -482,6 +467,34 @@ impl Deadlocks {
             self.wake_at = Time::ZERO;
         }
     }
+}
+
+/// Confirms a cycle's next edges, up to the first that is in another shard. Returns false if one of
+/// them has changed since the search saw it, in which case the cycle must be dropped.
+fn confirm_local_edges(replica: &Replica, cycle: &mut Confirmation) -> bool {
+    while let Some(edge) = cycle.edges.get(cycle.confirmed)
+        && edge.group == replica.group
+    {
+        // Each edge's wait is blocked by the transaction that waits in the following edge. The
+        // fence shows whether that transaction still has the same grant.
+        let holder = &cycle.edges[(cycle.confirmed + 1) % cycle.edges.len()].wait.by;
+        let Some((lock, fence)) = replica.state.blocking_grant(&edge.wait, holder) else {
+            return false;
+        };
+        if fence != edge.fence {
+            return false;
+        }
+
+        // Collect the locks' names for the victim's error, until they fill its detail. The names
+        // are matched to the edges by position, so none may follow an omitted one.
+        let has_all_earlier_names = cycle.locks.len() == cycle.confirmed;
+        let name_bytes: usize = cycle.locks.iter().map(|name| name.len()).sum();
+        if has_all_earlier_names && name_bytes < DETAIL_BYTES_MAX {
+            cycle.locks.push(lock.into());
+        }
+        cycle.confirmed += 1;
+    }
+    true
 }
 
 /// Builds the error detail for a deadlock's victim: the cycle's length, and as many of its members

@@ -28,8 +28,12 @@ const INTERVAL_MS_MIN: u64 = 10;
 /// How many days ahead to search for a cron expression's next match. Eight years always include a
 /// February 29.
 const DAYS_AHEAD: usize = 8 * 366;
-const MONTHS: &str = "jan feb mar apr may jun jul aug sep oct nov dec";
-const WEEKDAYS: &str = "sun mon tue wed thu fri sat";
+const MINUTES: Field = Field::numeric(0, 59);
+const HOURS: Field = Field::numeric(0, 23);
+const DAYS: Field = Field::numeric(1, 31);
+const MONTHS: Field =
+    Field { names: "jan feb mar apr may jun jul aug sep oct nov dec", ..Field::numeric(1, 12) };
+const WEEKDAYS: Field = Field { names: "sun mon tue wed thu fri sat", ..Field::numeric(0, 7) };
 /// The schedule nicknames of crontab(5), each with its equivalent cron expression.
 const NICKNAMES: [(&str, &str); 7] = [
     ("@hourly", "0 * * * *"),
@@ -76,12 +80,11 @@ impl Ticks {
                 interval_ms(&interval.join(" "), level).map(Ticks::Every)
             }
             [minutes, hours, days, months, weekdays] => Some(Ticks::Cron(Cron {
-                minutes: field(minutes, 0, 59, "", false)?,
-                hours: field(hours, 0, 23, "", false)?,
-                days: field(days, 1, 31, "", false)?,
-                months: field(months, 1, 12, MONTHS, false)?,
-                // Both 0 and 7 mean Sunday, so copy bit 7 to bit 0.
-                weekdays: field(weekdays, 0, 7, WEEKDAYS, is_extended).map(|it| it | it >> 7)?,
+                minutes: MINUTES.parse(minutes)?,
+                hours: HOURS.parse(hours)?,
+                days: DAYS.parse(days)?,
+                months: MONTHS.parse(months)?,
+                weekdays: parse_weekdays(weekdays, level)?,
                 is_either_day: !days.starts_with('*') && !weekdays.starts_with('*'),
                 zone,
             })),
@@ -176,41 +179,83 @@ fn interval_ms(text: &str, level: Level) -> Option<u64> {
     text.parse().ok().or_else(with_unit).filter(|ms| *ms >= INTERVAL_MS_MIN)
 }
 
-/// Parses a cron field into a bit set. `names` lists aliases for the numbers starting at `min`. If
-/// `wraps` is true, `min` and `max` are equivalent (as 0 and 7 both mean Sunday), and a range may
-/// end with either.
-fn field(text: &str, min: usize, max: usize, names: &str, wraps: bool) -> Option<u64> {
-    assert!(max < u64::BITS as usize, "each has a bit");
+/// Parses the field for the days of the week into a bit set, in which bit 0 stands for Sunday.
+fn parse_weekdays(text: &str, level: Level) -> Option<u64> {
+    let field = Field { wraps: level.rules().extended_schedules, ..WEEKDAYS };
+    let bits = field.parse(text)?;
 
-    let number = |word: &str| {
-        let named = names.split_whitespace().position(|name| name.eq_ignore_ascii_case(word));
-        named.map(|at| min + at).or(word.parse().ok()).filter(|it| (min..=max).contains(it))
-    };
+    // Both 0 and 7 mean Sunday, so copy bit 7 to bit 0.
+    Some(bits | bits >> 7)
+}
 
-    let mut bits = 0;
-    for part in text.split(',') {
-        let (range, step) = part.split_once('/').unwrap_or((part, "1"));
-        let (first, last) = match range.split_once('-') {
-            Some((first, last)) => match (number(first)?, number(last)?) {
-                // A range such as `fri-sun` ends with the higher of Sunday's two numbers.
-                (first, last) if wraps && last == min && first > min => (first, max),
-                bounds => bounds,
-            },
-            None if range == "*" => (min, max),
-            None if !part.contains('/') => (number(range)?, number(range)?),
-            // A single number with a step, such as `5/15`, runs to the field's maximum.
-            None => (number(range)?, max),
-        };
+/// The values that one of the five fields of a cron expression accepts.
+struct Field {
+    min: usize,
+    max: usize,
+    /// Aliases for the numbers from `min` on, separated by spaces.
+    names: &'static str,
+    /// True if `min` and `max` are equivalent (as 0 and 7 both mean Sunday), and a range may end
+    /// with either.
+    wraps: bool,
+}
 
-        let step: usize = step.parse().ok()?;
-        if step == 0 || first > last {
-            return None;
-        }
-        for value in (first..=last).step_by(step) {
-            bits |= 1 << value;
-        }
+impl Field {
+    const fn numeric(min: usize, max: usize) -> Field {
+        Field { min, max, names: "", wraps: false }
     }
-    Some(bits)
+
+    /// Parses a list such as `1,10-20/5` into the bit set of the values that it matches.
+    fn parse(&self, text: &str) -> Option<u64> {
+        assert!(self.max < u64::BITS as usize, "each has a bit");
+
+        let mut bits = 0;
+        for part in text.split(',') {
+            let (range, step) = match part.split_once('/') {
+                Some((range, step)) => (range, Some(step.parse().ok()?)),
+                None => (part, None),
+            };
+            let (first, last) = self.bounds(range, step)?;
+            if step == Some(0) || first > last {
+                return None;
+            }
+
+            for value in (first..=last).step_by(step.unwrap_or(1)) {
+                bits |= 1 << value;
+            }
+        }
+        Some(bits)
+    }
+
+    /// Parses `*`, a range or a single value into its first and last number. `step` is the number
+    /// after the slash that follows it, if there is one.
+    fn bounds(&self, range: &str, step: Option<usize>) -> Option<(usize, usize)> {
+        if range == "*" {
+            return Some((self.min, self.max));
+        }
+
+        if let Some((first, last)) = range.split_once('-') {
+            let first = self.number(first)?;
+            let last = self.number(last)?;
+
+            // A range such as `fri-sun` ends with the higher of Sunday's two numbers.
+            let ends_at_max = self.wraps && last == self.min && first > self.min;
+            return Some((first, if ends_at_max { self.max } else { last }));
+        }
+
+        // A single value with a step, such as `5/15`, runs to the field's maximum.
+        let value = self.number(range)?;
+        Some((value, if step.is_some() { self.max } else { value }))
+    }
+
+    /// Parses a number or its alias. `None` if it is not a value of this field.
+    fn number(&self, word: &str) -> Option<usize> {
+        let alias = self.names.split_whitespace().position(|name| name.eq_ignore_ascii_case(word));
+        let number = match alias {
+            Some(position) => self.min + position,
+            None => word.parse().ok()?,
+        };
+        (self.min..=self.max).contains(&number).then_some(number)
+    }
 }
 
 #[cfg(test)]

@@ -35,6 +35,26 @@ struct ColdAnswer {
     until: Time,
 }
 
+impl ColdAnswer {
+    /// True if the reply has no page left to wait for. A page that is no longer in use will never
+    /// be loaded, so it is not waited for.
+    fn is_ready(&self, replica: &Replica) -> bool {
+        let bodies = replica.state.machine().bodies();
+        self.pages.iter().all(|page| replica.pages.get(*page).is_some() || bodies.is_spent(*page))
+    }
+
+    /// Adds the reply's pages to the sorted set `pinned`, unless older replies have filled that
+    /// set, or this reply needs a page that the replica lacks.
+    fn pin_pages(&self, replica: &Replica, pinned: &mut Vec<u64>) {
+        let has_room = pinned.len() < ANSWER_PAGES_MAX;
+        if has_room && !self.pages.iter().any(|page| replica.pages.lacks(*page)) {
+            pinned.extend(&self.pages);
+            pinned.sort_unstable();
+            pinned.dedup();
+        }
+    }
+}
+
 /// Replies that wait for pages of message bodies to be loaded from disk, oldest first.
 #[derive(Default)]
 pub struct Deliveries {
@@ -96,91 +116,74 @@ impl Deliveries {
         caller: Caller,
         wanted: &Wanted,
     ) -> Served {
+        // A body may be in a page that was just sealed, so move such pages to the page store first.
+        cx.replica.take_page_updates();
+
         let mut rows = core::mem::take(&mut step.shared.scratch);
         rows.clear();
         let mut pages = Vec::new();
-        cx.replica.take_page_updates();
-        let cursor = write_messages(cx.replica, step.now, wanted, &mut rows, &mut pages);
+        let written = write_messages(cx.replica, step.now, wanted, &mut rows, &mut pages);
         assert!(pages.len() <= ANSWER_PAGES_MAX, "an answer has few pages");
 
-        let mut responder = step.responder();
-        let mut served = Served::Yes;
-
-        // There is no cursor if a body is not in memory.
-        match (cursor, wanted) {
+        let served = if let Some(cursor) = written {
+            send_messages(step, caller, wanted, &QueueRows { cursor, rows: &rows })
+        } else if pages.iter().all(|page| cx.replica.pages.get(*page).is_some()) {
             // All pages are loaded, yet one lacks a body that the state refers to. The body must
             // have been removed by log entries that this replica has not applied. A newer leader
             // must have committed those entries. Tell the client to retry.
-            (None, _) if pages.iter().all(|page| cx.replica.pages.get(*page).is_some()) => {
-                responder.error(caller, Code::Unavailable, Hint::retry(20))
-            }
-            // The reply waits for its pages. `serve_cold` loads them, so they are taken out of
-            // `pages`.
-            (None, _) => {
-                assert!(!pages.is_empty(), "a missing body lies in some page");
-                self.cold.push_back(ColdAnswer {
-                    caller: step.shared.conns.timings.on_deferred(step.now, caller),
-                    wanted: wanted.clone(),
-                    pages: core::mem::take(&mut pages),
-                    until: step.now + millis(PAGE_WAIT_MS_MAX),
-                });
-                cx.replica.pages.wake();
-            }
-            _ if !responder.admits_reply(caller, rows.len()) => served = Served::Deferred,
-            (_, Wanted::Popped(_)) => match Envelope::only(&rows) {
-                Ok(Envelope { label, body }) => responder.delivery(caller, &label, body.payload),
-                // The request is a retried pop, and its message has been acknowledged since the
-                // first attempt.
-                Err(_) => responder.error(caller, Code::MessageUnknown, Hint::NONE),
-            },
-            (Some(cursor), _) => responder
-                .reply(caller, QueueRows::KIND, |b| QueueRows { cursor, rows: &rows }.encode(b)),
-        }
+            step.responder().error(caller, Code::Unavailable, Hint::retry(20));
+            Served::Yes
+        } else {
+            // A page must be loaded from disk first.
+            step.shared.scratch = rows;
+            self.await_pages(cx, step, caller, wanted, pages);
+            return Served::Yes;
+        };
         step.shared.scratch = rows;
 
-        // Mark the pages of the reply as recently used, and read ahead of the last one.
-        if let Some((&last, earlier)) = pages.split_last() {
-            for page in earlier {
-                cx.replica.need_page(step, *page);
-            }
-            cx.replica.need_page_and_next(step, last);
-        }
+        mark_used_and_read_ahead(cx.replica, step, &pages);
         served
+    }
+
+    /// Delays a reply until `pages` are in memory. `serve_cold` loads them, and sends the reply.
+    fn await_pages(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        caller: Caller,
+        wanted: &Wanted,
+        pages: Vec<u64>,
+    ) {
+        assert!(!pages.is_empty(), "a missing body lies in some page");
+        self.cold.push_back(ColdAnswer {
+            caller: step.shared.conns.timings.on_deferred(step.now, caller),
+            wanted: wanted.clone(),
+            pages,
+            until: step.now + millis(PAGE_WAIT_MS_MAX),
+        });
+        cx.replica.pages.wake();
     }
 
     /// Sends the replies whose message bodies are now in memory, and starts loading the body pages
     /// of the next replies. Returns the pages to keep in memory.
     pub fn serve_cold(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> Vec<u64> {
         let mut pinned = Vec::new();
+
+        // The replies before `at` keep waiting. An answered reply is removed, so `at` stays.
         let mut at = 0;
         while at < COLD_CHECKED_MAX
             && let Some(cold) = self.cold.get(at)
         {
-            let bodies = cx.replica.state.machine().bodies();
-            let pages = &cx.replica.pages;
-
-            // A page that is no longer in use will never be loaded, so it is not waited for.
-            let is_ready =
-                cold.pages.iter().all(|page| pages.get(*page).is_some() || bodies.is_spent(*page));
-            let has_timed_out = cold.until <= step.now;
-            if is_ready || has_timed_out {
-                let ColdAnswer { caller, wanted, .. } = self.cold.remove(at).expect("it is there");
-                if is_ready {
-                    self.answer_with(cx, step, caller, wanted);
-                } else {
-                    step.responder().error(caller, Code::Unavailable, Hint::retry(20));
-                }
-                continue;
+            if cold.is_ready(cx.replica) {
+                let ready = self.cold.remove(at).expect("it is there");
+                self.answer_with(cx, step, ready.caller, ready.wanted);
+            } else if cold.until <= step.now {
+                let timed_out = self.cold.remove(at).expect("it is there");
+                step.responder().error(timed_out.caller, Code::Unavailable, Hint::retry(20));
+            } else {
+                cold.pin_pages(cx.replica, &mut pinned);
+                at += 1;
             }
-
-            // Pin the pages of the oldest replies, except those of a reply that needs a page that
-            // this replica lacks.
-            if pinned.len() < ANSWER_PAGES_MAX && !cold.pages.iter().any(|it| pages.lacks(*it)) {
-                pinned.extend(&cold.pages);
-                pinned.sort_unstable();
-                pinned.dedup();
-            }
-            at += 1;
         }
 
         for page in &pinned {
@@ -188,6 +191,44 @@ impl Deliveries {
         }
         pinned
     }
+}
+
+/// Sends the encoded messages: a single delivery for a pop, and all rows for any other request.
+/// Returns `Deferred`, and sends nothing, if the reply is large and cannot be sent yet.
+#[inline]
+fn send_messages(
+    step: &mut Step<'_>,
+    caller: Caller,
+    wanted: &Wanted,
+    reply: &QueueRows<'_>,
+) -> Served {
+    let mut responder = step.responder();
+    if !responder.admits_reply(caller, reply.rows.len()) {
+        return Served::Deferred;
+    }
+
+    match wanted {
+        Wanted::Popped(_) => match Envelope::only(reply.rows) {
+            Ok(Envelope { label, body }) => responder.delivery(caller, &label, body.payload),
+            // The request is a retried pop, and its message has been acknowledged since the first
+            // attempt.
+            Err(_) => responder.error(caller, Code::MessageUnknown, Hint::NONE),
+        },
+        Wanted::Received(_) | Wanted::Peeked(_) => {
+            responder.reply(caller, QueueRows::KIND, |b| reply.encode(b));
+        }
+    }
+    Served::Yes
+}
+
+/// Marks the pages of a reply as recently used, and reads ahead of the last one.
+#[inline]
+fn mark_used_and_read_ahead(replica: &mut Replica, step: &mut Step<'_>, pages: &[u64]) {
+    let Some((&last, earlier)) = pages.split_last() else { return };
+    for page in earlier {
+        replica.need_page(step, *page);
+    }
+    replica.need_page_and_next(step, last);
 }
 
 /// Encodes the wanted messages into `rows`, and adds the sealed pages that contain their bodies to
@@ -203,47 +244,61 @@ fn write_messages(
     pages: &mut Vec<u64>,
 ) -> Option<u64> {
     let machine = replica.state.machine();
-    let mut is_whole = true;
-    let mut write = |MessageView { label, body }| {
-        // A view has either the body, or the body's position in a sealed page.
-        let body = match body {
-            Ok(body) => Some(body),
-            Err(at) => {
-                if !pages.contains(&at.page()) {
-                    pages.push(at.page());
-                }
-                replica.pages.get(at.page()).and_then(|page| page.body(at.place()))
-            }
-        };
+    let mut writer = RowWriter { replica, rows, pages, has_all_bodies: true };
 
-        // After a missing body, the remaining messages only add their pages.
-        match body {
-            Some(body) if is_whole => Envelope { label, body }.write(rows),
-            _ => is_whole = false,
-        }
-    };
-
-    let mut cursor = 0;
-    match wanted {
+    let cursor = match wanted {
         Wanted::Popped(delivery) => {
             if let Some(view) = machine.delivery(*delivery) {
-                write(view);
+                writer.write(view);
             }
+            0
         }
         Wanted::Received(all) => {
             for view in all.iter().filter_map(|it| machine.delivery((it.id, it.number))) {
-                write(view);
+                writer.write(view);
             }
+            0
         }
         Wanted::Peeked(body) => {
             let peek = QueuePeek::decode(body).expect("the request was validated on arrival");
             let (views, next) = machine.peek(&peek, replica.raft.clock(now));
             for view in views {
-                write(view);
+                writer.write(view);
             }
-            cursor = next;
+            next
+        }
+    };
+
+    writer.has_all_bodies.then_some(cursor)
+}
+
+/// Encodes messages as the rows of a reply, and lists the sealed pages that contain their bodies.
+struct RowWriter<'a> {
+    replica: &'a Replica,
+    rows: &'a mut Vec<u8>,
+    pages: &'a mut Vec<u64>,
+    /// False once a message's body was not in memory.
+    has_all_bodies: bool,
+}
+
+impl RowWriter<'_> {
+    /// Adds one message. After a missing body, the reply cannot be sent, so the remaining messages
+    /// only add their pages.
+    fn write(&mut self, MessageView { label, body }: MessageView<'_>) {
+        // A view has either the body, or the body's position in a sealed page.
+        let body = match body {
+            Ok(body) => Some(body),
+            Err(at) => {
+                if !self.pages.contains(&at.page()) {
+                    self.pages.push(at.page());
+                }
+                self.replica.pages.get(at.page()).and_then(|page| page.body(at.place()))
+            }
+        };
+
+        match body {
+            Some(body) if self.has_all_bodies => Envelope { label, body }.write(self.rows),
+            _ => self.has_all_bodies = false,
         }
     }
-
-    is_whole.then_some(cursor)
 }

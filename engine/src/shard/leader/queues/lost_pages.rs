@@ -89,25 +89,30 @@ impl Inquiry {
         let mut inquiry = before.filter(|it| it.page == page).unwrap_or_else(|| Inquiry::new(page));
 
         // Ask all other members repeatedly, because their answers expire.
-        let members = replica.raft.configuration().members().iter().map(|member| member.node);
-        let others = members.filter(|node| *node != replica.node);
         if inquiry.ask_at <= step.now {
-            inquiry.ask_at = step.now + ASK_AGAIN;
-            let ask = PageCensus { page, sent_at: step.now.0 };
-            let header = Header { shard: replica.group.0, ..Header::new(PageCensus::KIND, 0) };
-            for to in others.clone() {
-                wire::frame(step.effects.peers.to(to.0), &header, |b| ask.encode(b));
-            }
+            inquiry.ask_members(replica, step);
         }
 
         // Once no member can read the page, remove its messages, with one entry in flight at a
         // time.
-        let is_due = inquiry.proposed <= replica.applied && inquiry.is_unanimous(others, step.now);
-        inquiry.has_more = false;
-        if is_due {
+        let is_in_flight = inquiry.proposed > replica.applied;
+        if !is_in_flight && inquiry.is_unanimous(other_members(replica), step.now) {
             inquiry.has_more = inquiry.remove_lost(cx, step);
+        } else {
+            inquiry.has_more = false;
         }
         Some(inquiry)
+    }
+
+    /// Asks every other member whether it can read the page, and sets the time to ask again.
+    fn ask_members(&mut self, replica: &Replica, step: &mut Step<'_>) {
+        self.ask_at = step.now + ASK_AGAIN;
+
+        let ask = PageCensus { page: self.page, sent_at: step.now.0 };
+        let header = Header { shard: replica.group.0, ..Header::new(PageCensus::KIND, 0) };
+        for to in other_members(replica) {
+            wire::frame(step.effects.peers.to(to.0), &header, |b| ask.encode(b));
+        }
     }
 
     /// Continues the scan for messages whose bodies are in the lost page, and proposes to remove
@@ -147,6 +152,12 @@ impl Inquiry {
             self.missing.insert(from, Time(reply.sent_at));
         }
     }
+}
+
+/// The members of the replica's group, including learners, except the replica's own node.
+fn other_members(replica: &Replica) -> impl Iterator<Item = NodeId> {
+    let members = replica.raft.configuration().members().iter().map(|member| member.node);
+    members.filter(|node| *node != replica.node)
 }
 
 /// True if the leader may declare a page lost. The shard's feature level must allow it, the leader

@@ -9,7 +9,7 @@ use crate::ids::{Index, SessionId};
 use crate::limits::NEAR_CACHES_MAX;
 use crate::limits::{NEAR_CACHE_HORIZON_MS, NEAR_CACHE_LEASE_MS};
 use crate::machine::keys_read;
-use crate::machine::{Probe, View, decode_lease_holders};
+use crate::machine::{Machine, Probe, View, decode_lease_holders};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::leader::base::Context;
@@ -70,28 +70,13 @@ impl NearCaches {
         let mut directory = Directory { counts, ..Directory::new(secret) };
 
         if let State::Data(machine) = &replica.state {
-            let last = raft.last_index();
-            assert!(replica.applied <= last, "the log reaches the applied state");
-
-            let unapplied =
-                (replica.applied.0 + 1..=last.0).filter_map(|at| raft.log().entry(Index(at)));
-            let leases = unapplied.filter(|entry| entry.header.kind == kind::NEAR_CACHE_LEASE);
-
-            // The latest end of the leases counts, and the last list of their holders.
-            let mut until = machine.copies_until();
-            let mut near_caches = machine.near_caches();
-            for (logged_until, holders) in
-                leases.filter_map(|entry| decode_lease_holders(entry.payload))
-            {
-                until = until.max(logged_until);
-                near_caches = holders;
-            }
+            let LoggedLeases { until, holders } = logged_leases(replica, machine);
 
             // `until` is zero if no lease was ever logged. Otherwise add one lease period as a
             // margin, because the clocks of two leaders may differ a little.
             let may_be_cached = until > Elapsed::ZERO && raft.clock(now) < until + LEASE;
             directory.begin(may_be_cached.then(|| now + LEASE));
-            directory.begin_roll_call(now, last, near_caches);
+            directory.begin_roll_call(now, raft.last_index(), holders);
         }
 
         NearCaches {
@@ -305,29 +290,31 @@ impl NearCaches {
     /// - There are lease holders, and the recorded time is less than half of
     ///   `NEAR_CACHE_HORIZON_MS` away.
     fn log_leases(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        // Wait until the previous entry is applied. A shard without lease holders, now or in the
+        // logged list, has nothing to record.
         let is_in_flight = self.directory.leases_logged > cx.replica.applied;
         if is_in_flight || !self.directory.has_holder_list() {
             return;
         }
 
-        let horizon = millis(NEAR_CACHE_HORIZON_MS);
-        let clock = cx.replica.raft.clock(step.now);
-        let ends_soon = cx.replica.state.machine().copies_until() < clock + horizon / 2;
-
-        // Below this feature level the list stays empty, which stands for all near caches.
-        let new_list = if cx.replica.rules().cache_ownership {
+        // Without `cache_ownership`, the list stays empty, which stands for all near caches.
+        let changed_list = if cx.replica.rules().cache_ownership {
             self.directory.next_holder_list()
         } else {
             None
         };
-        let has_holders = self.directory.holders().next().is_some();
-        let needs_extension = has_holders && ends_soon;
-        if !needs_extension && new_list.is_none() {
-            return;
-        }
 
-        let near_caches =
-            new_list.unwrap_or_else(|| self.directory.lease_holders.newest().to_vec());
+        let horizon = millis(NEAR_CACHE_HORIZON_MS);
+        let clock = cx.replica.raft.clock(step.now);
+        let ends_soon = cx.replica.state.machine().copies_until() < clock + horizon / 2;
+        let has_holders = self.directory.holders().next().is_some();
+
+        let near_caches = match changed_list {
+            Some(list) => list,
+            // Only the time must be extended, so the entry repeats the current list.
+            None if has_holders && ends_soon => self.directory.lease_holders.newest().to_vec(),
+            None => return,
+        };
 
         // Without lease holders, there is no lease to extend, so log the current time. This cannot
         // shorten an earlier lease, because the state machine keeps the latest time ever logged.
@@ -572,8 +559,8 @@ impl NearCaches {
         let at = replica.read_at(step.now);
         let &Read::Fill { fill, keeps_absence } = read else { unreachable!("it is a fill") };
 
-        // Only a value, or a key's absence in a lookup, can be cached. Anything else is served as
-        // an ordinary read, and so is a read that has timed out or whose reply must be deferred.
+        // A read that has timed out, or that finds no key and may not cache that absence, is served
+        // as an ordinary read.
         let entry_expiry = replica.state.machine().entry_deadline(fill.key);
         let is_missing = entry_expiry.is_none();
         if step.now >= deadline || (is_missing && !keeps_absence) {
@@ -581,34 +568,92 @@ impl NearCaches {
         }
 
         let view = replica.state.read(probe, read, at);
-        let (content, version, value, expiry) = match (view, entry_expiry) {
+        let found = match (view, entry_expiry) {
             (View::Entry { version, value }, Some(expiry))
                 if step.responder().admits_reply(caller, value.len()) =>
             {
-                (CachedContent::Value, version, value, expiry)
+                Cacheable { content: CachedContent::Value, version, value, expiry }
             }
-            (View::Refused(Code::KeyUnknown), _) if keeps_absence => {
-                (CachedContent::Absence, 0, &[][..], Elapsed::MAX)
-            }
+            (View::Refused(Code::KeyUnknown), _) if keeps_absence => Cacheable::ABSENCE,
+            // The ordinary path sends any other result, and a value whose reply must be deferred.
             _ => return serve(&replica.state, at, step, caller, probe, read, deadline),
         };
 
-        // The near cache may keep the entry until it expires. A keep time of 0 forbids caching.
-        let keep_ms = match expiry {
-            Elapsed::MAX => u64::MAX,
-            _ => expiry.0.saturating_sub(at.clock.0) / 1_000_000,
-        };
-
-        let is_write_hot = self.write_hot.on_asked(fill.key);
-        self.directory.counts.withheld += u64::from(is_write_hot);
-        let is_cacheable =
-            !is_write_hot && !forbids_near_caching(&replica.state, fill.key) && keep_ms > 0;
-        let is_kept =
-            is_cacheable && self.directory.grant(step.now, &fill, content, replica.applied);
-
-        step.responder().cacheable_entry(caller, version, if is_kept { keep_ms } else { 0 }, value);
+        let keep_ms = self.grant_keep_ms(replica, step.now, at.clock, &fill, &found);
+        step.responder().cacheable_entry(caller, found.version, keep_ms, found.value);
         Served::Yes
     }
+
+    /// Decides for how many milliseconds a near cache may keep what its read found, and records the
+    /// copy in the directory. Returns 0, which forbids caching, if no copy is granted. `clock` is
+    /// the time `now` on the shard's clock.
+    #[inline]
+    fn grant_keep_ms(
+        &mut self,
+        replica: &Replica,
+        now: Time,
+        clock: Elapsed,
+        fill: &CacheFill<'_>,
+        found: &Cacheable<'_>,
+    ) -> u64 {
+        // A copy of a key that is written more often than it is read is not worth invalidating.
+        let is_write_hot = self.write_hot.on_asked(fill.key);
+        if is_write_hot {
+            self.directory.counts.withheld += 1;
+            return 0;
+        }
+
+        // The copy may be kept until the entry expires.
+        let keep_ms = match found.expiry {
+            Elapsed::MAX => u64::MAX,
+            expiry => expiry.0.saturating_sub(clock.0) / 1_000_000,
+        };
+        if forbids_near_caching(&replica.state, fill.key) || keep_ms == 0 {
+            return 0;
+        }
+
+        let is_granted = self.directory.grant(now, fill, found.content, replica.applied);
+        if is_granted { keep_ms } else { 0 }
+    }
+}
+
+/// A result of a read that a near cache can keep: a key's value, or the key's absence.
+struct Cacheable<'a> {
+    content: CachedContent,
+    version: u64,
+    value: &'a [u8],
+    /// The entry's expiry time on the shard's clock, or `Elapsed::MAX` if it has none.
+    expiry: Elapsed,
+}
+
+impl Cacheable<'_> {
+    const ABSENCE: Self =
+        Cacheable { content: CachedContent::Absence, version: 0, value: &[], expiry: Elapsed::MAX };
+}
+
+/// What the log records about the leases that earlier leaders granted to near caches.
+struct LoggedLeases<'a> {
+    /// The latest time that was logged as the end of the leases.
+    until: Elapsed,
+    /// The list of lease holders that was logged last.
+    holders: &'a [[u8; 16]],
+}
+
+/// Reads the leases from the applied state `machine`, and updates them with the lease entries that
+/// are not applied yet.
+fn logged_leases<'a>(replica: &'a Replica, machine: &'a Machine) -> LoggedLeases<'a> {
+    let raft = &replica.raft;
+    let last = raft.last_index();
+    assert!(replica.applied <= last, "the log reaches the applied state");
+
+    let unapplied = (replica.applied.0 + 1..=last.0).filter_map(|at| raft.log().entry(Index(at)));
+    let entries = unapplied.filter(|entry| entry.header.kind == kind::NEAR_CACHE_LEASE);
+
+    let mut leases = LoggedLeases { until: machine.copies_until(), holders: machine.near_caches() };
+    for (until, holders) in entries.filter_map(|entry| decode_lease_holders(entry.payload)) {
+        leases = LoggedLeases { until: leases.until.max(until), holders };
+    }
+    leases
 }
 
 /// True if the key's namespace forbids near caching in the applied state.
