@@ -94,6 +94,14 @@ struct Keys {
     ranges: Vec<Range<usize>>,
 }
 
+/// The state of a `get_many` while it reads its keys in groups.
+struct ReadProgress {
+    /// The result for each key, by position. A key that is not read yet has `Ok(None)`.
+    results: Vec<Result<Option<Entry>, Error>>,
+    /// The positions of the keys that must be read one by one.
+    singles: Vec<usize>,
+}
+
 impl Keys {
     fn new(keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Keys {
         let mut bytes = Vec::new();
@@ -122,47 +130,72 @@ impl Keys {
         mut pipeline: Pipeline,
         layout: Layout,
     ) -> Vec<Result<Option<Entry>, Error>> {
-        // An invalid key is read on its own, so that it fails alone.
-        let mut by_shard = vec![Vec::new(); layout.count() as usize];
-        let mut singles = Vec::new();
-        for at in 0..self.ranges.len() {
-            match self.get(at) {
-                key if name::is_valid(key) => by_shard[layout.shard(key) as usize].push(at),
-                _ => singles.push(at),
-            }
-        }
+        let (by_shard, invalid_keys) = self.partition(layout);
 
         // Sort the groups by their first key's position, which spreads the requests in flight over
         // the shards.
         let mut groups = Vec::from_iter(by_shard.iter().flat_map(|it| it.chunks(APPLY_OPS_MAX)));
         groups.sort_unstable_by_key(|group| group[0]);
 
-        let mut results = Vec::from_iter(self.ranges.iter().map(|_| Ok(None)));
+        // An invalid key is read on its own, so that it fails alone.
+        let results = Vec::from_iter(self.ranges.iter().map(|_| Ok(None)));
+        let mut progress = ReadProgress { results, singles: invalid_keys };
         while !groups.is_empty() {
-            let fetches = groups.iter().map(|group| self.fetch(group)).collect();
-            let replies = pipeline.run(fetches, FETCHES_IN_FLIGHT, entries_of).await;
-            for (group, reply) in std::mem::take(&mut groups).into_iter().zip(replies) {
-                match reply {
-                    Ok(entries) if !entries.is_empty() && entries.len() <= group.len() => {
-                        // A reply ends at 1 MiB. Ask for the rest in groups of the size that did
-                        // fit.
-                        groups.extend(group[entries.len()..].chunks(entries.len()));
-                        for (at, entry) in group.iter().zip(entries) {
-                            results[*at] = Ok(entry);
-                        }
-                    }
-                    _ => singles.extend(group),
-                }
-            }
+            groups = self.read_groups(&mut pipeline, groups, &mut progress).await;
         }
 
         // Read the invalid keys and those of failed groups one by one.
+        let ReadProgress { mut results, singles } = progress;
         let gets = singles.iter().map(|at| Op::new(CacheGet { key: self.get(*at) })).collect();
         let replies = pipeline.run(gets, CALLS_IN_FLIGHT, entry_of).await;
         for (at, reply) in singles.into_iter().zip(replies) {
             results[at] = reply;
         }
         results
+    }
+
+    /// Returns the positions of the valid keys, indexed by shard, and those of the invalid keys.
+    fn partition(&self, layout: Layout) -> (Vec<Vec<usize>>, Vec<usize>) {
+        let mut by_shard = vec![Vec::new(); layout.count() as usize];
+        let mut invalid_keys = Vec::new();
+        for at in 0..self.ranges.len() {
+            let key = self.get(at);
+            if name::is_valid(key) {
+                by_shard[layout.shard(key) as usize].push(at);
+            } else {
+                invalid_keys.push(at);
+            }
+        }
+        (by_shard, invalid_keys)
+    }
+
+    /// Sends one request for each group, and records the outcomes in `progress`. A reply ends at
+    /// 1 MiB, so it may lack its group's last keys. Returns those keys as new groups.
+    async fn read_groups<'a>(
+        &self,
+        pipeline: &mut Pipeline,
+        groups: Vec<&'a [usize]>,
+        progress: &mut ReadProgress,
+    ) -> Vec<&'a [usize]> {
+        let fetches = groups.iter().map(|group| self.fetch(group)).collect();
+        let replies = pipeline.run(fetches, FETCHES_IN_FLIGHT, entries_of).await;
+
+        let mut unread_groups = Vec::new();
+        for (group, reply) in groups.into_iter().zip(replies) {
+            match reply {
+                Ok(entries) if !entries.is_empty() && entries.len() <= group.len() => {
+                    // Ask for the remaining keys in groups of the size that did fit.
+                    let (answered, unread) = group.split_at(entries.len());
+                    unread_groups.extend(unread.chunks(answered.len()));
+                    for (at, entry) in answered.iter().zip(entries) {
+                        progress.results[*at] = Ok(entry);
+                    }
+                }
+                // The request failed, or its reply has an impossible number of entries.
+                _ => progress.singles.extend(group),
+            }
+        }
+        unread_groups
     }
 
     fn fetch(&self, group: &[usize]) -> Op {

@@ -189,19 +189,13 @@ pub(crate) fn get_or_fill(
             return Ok(Filled::Line(entry));
         }
 
-        // The key is missing. Move the names that its callers share under a prefix, if this
-        // client's permissions require that.
-        let grants = Grants::of(&handle, &key).await?;
-        let unprefixed_bytes = lock_name.len();
-        let [lock_name, note] = permitted(&grants, &key, [lock_name, note])?;
-        let prefix_bytes = lock_name.len() - unprefixed_bytes;
-        let marker = marker_of(&lock_name, prefix_bytes);
-        let fill = Fill { cache, key, lock: Lock::new(handle, lock_name, None), note, marker };
-
+        // The key is missing, but an earlier filler may have left a note about it: a negative
+        // result, or a stale copy.
+        let fill = Fill::new(cache, handle, key, [lock_name, note]).await?;
         let stale = match read_note(&fill.cache, &fill.note).await? {
             Some(Filled::Absent) => return Ok(Filled::Absent),
-            stale if while_filling == WhileFilling::TakesStale => stale,
-            _ => None,
+            Some(stale) if while_filling == WhileFilling::TakesStale => Some(stale),
+            Some(_) | None => None,
         };
 
         // Try once to become the filler. If the lock is unavailable, use the stale copy or wait.
@@ -216,38 +210,74 @@ pub(crate) fn get_or_fill(
 }
 
 impl Fill {
+    /// Prepares the fill of `key`. `default_names` are the names of its lock and its note, which
+    /// are moved under a prefix if this client's permissions require that.
+    async fn new(
+        cache: Cache,
+        handle: Arc<Handle>,
+        key: Vec<u8>,
+        default_names: [Vec<u8>; 2],
+    ) -> Result<Fill, Error> {
+        let grants = Grants::of(&handle, &key).await?;
+        let [default_lock_name, _] = &default_names;
+        let unprefixed_bytes = default_lock_name.len();
+        let [lock_name, note] = permitted(&grants, &key, default_names)?;
+
+        // The marker gets the same prefix as the lock, if there is one.
+        let prefix_bytes = lock_name.len() - unprefixed_bytes;
+        let marker = marker_of(&lock_name, prefix_bytes);
+        Ok(Fill { cache, key, lock: Lock::new(handle, lock_name, None), note, marker })
+    }
+
     /// Waits for the running filler, and for its standby if it fails.
     async fn await_filler(self, until: Moment) -> Result<Filled, Error> {
-        // A wait of zero would not end in a timeout.
+        // Wait for at least 1 ms, because a wait of zero would not end in a timeout.
         let left = || until.since(Moment::now()).clamp(Duration::from_millis(1), LOCK_WAIT_MAX);
 
-        // Queue as the standby, which fills the key once it gets the lock, unless the marker makes
-        // it stand aside. If there already is a standby, wait in shared mode instead.
-        let admitted = match self.lock_exclusively(left()).await {
-            Ok(guard) if !self.is_marked().await => return self.begin(Some(guard)).await,
-            Err(error) if error.code() == Some(Code::WaitersFull) => {
-                self.lock.clone().shared().wait(left()).acquire_unexplained().await
+        // Queue as the standby: the one caller that takes over the lock from the filler.
+        let waited = match self.lock_exclusively(left()).await {
+            Ok(guard) => {
+                let was_value_refused = self.is_marked().await;
+                if !was_value_refused {
+                    return self.begin(Some(guard)).await;
+                }
+
+                // Stand aside, so that the other callers need not wait for a second failure.
+                drop(guard);
+                Ok(())
             }
-            admitted => admitted,
+            // Another caller is the standby already.
+            Err(error) if error.code() == Some(Code::WaitersFull) => self.wait_shared(left()).await,
+            Err(error) => Err(error),
         };
 
-        // The grant only shows that the filler has finished, so release it at once.
-        match admitted {
-            Ok(guard) => drop(guard),
-            Err(error) if is_taken(&error) => return self.read_or(error).await,
-            Err(error) => return Err(error),
+        match waited {
+            Ok(()) => self.read_or_compute().await,
+            // The lock is still taken, but the value may have been written meanwhile.
+            Err(error) if is_taken(&error) => self.read_or(error).await,
+            Err(error) => Err(error),
         }
+    }
 
+    /// Waits for the fill lock in shared mode. The grant only shows that the filler has finished,
+    /// so it is released at once.
+    async fn wait_shared(&self, wait: Duration) -> Result<(), Error> {
+        self.lock.clone().shared().wait(wait).acquire_unexplained().await.map(drop)
+    }
+
+    /// Returns what the finished filler has stored. If it stored nothing, every caller that waited
+    /// for it computes the value, and the one that gets the lock stores it.
+    async fn read_or_compute(self) -> Result<Filled, Error> {
         if let Some(known @ (Filled::Line(_) | Filled::Absent)) = self.read().await? {
             return Ok(known);
         }
 
-        // No value was stored, so all admitted callers compute it. The one that gets the lock
-        // stores it.
-        match self.lock_exclusively(LAST_WAIT).await {
-            Err(error) if !is_taken(&error) => Err(error),
-            granted => self.begin(granted.ok()).await,
-        }
+        let guard = match self.lock_exclusively(LAST_WAIT).await {
+            Ok(guard) => Some(guard),
+            Err(error) if is_taken(&error) => None,
+            Err(error) => return Err(error),
+        };
+        self.begin(guard).await
     }
 
     async fn lock_exclusively(&self, wait: Duration) -> Result<LockGuard, Error> {
@@ -344,15 +374,9 @@ fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u
         return Ok(shared);
     }
 
-    let mut prefix = grants.prefixes(FILL).into_iter().find(|it| key.starts_with(it));
-    // A caller that may not fill can still use a filler's note (a stale value or a negative
-    // result). If it cannot read the default note, look for the note under a prefix that it may
-    // read.
-    if prefix.is_none() && !grants.allow(&[Verb::CacheRead], note) {
-        prefix = grants.prefixes(&[Verb::CacheRead]).into_iter().find(|it| key.starts_with(it));
-    }
-    let Some(prefix) = prefix else { return Ok(shared) };
+    let Some(prefix) = permitted_prefix(grants, key, note) else { return Ok(shared) };
 
+    // The prefix must neither make a name too long, nor change its hash tag.
     let names = shared.map(|it| [prefix, RESERVED, it.as_slice()].concat());
     if names.iter().all(|it| name::is_valid(it) && name::tag(it) == name::tag(key)) {
         return Ok(names);
@@ -365,6 +389,22 @@ fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u
         "a key to fill under the principal's prefix must have at most {most} bytes, and that prefix must not end inside a hash tag"
     );
     Err(invalid("fill", key, what))
+}
+
+/// Returns the prefix of `key` under which the caller has its fill lock and note, or `None` if no
+/// prefix would serve it better than the default names.
+fn permitted_prefix<'a>(grants: &'a Grants, key: &[u8], default_note: &[u8]) -> Option<&'a [u8]> {
+    let prefix_with = |verbs| grants.prefixes(verbs).into_iter().find(|it| key.starts_with(it));
+    if let Some(prefix) = prefix_with(FILL) {
+        return Some(prefix);
+    }
+
+    // The caller may not fill, but it can still use another filler's note (a stale value or a
+    // negative result). It needs a prefix for that only if it may not read the default note.
+    if grants.allow(&[Verb::CacheRead], default_note) {
+        return None;
+    }
+    prefix_with(&[Verb::CacheRead])
 }
 
 async fn read_note(cache: &Cache, note: &[u8]) -> Result<Option<Filled>, Error> {

@@ -158,6 +158,7 @@ impl Watch {
     /// Polls each shard once from its cursor, so that the watch is established or refused before it
     /// is returned.
     fn start(mut self) -> Operation<Watch> {
+        // Send all requests before awaiting any, so that the shards answer in parallel.
         for watched in &mut self.shards {
             let shard = watched.range.shard;
             let poll =
@@ -169,12 +170,10 @@ impl Watch {
             let mut at = 0;
             while at < self.shards.len() {
                 let reply = poll_fn(|context| self.poll_reply(at, Duration::ZERO, context)).await;
-
-                // If the shard has split, `poll_reply` has replaced it by its halves. Stay at this
-                // index, which now has the first of them.
-                let is_buffered = reply?;
-                if is_buffered {
-                    at += 1;
+                match reply? {
+                    Polled::Buffered => at += 1,
+                    // The shard's first half now has this index, and must be polled in its turn.
+                    Polled::Split => {}
                 }
             }
             Ok(self)
@@ -305,18 +304,14 @@ impl Watch {
         }
     }
 
-    /// Polls for the next reply from the shard at index `at`. Returns true if the reply's changes
-    /// were buffered.
-    ///
-    /// Returns false if the shard has split. The reply is then discarded, because it may lack the
-    /// changes to keys that moved. Each half of the shard that can contain the prefix is watched
-    /// from the old cursor.
+    /// Polls for the next reply from the shard at index `at`, and buffers its changes unless the
+    /// shard has split. If no request is in flight, sends one that waits for at most `wait`.
     fn poll_reply(
         &mut self,
         at: usize,
         wait: Duration,
         context: &mut Context<'_>,
-    ) -> Poll<Result<bool, Error>> {
+    ) -> Poll<Result<Polled, Error>> {
         let watched = &mut self.shards[at];
         let Watched { range, cursor, .. } = *watched;
         let request = || request_changes(&self.handle, range.shard, cursor, &self.prefix, wait);
@@ -324,21 +319,39 @@ impl Watch {
         let reply = std::task::ready!(Pin::new(in_flight).poll(context));
         watched.in_flight = None;
 
+        // A split raises the modulus of the shard's range. The reply may then lack the changes to
+        // keys that moved, so discard it.
         let has_split = self.handle.layout().range(range.shard).modulus > range.modulus;
-        if !has_split {
-            let Changes { cursor, changes } = reply?;
-            watched.cursor = cursor;
-            watched.buffered = changes.into();
-            return Poll::Ready(Ok(true));
+        if has_split {
+            self.replace_with_halves(at);
+            return Poll::Ready(Ok(Polled::Split));
         }
+
+        let Changes { cursor, changes } = reply?;
+        watched.cursor = cursor;
+        watched.buffered = changes.into();
+        Poll::Ready(Ok(Polled::Buffered))
+    }
+
+    /// Replaces the shard at index `at`, which has split, with those of its halves that can contain
+    /// the prefix. Each is watched from the shard's cursor.
+    fn replace_with_halves(&mut self, at: usize) {
+        let Watched { range, cursor, .. } = self.shards[at];
 
         // A prefix with a complete `{tag}` lies in one half. Any other prefix spans both.
         let hash = hash_of_prefix(&self.prefix);
-        let halves =
-            range.halves().into_iter().filter(|it| hash.is_none_or(|h| it.contains_hash(h)));
+        let has_prefix = |half: &Range| hash.is_none_or(|hash| half.contains_hash(hash));
+        let halves = range.halves().into_iter().filter(has_prefix);
         self.shards.splice(at..=at, halves.map(|half| Watched::new(half, cursor)));
-        Poll::Ready(Ok(false))
     }
+}
+
+/// The effect of a shard's reply on the watch.
+enum Polled {
+    /// The reply's changes were buffered.
+    Buffered,
+    /// The shard has split, and was replaced with its halves. The reply was discarded.
+    Split,
 }
 
 impl Watched {

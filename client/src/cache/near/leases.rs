@@ -137,22 +137,48 @@ async fn poll(near: Weak<Near>, shared: Arc<Shared>, shard: u32) {
         let wait = Duration::from_millis(u64::from(request.wait_ms));
         let reply = shared.ask_shard(Op::new(request), shard, wait, |it| Ok(it?.reply)).await;
 
-        // The leader has answered, so poll again before it forgets this near cache.
-        if reply.is_ok() {
-            pause = pause.min(REFUSED_PAUSE_MAX);
-        }
-
-        let is_leased = match (reply, near.upgrade()) {
-            (Err(Error::Closed { .. }), _) | (_, None) => return,
-            (Ok(given), Some(near)) => near.on_invalidations((shard, request.epoch, sent), &given),
-            (Err(_), _) => false,
+        pause = match apply_reply(&near, (shard, request.epoch, sent), reply) {
+            PollOutcome::Leased => PAUSE_MIN,
+            // Keep the pause short, to poll again before the leader forgets this near cache.
+            PollOutcome::NoLease => back_off(&shared, pause.min(REFUSED_PAUSE_MAX)).await,
+            PollOutcome::Failed => back_off(&shared, pause).await,
+            PollOutcome::Closed => return,
         };
-
-        if is_leased {
-            pause = PAUSE_MIN;
-        } else {
-            drop(sleep(&shared, Moment::now() + pause).await);
-            pause = PAUSE_MAX.min(pause * 2);
-        }
     }
+}
+
+/// The result of one poll, which determines when the next one is sent.
+enum PollOutcome {
+    /// The leader granted a lease.
+    Leased,
+    /// The leader answered, but without a usable lease.
+    NoLease,
+    /// The request failed.
+    Failed,
+    /// The client has closed, or the near cache was dropped.
+    Closed,
+}
+
+/// Passes a poll's reply to the near cache, if that still exists. `poll` has the request's shard,
+/// epoch and send time.
+fn apply_reply(
+    near: &Weak<Near>,
+    poll: (u32, u64, Moment),
+    reply: Result<OwnedReply, Error>,
+) -> PollOutcome {
+    let Some(near) = near.upgrade() else { return PollOutcome::Closed };
+    match reply {
+        Ok(given) => {
+            let is_leased = near.on_invalidations(poll, &given);
+            if is_leased { PollOutcome::Leased } else { PollOutcome::NoLease }
+        }
+        Err(Error::Closed { .. }) => PollOutcome::Closed,
+        Err(_) => PollOutcome::Failed,
+    }
+}
+
+/// Sleeps for `pause`, and returns the length of the next pause.
+async fn back_off(shared: &Arc<Shared>, pause: Duration) -> Duration {
+    drop(sleep(shared, Moment::now() + pause).await);
+    PAUSE_MAX.min(pause * 2)
 }

@@ -163,13 +163,18 @@ impl Near {
     ) -> Option<Result<Option<Entry>, Error>> {
         let Intent { access, is_through } = intent;
         let now = Moment::now();
-        if state.owned.must_wait(now, key, access) || (is_through && state.owned.is_held(key)) {
+
+        // A write that goes through to the cluster must also wait while the key is still owned.
+        let must_wait =
+            state.owned.must_wait(now, key, access) || (is_through && state.owned.is_held(key));
+        if must_wait {
+            // Mark the key for release, which shortens the wait.
             state.owned.want(key);
             return None;
         }
 
-        let is_lost = state.owned.take_loss(key, access);
-        if is_lost {
+        let must_report_loss = state.owned.take_loss(key, access);
+        if must_report_loss {
             return Some(Err(Error::Refused {
                 code: Code::NotOwner,
                 subject: subject(access, key),
@@ -180,14 +185,16 @@ impl Near {
         }
 
         // The call is admitted. A put does not need the current value.
-        if access == Access::Put {
-            return Some(Ok(None));
-        }
+        let entry = if access == Access::Put { None } else { self.owned_entry(now, state, key) };
+        Some(Ok(entry))
+    }
 
-        let Some((version, value)) = state.owned.get(now, key) else { return Some(Ok(None)) };
+    /// Returns the entry of `key` if this near cache owns it, and counts that as a hit.
+    fn owned_entry(&self, now: Moment, state: &Ownership, key: &[u8]) -> Option<Entry> {
+        let (version, value) = state.owned.get(now, key)?;
         let is_clean = state.owned.state(key) == State::Exclusive;
         self.table.counters.count(if is_clean { Counter::Exclusive } else { Counter::Modified });
-        Some(Ok(Some(Entry { version, value: value.clone() })))
+        Some(Entry { version, value: value.clone() })
     }
 
     /// Buffers a write in memory if possible. Otherwise the result says how to send the write to

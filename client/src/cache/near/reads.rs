@@ -96,22 +96,23 @@ impl NearCache {
         }
 
         let begun = Moment::now();
+        // The first `plan` sets `miss`, which identifies the fetches that began after this read.
         let mut miss = None;
+
+        // An attempt has no result if, for example, it joined a fetch that began before this read.
         loop {
             let now = Moment::now();
-            let is_late = now > begun + DEADLINE_SLACK;
-
-            // An attempt that starts late cannot rely on its fetch's deadline, and races a timer.
-            // It must not block the thread, or the timer could not end it.
-            let caller = if is_late { Caller::Async } else { caller };
             let plan = near.plan(now, key, &mut miss);
-            let attempt = self.try_read(plan, miss, key, caller);
 
-            let fetched = if is_late {
+            let fetched = if now <= begun + DEADLINE_SLACK {
+                // The request's own deadline is close enough to the read's, so no timer is needed.
+                self.try_read(plan, miss, key, caller).await
+            } else {
+                // A request that starts this late could outlast the read's deadline, so race it
+                // against a timer. It must not block the thread, or the timer could not end it.
+                let attempt = self.try_read(plan, miss, key, Caller::Async);
                 let timer = sleep(&near.shared, begun + near.shared.config.deadline);
                 before(timer, attempt).await.ok_or_else(|| timed_out(near, key, begun))?
-            } else {
-                attempt.await
             };
             if let Some(result) = fetched {
                 return result;

@@ -282,21 +282,13 @@ impl Write {
             return ask(Op::new(CacheDelete { call, version, expect, key })).await;
         };
 
-        // Only `CacheUpdate` keeps the key's TTL. If the cluster is too old for it, go on with an
-        // ordinary write.
+        // An update without a TTL of its own keeps the key's TTL, which only `CacheUpdate` can do.
+        // If the cluster is too old for that, go on with an ordinary write.
         if self.access == Access::Update && ttl_ms == 0 {
             let claims = self.claims.into();
-            let is_older = &near.is_cluster_older;
-            let op = Op::new(CacheUpdate { call, agent, version, expect, claims, key, value });
-
-            // If the cluster was too old last time, do not wait for its feature level to rise.
-            let op = if is_older.load(Ordering::Relaxed) { op.at_present_level() } else { op };
-            let answer = ask(op).await;
-
-            let code = answer.as_ref().err().and_then(Error::code);
-            let is_unsupported = matches!(code, Some(Code::LevelTooLow | Code::UnknownKind));
-            is_older.store(is_unsupported, Ordering::Relaxed);
-            if !is_unsupported {
+            let update = CacheUpdate { call, agent, version, expect, claims, key, value };
+            let answer = try_update(near, update, caller).await;
+            if let Some(answer) = answer {
                 return answer;
             }
         }
@@ -307,4 +299,23 @@ impl Write {
         };
         ask(op).await
     }
+}
+
+/// Sends `update` and returns its result, or `None` if the cluster is too old to support it.
+async fn try_update(
+    near: &Near,
+    update: CacheUpdate<'_>,
+    caller: Caller,
+) -> Option<Result<u64, Error>> {
+    // A request is normally retried for a while, in case the cluster's feature level rises. Skip
+    // those retries if the cluster was too old last time.
+    let was_unsupported = near.is_cluster_older.load(Ordering::Relaxed);
+    let op = Op::new(update);
+    let op = if was_unsupported { op.at_present_level() } else { op };
+    let answer = caller.finish(near.shared.call_for_buffer(op, WRITE_GRACE, token)).await;
+
+    let code = answer.as_ref().err().and_then(Error::code);
+    let is_unsupported = matches!(code, Some(Code::LevelTooLow | Code::UnknownKind));
+    near.is_cluster_older.store(is_unsupported, Ordering::Relaxed);
+    if is_unsupported { None } else { Some(answer) }
 }

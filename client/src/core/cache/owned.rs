@@ -243,20 +243,25 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     /// Decides how to carry out an application's write: buffer it in memory, claim ownership of the
     /// key, or write through to the shard.
     pub fn write(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
-        // `bytes` is the total size of all values if this write is buffered.
-        let replaced_bytes = self.entries.get(key).map_or(0, |entry| entry.value.as_ref().len());
-        let bytes = self.bytes - replaced_bytes + value.as_ref().len();
-        let has_room = bytes <= self.bytes_max;
-        let may_claim = self.entries.len() < ENTRIES_MAX && self.unreported.len() < UNREPORTED_MAX;
+        let replaced = self.entries.get(key);
+        let is_new_key = replaced.is_none();
 
-        if has_room && !self.entries.contains_key(key) && may_claim {
+        // `bytes` is the total size of all values if this write is kept in memory.
+        let replaced_bytes = replaced.map_or(0, |entry| entry.value.as_ref().len());
+        let bytes = self.bytes - replaced_bytes + value.as_ref().len();
+        if bytes > self.bytes_max {
+            return self.write_through(key);
+        }
+
+        if is_new_key {
+            if !self.may_claim_another_key() {
+                return self.write_through(key);
+            }
             // The new entry is unowned, so the `Write` event below claims the key.
             self.entries.insert(key.into(), OwnedEntry::new(now, value.clone()));
-        } else if !has_room || self.get(now, key).is_none() {
-            // The write cannot be buffered. Release the key if it is owned, because the shard
-            // delays the write until the key is released.
-            self.want(key);
-            return WriteOutcome::Through;
+        } else if self.get(now, key).is_none() {
+            // The key has an entry, but is not owned under a valid lease.
+            return self.write_through(key);
         }
 
         let entry = self.entries.get_mut(key).expect("it is owned, or was just made");
@@ -268,6 +273,18 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
             Action::Keep => WriteOutcome::Here,
             other => unreachable!("no write is followed by {other:?}"),
         }
+    }
+
+    /// Returns whether the numbers of entries and of unreported losses are below their limits.
+    fn may_claim_another_key(&self) -> bool {
+        self.entries.len() < ENTRIES_MAX && self.unreported.len() < UNREPORTED_MAX
+    }
+
+    /// Handles a write that cannot be buffered. Starts to release the key if it is owned, because
+    /// the shard delays the write until the key is released.
+    fn write_through(&mut self, key: &[u8]) -> WriteOutcome {
+        self.want(key);
+        WriteOutcome::Through
     }
 
     /// Handles an invalidation of `key`. For an owned entry, this is the shard's request to give up

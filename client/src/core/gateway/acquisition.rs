@@ -195,46 +195,54 @@ impl Acquisition {
     pub fn on_answer(&mut self, now: Moment, answer: Result<u64, Option<Code>>) -> Progress {
         let ttl = Duration::from_millis(self.order.ttl_ms.into());
         let has_lease = !ttl.is_zero();
-        let renewed = self.sent;
+        let last_sent = self.sent;
+        let held_for = has_lease.then(|| self.guaranteed_hold(last_sent, ttl));
 
-        // Compute how long the lease is guaranteed to last, counted from `self.begun`. Its TTL
-        // started no earlier than `renewed`, when the last call was sent.
-        //
-        // `minus_drift` shortens the time from `self.begun` to `renewed`, in case the local clock
-        // runs fast. The shard keeps a lease a quarter longer than its TTL, which covers the drift
-        // during `ttl` but not during a long wait.
-        let held_for = has_lease.then(|| minus_drift(renewed.since(self.begun)) + ttl);
-
-        self.stage = match (self.stage, answer) {
-            (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => Stage::Wait,
-            // Wait again, which creates a new lease. `OwnerUnknown` here means that an earlier
-            // attempt got the lock, its reply was lost, and the lease that held the lock expired
-            // before the resent request was answered.
+        match (self.stage, answer) {
+            // The lock is held by others, and the caller is willing to wait.
+            (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => {
+                self.continue_with(now, Stage::Wait)
+            }
+            // An earlier attempt got the lock, its reply was lost, and the lease that held the lock
+            // expired before the resent request was answered. Wait again, which creates a new
+            // lease.
             (Stage::Wait, Err(Some(Code::OwnerUnknown)))
                 if has_lease && millis(now.since(self.begun)) < self.wait_ms =>
             {
-                Stage::Wait
+                self.continue_with(now, Stage::Wait)
             }
-            // The grant came late, so little of the lease may be left. Renew it first.
-            (Stage::Try | Stage::Wait, Ok(fence))
-                if has_lease && now.since(renewed) > ttl / LATE_DIVISOR =>
-            {
-                Stage::Renew(Granted { fence, held_for })
+            (Stage::Try | Stage::Wait, Err(_)) => Progress::Failed,
+            (Stage::Try | Stage::Wait, Ok(fence)) => {
+                // If the grant came late, little of the lease may be left, so renew it first.
+                let granted = Granted { fence, held_for };
+                if has_lease && now.since(last_sent) > ttl / LATE_DIVISOR {
+                    self.continue_with(now, Stage::Renew(granted))
+                } else {
+                    Progress::Granted(granted)
+                }
             }
-            (Stage::Try | Stage::Wait, Ok(fence))
-            | (Stage::Renew(Granted { fence, .. }), Ok(_)) => {
-                return Progress::Granted(Granted { fence, held_for });
-            }
-            // The lock was not granted, or its lease expired before the renewal.
-            (Stage::Try | Stage::Wait, Err(_))
-            | (Stage::Renew(_), Err(Some(Code::OwnerUnknown))) => {
-                return Progress::Failed;
-            }
+
+            // The renewal has extended the time for which the lock is held.
+            (Stage::Renew(granted), Ok(_)) => Progress::Granted(Granted { held_for, ..granted }),
+            // The lease expired before the renewal.
+            (Stage::Renew(_), Err(Some(Code::OwnerUnknown))) => Progress::Failed,
             // Report the grant although the renewal failed: the caller needs the fencing token to
             // renew or release the lock.
-            (Stage::Renew(granted), Err(_)) => return Progress::Granted(granted),
-        };
+            (Stage::Renew(granted), Err(_)) => Progress::Granted(granted),
+        }
+    }
 
+    /// Returns how long a lease is guaranteed to last, counted from the start of the acquisition,
+    /// if the call that created or renewed it was sent at `sent`. Its TTL started no earlier.
+    fn guaranteed_hold(&self, sent: Moment, ttl: Duration) -> Duration {
+        // Shorten the time before `sent`, in case the local clock runs fast. The TTL needs no such
+        // margin, because the shard keeps a lease a quarter longer than its TTL.
+        minus_drift(sent.since(self.begun)) + ttl
+    }
+
+    /// Moves on to `stage`, whose call the gateway sends now.
+    fn continue_with(&mut self, now: Moment, stage: Stage) -> Progress {
+        self.stage = stage;
         self.sent = now;
         Progress::Next
     }

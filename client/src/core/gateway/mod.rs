@@ -62,37 +62,58 @@ impl Behalf {
     ) -> Option<Request<'a>> {
         let call = Call::NONE;
         let name = request.name()?;
-        let leases = u8::from(matches!(self, Behalf::Lease(_)));
-        let enclose = |scratch: &'a mut Vec<u8>| -> &'a [u8] {
-            scratch.clear();
-            request.encode(scratch);
-            scratch
-        };
 
-        Some(match (self, request) {
-            // Only a request that changes state needs the idempotency key.
-            (Behalf::Once(key), _) if request.facts().is_call => {
+        match self {
+            Behalf::Owner(owner) | Behalf::Lease(owner) => {
+                self.rewrite_for_owner(owner, name, request, scratch)
+            }
+            Behalf::Once(key) if request.facts().is_call => {
                 let kind = request.facts().kind().0;
-                CacheOnce { call, key, kind, name, request: enclose(scratch) }.into()
+                Some(CacheOnce { call, key, kind, name, request: encoded(request, scratch) }.into())
             }
-            (Behalf::Once(_), _) => return None,
-            // Rewrite a waiting receive so that it takes no message and only reports that one is
-            // ready. Otherwise a wait left by a dead gateway could take a message and hide it from
-            // other consumers.
-            (_, Request::Queue(QueueRequest::QueueReceive(receive))) if receive.wait_ms > 0 => {
-                QueueReceive { most: 0, ahead: 0, ..*receive }.into()
-            }
-            (
-                Behalf::Owner(owner) | Behalf::Lease(owner),
-                Request::Queue(QueueRequest::QueueReceive(_)),
-            ) => QueueReceiveAs { call, owner, leases, name, request: enclose(scratch) }.into(),
-            (
-                Behalf::Owner(owner) | Behalf::Lease(owner),
-                Request::Queue(QueueRequest::QueueSettle(_)),
-            ) => QueueSettleAs { call, owner, leases, name, request: enclose(scratch) }.into(),
-            _ => return None,
-        })
+            // A request that changes no state needs no idempotency key.
+            Behalf::Once(_) => None,
+        }
     }
+
+    /// Rewrites a request to the queue `name`, so that `owner` holds the messages instead of the
+    /// gateway's session. Returns `None` unless the request receives or settles messages.
+    fn rewrite_for_owner<'a>(
+        self,
+        owner: SessionId,
+        name: &'a [u8],
+        request: &Request<'a>,
+        scratch: &'a mut Vec<u8>,
+    ) -> Option<Request<'a>> {
+        let call = Call::NONE;
+        // This flag tells the shard that `owner` is a lease that exists only for its messages.
+        let leases = u8::from(matches!(self, Behalf::Lease(_)));
+
+        match request {
+            // Make a waiting receive take no message (`most: 0`) and only report that one is ready.
+            // Otherwise a wait left by a dead gateway could take a message and hide it from other
+            // consumers.
+            Request::Queue(QueueRequest::QueueReceive(receive)) if receive.wait_ms > 0 => {
+                Some(QueueReceive { most: 0, ahead: 0, ..*receive }.into())
+            }
+            Request::Queue(QueueRequest::QueueReceive(_)) => {
+                let request = encoded(request, scratch);
+                Some(QueueReceiveAs { call, owner, leases, name, request }.into())
+            }
+            Request::Queue(QueueRequest::QueueSettle(_)) => {
+                let request = encoded(request, scratch);
+                Some(QueueSettleAs { call, owner, leases, name, request }.into())
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Encodes `request` into `scratch`, and returns the bytes for another request to embed.
+fn encoded<'a>(request: &Request<'_>, scratch: &'a mut Vec<u8>) -> &'a [u8] {
+    scratch.clear();
+    request.encode(scratch);
+    scratch
 }
 
 /// Returns a retry of an acquire whose reply was lost with the gateway's session, so that the grant

@@ -12,7 +12,7 @@
 //! timer, for its deadline or its next attempt.
 
 use super::links::{Sent, request_id};
-use super::session::{CallClass, Opening};
+use super::session::{CallClass, Opening, ShardSession};
 use crate::core::base::slab::Key;
 use crate::core::base::time::Moment;
 use crate::core::types::outcome::{
@@ -74,6 +74,25 @@ pub(in crate::core) enum Routed {
     Yes,
     /// There was no route. The call is retried as soon as a topology arrives.
     No,
+}
+
+/// What an attempt of a call needs to know about its session.
+struct InSession {
+    /// The session id and sequence number that the request carries.
+    identity: wire::Call,
+    /// True if the shard may not know the session yet.
+    needs_session_open: bool,
+}
+
+impl InSession {
+    /// The value for a request that changes no state, and so uses no session.
+    const NONE: InSession = InSession { identity: wire::Call::NONE, needs_session_open: false };
+
+    #[inline]
+    fn of(in_shard: &mut ShardSession, session: SessionId, sequence: u64) -> InSession {
+        let identity = in_shard.identity(session, sequence);
+        InSession { identity, needs_session_open: !in_shard.opening.is_known() }
+    }
 }
 
 /// An open call: one that was accepted and is still tracked.
@@ -146,6 +165,42 @@ impl<A: ShardRequest> Call<A> {
             [AT_LOCK_QUOTA, AT_WAITER_QUOTA].map(str::as_bytes).contains(&refusal.text);
         let is_over = self.ask.wait_ms() <= 1 && self.rest_ms == 0 && waited >= QUOTA_PATIENCE_MIN;
         is_at_quota && is_over && !self.ambiguous && self.ask.facts().kind() == LockAcquireFor::KIND
+    }
+
+    /// Returns whether the call is bound to a session other than `current`, and got no sequence
+    /// number before that session was lost.
+    #[inline]
+    fn has_missed_bound_session(&self, current: SessionId) -> bool {
+        self.slot.is_none() && self.bound.is_some_and(|bound| bound != current)
+    }
+
+    /// Returns whether the next attempt may go to any replica. Only the first attempt may: retries
+    /// go to the leader.
+    #[inline]
+    fn may_go_to_any_replica(&self) -> bool {
+        let is_first = self.attempts == 0 && self.last.is_none();
+        is_first && self.ask.is_for_any_replica()
+    }
+
+    /// Returns whether the call's caller has abandoned it, and it asks for a lock or a message that
+    /// no earlier attempt can have obtained.
+    fn is_abandoned_without_grant(&self) -> bool {
+        self.caller == Caller::Nobody && self.ask.facts().grants && !self.ambiguous
+    }
+
+    /// Takes a slot in the session's window, and returns its sequence number. Returns `None` if the
+    /// call must wait for a slot.
+    #[inline]
+    fn try_take_slot(
+        &mut self,
+        id: CallId,
+        incarnation: u32,
+        in_shard: &mut ShardSession,
+    ) -> Option<u64> {
+        let class = CallClass::of(&self.ask);
+        let sequence = in_shard.try_reserve(id, class)?;
+        self.assign_slot(incarnation, sequence, class);
+        Some(sequence)
     }
 
     /// Assigns a sequence number to the call.
@@ -234,14 +289,7 @@ impl<A: ShardRequest> Core<A> {
     /// happens. The topology must be known: see [`crate::core::Event::Ready`].
     #[inline]
     pub fn submit(&mut self, now: Moment, mut order: Submission<A>) -> CallId {
-        let refused = match self.phase {
-            Phase::Running => match self.excess(&order) {
-                Some(_) if is_exempt_from_limits(order.ask.kind()) => None,
-                excess => excess,
-            },
-            Phase::Leaving | Phase::Gone => Some(Failure::Closed),
-        };
-        if let Some(failure) = refused {
+        if let Some(failure) = self.reason_to_refuse(&order) {
             let none = CallId(Key::NONE);
             self.report(none, order.ask, order.caller, Outcome::Failed(failure));
             return none;
@@ -249,8 +297,8 @@ impl<A: ShardRequest> Core<A> {
 
         assert!(self.map.is_some(), "calls are made once the topology is known");
 
-        // A lock must end with its session's lease, so the first request for one stops the sessions
-        // from outlasting outages.
+        // `patience` lets the sessions outlast an outage. A lock must end with its session's lease,
+        // so the first request for one ends the patience.
         if !self.patience.is_zero() && asks_for_lock(order.ask.facts()) {
             self.end_patience(now);
         }
@@ -267,6 +315,19 @@ impl<A: ShardRequest> Core<A> {
             order.session = self.wait_session(now, shard);
         }
         self.register(now, shard, order)
+    }
+
+    /// Returns a failure if the core cannot accept this call, because it is closing or has too many
+    /// open calls.
+    #[inline]
+    fn reason_to_refuse(&self, order: &Submission<A>) -> Option<Failure> {
+        match self.phase {
+            Phase::Running => {
+                let excess = self.excess(order)?;
+                if is_exempt_from_limits(order.ask.kind()) { None } else { Some(excess) }
+            }
+            Phase::Leaving | Phase::Gone => Some(Failure::Closed),
+        }
     }
 
     /// Returns a failure if accepting this call would exceed the limit on the number or total size
@@ -338,56 +399,55 @@ impl<A: ShardRequest> Core<A> {
         id
     }
 
-    /// Advances a call through as many stages as possible: taking a slot in the session's window,
-    /// choosing a connection, and sending.
+    /// Advances a call through as many steps as possible: (1) taking a slot in the session's
+    /// window, (2) choosing a connection, and (3) sending.
+    ///
+    /// The steps share one body so that the call is looked up only once on the fast path.
     pub(in crate::core) fn dispatch(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         call.routed = Routed::Yes;
         let shard = call.shard;
 
-        // A call that changes state needs an identity: its session and a sequence number, which it
-        // keeps across attempts. Other requests use no session.
-        let mut identity = wire::Call::NONE;
-        let mut needs_session_open = false;
-        if call.ask.facts().is_call {
+        // Step 1: a call that changes state needs its session's id and a sequence number.
+        let in_session = if call.ask.facts().is_call {
             let session = &mut self.sessions[call.session.0 as usize];
             let session_id = session.id;
             let incarnation = session.incarnation;
-            if call.slot.is_none() && call.bound.is_some_and(|bound| bound != session_id) {
+            if call.has_missed_bound_session(session_id) {
                 return self.fail(now, id, Failure::SessionLost(SessionLoss::Before));
             }
 
             let in_shard = session.in_shard_or_insert(shard, now);
             let sequence = match call.slot {
+                // The call keeps its number across attempts.
                 Some(slot) => slot.sequence,
                 None => {
-                    // A resumed session has no lease until a heartbeat is confirmed.
+                    // A resumed session has no lease until a heartbeat is confirmed, so make sure
+                    // that the core wakes up for that heartbeat.
                     if let Opening::Resumed { .. } = in_shard.opening {
                         self.sessions_due = self.sessions_due.min(in_shard.beat_at);
                         self.due_at = self.due_at.min(in_shard.beat_at);
                     }
-                    // In a session that gateways share, move on to this gateway's current numbers.
+                    // Gateways that share a session each take numbers from a *run* of their own.
+                    // Skip ahead to this gateway's current run.
                     if let Some(run) = self.proxied.run(now, call.session) {
                         in_shard.catch_up(run);
                     }
 
-                    let class = CallClass::of(&call.ask);
-                    let Some(sequence) = in_shard.try_reserve(id, class) else {
-                        return self.wait_for_slot(now, id);
-                    };
-                    call.assign_slot(incarnation, sequence, class);
+                    let reserved = call.try_take_slot(id, incarnation, in_shard);
+                    let Some(sequence) = reserved else { return self.wait_for_slot(now, id) };
                     sequence
                 }
             };
-            identity = in_shard.identity(session_id, sequence);
-            needs_session_open = !in_shard.opening.is_known();
-        }
+            InSession::of(in_shard, session_id, sequence)
+        } else {
+            InSession::NONE
+        };
 
-        // Only the first attempt may go to any replica. Retries go to the leader.
-        let is_first = call.attempts == 0 && call.last.is_none();
-        let to_any = is_first && call.ask.is_for_any_replica();
-
-        // The fast path: the session is open, and the leader's connection is up and has credit.
+        // Steps 2 and 3, on the fast path: the session is open, and the leader's connection is up
+        // and has credit, so send the call at once.
+        let InSession { identity, needs_session_open } = in_session;
+        let to_any = call.may_go_to_any_replica();
         if !needs_session_open
             && !to_any
             && let Some(Some(to)) = self.routes.get(shard as usize).copied()
@@ -406,6 +466,7 @@ impl<A: ShardRequest> Core<A> {
             return;
         }
 
+        // Steps 2 and 3, on the slow path: find a connection, and queue the call for its credit.
         let replica = if to_any { self.replica_link(now, shard) } else { None };
         self.enqueue(now, id, shard, replica);
     }
@@ -438,7 +499,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Tries a call again after a pause.
+    /// Tries a call again after `pause`, unless it was abandoned or cancelled and need not be
+    /// resent. `why` is the reason why the last attempt did not complete it.
     pub(in crate::core) fn retry(
         &mut self,
         now: Moment,
@@ -447,29 +509,29 @@ impl<A: ShardRequest> Core<A> {
         why: Obstacle,
     ) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
-        if call.caller == Caller::Nobody && call.ask.facts().grants && !call.ambiguous {
-            // Drop the call instead of retrying it: its caller has abandoned it, and it has
-            // obtained nothing that must be released.
+        if call.is_abandoned_without_grant() {
+            // Nobody wants the grant, and there is nothing to release, so drop the call.
             return self.fail(now, id, Failure::Closed);
         }
 
-        // A call that has given up its sequence number must not be resent with it. A cancelled call
-        // ends, and a pop starts over as a new call.
+        // A waiting call may have given up its sequence number, and must not be resent with it.
         match call.freed_early {
-            FreedEarly::No => call.last = Some(why),
+            FreedEarly::No => {}
+            // The call gave it up because it was cancelled, so it ends here.
             FreedEarly::Cancelled => {
                 return self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
             }
+            // A `QueuePop` gave it up to let the window advance, and its caller has abandoned it.
+            // Drop it. Any message that it received will be redelivered.
             FreedEarly::Moved if call.caller == Caller::Nobody => {
-                // Drop the pop, because its caller has abandoned it. Any message that it received
-                // will be redelivered.
                 return self.fail(now, id, Failure::Closed);
             }
-            FreedEarly::Moved => {
-                call.last = Some(why);
-                call.renew_wait(now);
-            }
+            // Such a pop whose caller still waits starts over as a new call.
+            FreedEarly::Moved => call.renew_wait(now),
         }
+
+        // Keep the reason, to report it if the call cannot complete.
+        call.last = Some(why);
 
         if pause.is_zero() {
             self.dispatch(now, id);
