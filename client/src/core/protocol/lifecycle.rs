@@ -378,20 +378,40 @@ impl<A: ShardRequest> Core<A> {
         expected: &[u32],
         alive: &[[u8; 4]],
     ) {
-        let lease = self.lease_of(key);
-        let patience = self.patience;
-        let Some(session) = self.current_session(key, incarnation) else { return };
+        if self.current_session(key, incarnation).is_none() {
+            return;
+        }
 
-        // Renew the lease in each confirmed shard, unless it has already expired there.
+        let expired_shard = self.renew_leases(now, sent, key, alive);
+        self.reschedule_after_heartbeat(now, key, expected, alive);
+
+        // A session that has expired in one shard ends in all.
+        if let Some(shard) = expired_shard {
+            self.end_session(now, key, SessionEnd::Silent { shard, tenure: self.lease_of(key) });
+        }
+    }
+
+    /// Renews and reports a session's leases in the `alive` shards, which have confirmed the
+    /// heartbeat that was sent at `sent`. Returns a shard, if any, in which the lease had already
+    /// expired and so was not renewed.
+    fn renew_leases(
+        &mut self,
+        now: Moment,
+        sent: Moment,
+        key: SessionKey,
+        alive: &[[u8; 4]],
+    ) -> Option<u32> {
+        let lease = self.lease_of(key);
+        let session = &mut self.sessions[key.0 as usize];
+
         let mut expired_shard = None;
         let mut renewed = Vec::with_capacity(alive.len());
-        for shard in alive {
-            let shard = u32::from_le_bytes(*shard);
+        for shard in alive.iter().copied().map(u32::from_le_bytes) {
             let Some(in_shard) = session.in_shard_mut(shard).filter(|s| s.opening.is_known())
             else {
                 continue;
             };
-            match in_shard.renew(now, sent, lease, patience) {
+            match in_shard.renew(now, sent, lease, self.patience) {
                 Renewal::Renewed => {
                     in_shard.beat_at = in_shard.beat_at.max(sent + lease / HEARTBEATS_PER_TTL);
                     renewed.push(shard);
@@ -400,29 +420,39 @@ impl<A: ShardRequest> Core<A> {
             }
         }
 
-        // A shard that is missing from the reply may have a new leader. Repeat its heartbeat soon,
-        // and fetch the topology below.
-        let mut is_any_missing = false;
-        for shard in expected.iter().filter(|s| !alive.contains(&s.to_le_bytes())) {
-            if let Some(in_shard) = session.in_shard_mut(*shard) {
-                in_shard.beat_at = in_shard.beat_at.min(now + lease / BEAT_AGAIN_DIVISOR);
-            }
-            is_any_missing = true;
-        }
-
-        let wake_at = session.wake_at(lease, patience);
+        // Report after all renewals, because a shard's reported lease depends on its children's.
         for shard in renewed {
             self.report_lease(key, shard);
         }
+        expired_shard
+    }
+
+    /// Schedules a session's next check after the reply to a heartbeat. An `expected` shard that is
+    /// not among the `alive` ones may have a new leader, so its heartbeat is repeated soon and the
+    /// topology is fetched.
+    fn reschedule_after_heartbeat(
+        &mut self,
+        now: Moment,
+        key: SessionKey,
+        expected: &[u32],
+        alive: &[[u8; 4]],
+    ) {
+        let lease = self.lease_of(key);
+        let session = &mut self.sessions[key.0 as usize];
+
+        let mut is_any_missing = false;
+        for shard in expected.iter().filter(|s| !alive.contains(&s.to_le_bytes())) {
+            is_any_missing = true;
+            if let Some(in_shard) = session.in_shard_mut(*shard) {
+                in_shard.beat_at = in_shard.beat_at.min(now + lease / BEAT_AGAIN_DIVISOR);
+            }
+        }
+
+        let wake_at = session.wake_at(lease, self.patience);
         if is_any_missing {
             self.want_map(now);
         }
         self.session_due(wake_at);
-
-        // A session that has expired in one shard ends in all.
-        if let Some(shard) = expired_shard {
-            self.end_session(now, key, SessionEnd::Silent { shard, tenure: lease });
-        }
     }
 
     /// Returns whether each shard of each session has confirmed a heartbeat sent at or after
@@ -488,14 +518,21 @@ impl<A: ShardRequest> Core<A> {
             self.register(now, shard, background(ask, key, close_limit));
         }
 
-        // A gateway's grants outlive its session. These calls have no caller, so the grants that
-        // they find are released.
-        for ask in lookups {
-            let id = self.submit(now, background(ask, key, Duration::MAX));
-            if let Some(call) = self.calls.get_mut(id.0) {
-                // Such a call is retried only if an earlier attempt may have been applied.
-                call.ambiguous = true;
-            }
+        // A gateway's grants outlive its session, so those of the failed acquires must be released.
+        for lookup in lookups {
+            self.release_lost_grant(now, key, lookup);
+        }
+    }
+
+    /// Submits `lookup`, which finds the grant that a failed acquire may have obtained. The call
+    /// has no caller, so the core releases any grant in its reply.
+    fn release_lost_grant(&mut self, now: Moment, key: SessionKey, lookup: A) {
+        let id = self.submit(now, background(lookup, key, Duration::MAX));
+
+        // `retry` drops an acquire that has no caller, unless an earlier attempt may have been
+        // applied. The failed acquire counts as such an attempt.
+        if let Some(call) = self.calls.get_mut(id.0) {
+            call.ambiguous = true;
         }
     }
 

@@ -184,22 +184,30 @@ impl Link {
             return self.unanswered < self.credit_frames + CREDIT_GIVE_BACK;
         }
 
-        // Long waits are counted separately, and a near cache's lease renewals get extra room.
         let frame_bytes = ask.bytes() + CALL_FRAME_BYTES_MAX;
-        if ask.facts().apart {
-            let mut frames_max = WINDOW_WAITS_MAX as usize;
-            let mut extra_bytes = 0;
-            if renews_lease(ask.kind()) {
-                frames_max += CREDIT_NEAR_FRAMES as usize;
-                extra_bytes = CREDIT_NEAR_BYTES as usize;
-            }
-            return self.long_waits < frames_max
-                && self.long_wait_bytes + frame_bytes <= self.credit_bytes + extra_bytes;
+        let is_long_wait = ask.facts().apart;
+        if is_long_wait {
+            return self.has_long_wait_credit(ask, frame_bytes);
         }
 
-        // A single request is always allowed, even if it is larger than the credit.
+        // A single ordinary request is always allowed, even if it is larger than the credit.
         let bytes = self.bytes + frame_bytes;
         self.unanswered == 0 || (self.unanswered < self.credit_frames && bytes <= self.credit_bytes)
+    }
+
+    /// Returns whether the separate credit for long waits has room for `ask`, whose frame has at
+    /// most `frame_bytes`. A near cache's lease renewals get extra room.
+    #[inline]
+    fn has_long_wait_credit(&self, ask: &impl ShardRequest, frame_bytes: usize) -> bool {
+        let mut frames_max = WINDOW_WAITS_MAX as usize;
+        let mut extra_bytes = 0;
+        if renews_lease(ask.kind()) {
+            frames_max += CREDIT_NEAR_FRAMES as usize;
+            extra_bytes = CREDIT_NEAR_BYTES as usize;
+        }
+
+        self.long_waits < frames_max
+            && self.long_wait_bytes + frame_bytes <= self.credit_bytes + extra_bytes
     }
 
     /// Returns whether a call can be sent now: the connection is up, has credit and has no queue.
@@ -416,7 +424,7 @@ impl<A: ShardRequest> Core<A> {
 
     /// Handles a connection that has closed or could not be established, and retries its calls.
     pub fn on_closed(&mut self, now: Moment, id: LinkId, why: ConnectionError) {
-        let Some(link) = self.links.remove(id.0) else { return };
+        let Some(mut link) = self.links.remove(id.0) else { return };
         self.by_key.remove(&link.key);
         for route in self.routes.iter_mut().filter(|route| **route == Some(id)) {
             *route = None;
@@ -425,52 +433,77 @@ impl<A: ShardRequest> Core<A> {
             return;
         }
 
+        self.forget_engine_count_if_disconnected(&link.key.address);
+        let cause = self.begin_backoff(now, &mut link, why);
+
+        // Retry the requests that were sent on this connection, and then those that were queued.
         let address = link.key.address;
-
-        // Forget the node's engine count only with its last connection. An open connection gets no
-        // new welcome, so nothing else would correct the count in an outdated topology.
-        let is_still_connected =
-            self.links.iter().any(|(_, other)| other.up && other.key.address == address);
-        if !is_still_connected {
-            self.engine_counts.remove(&address);
-        }
-
-        // An earlier error on this connection is reported as the cause of the close, unless the
-        // node has refused the credential.
-        let earlier = self.backoffs.get(&address);
-        let denial = Denial::after(earlier.and_then(|backoff| backoff.denial.as_ref()), now, &why);
-        let why = if denial.is_some() { why } else { link.last_error.unwrap_or(why) };
-
-        // Back off from the address. Only a failed attempt to connect lengthens the backoff.
-        let failures = earlier.map_or(0, |backoff| backoff.failures) + u32::from(!link.up);
-        let mut until = now + self.rng.jitter(reconnect_delay(failures));
-        if let Some(denial) = &denial {
-            until = until.min(denial.retry_by(now));
-        }
-        self.backoffs
-            .insert(Arc::clone(&address), Backoff { failures, until, why: why.clone(), denial });
-
-        // Retry the requests that were sent on this connection.
         let lost = match link.up {
-            true => Obstacle::Lost(Arc::new((Arc::clone(&address), why))),
+            true => Obstacle::Lost(Arc::new((Arc::clone(&address), cause))),
             false => self.unreachable(Arc::clone(&address)),
         };
         self.on_requests_lost(now, id, link.others, &lost);
-
-        // The queued calls were not sent on this connection, so they do not become ambiguous.
-        let long_wait = link.queue_near.into_iter().chain(link.queue_long);
-        for call in link.releases.into_iter().chain(link.queue).chain(long_wait) {
-            if self.calls.get(call.0).is_some_and(|c| c.place == Place::Queued(id)) {
-                let pause = self.pause(call);
-                self.retry(now, call, pause, lost.clone());
-            }
+        let queues = [link.releases, link.queue, link.queue_near, link.queue_long];
+        for call in queues.into_iter().flatten() {
+            self.retry_if_queued_on(now, id, call, &lost);
         }
 
+        // Fail the calls to this address if it keeps refusing the credential.
         self.on_denied(now, &address);
+
+        // Restart the background work that may have used the connection.
         self.schedule_heartbeats(now);
         self.on_fetch_lost(now, id);
         self.on_subscription_link_lost(now, id);
         self.want_map(now);
+    }
+
+    /// Forgets the engine count of the node at `address`, unless a connection to it is still up.
+    /// That connection gets no new welcome, so nothing else would correct the count in an outdated
+    /// topology.
+    fn forget_engine_count_if_disconnected(&mut self, address: &Arc<str>) {
+        let is_connected =
+            self.links.iter().any(|(_, link)| link.up && link.key.address == *address);
+        if !is_connected {
+            self.engine_counts.remove(address);
+        }
+    }
+
+    /// Puts the address of `link`, which has closed with `why`, in backoff. Returns the error to
+    /// report as the cause of the close.
+    fn begin_backoff(
+        &mut self,
+        now: Moment,
+        link: &mut Link,
+        why: ConnectionError,
+    ) -> ConnectionError {
+        let previous = self.backoffs.get(&link.key.address);
+
+        // Only a failed attempt to connect lengthens the backoff.
+        let failures = previous.map_or(0, |backoff| backoff.failures) + u32::from(!link.up);
+        let backoff_end = now + self.rng.jitter(reconnect_delay(failures));
+
+        let denial = Denial::after(previous.and_then(|it| it.denial.as_ref()), now, &why);
+        let (cause, until) = match &denial {
+            // The node has refused the credential. Reconnect by the end of the grace period,
+            // because the waiting calls fail only at a refusal after it.
+            Some(denial) => (why, backoff_end.min(denial.retry_by(now))),
+            // Any earlier error on this connection is reported in place of `why`.
+            None => (link.last_error.take().unwrap_or(why), backoff_end),
+        };
+
+        let backoff = Backoff { failures, until, why: cause.clone(), denial };
+        self.backoffs.insert(Arc::clone(&link.key.address), backoff);
+        cause
+    }
+
+    /// Retries `call` if it is still queued on the closed connection `id`. It was not sent there,
+    /// so it does not become ambiguous.
+    fn retry_if_queued_on(&mut self, now: Moment, id: LinkId, call: CallId, lost: &Obstacle) {
+        if self.calls.get(call.0).is_some_and(|it| it.place == Place::Queued(id)) {
+            let pause = self.pause(call);
+            self.retry(now, call, pause, lost.clone());
+        }
     }
 
     /// Handles the unanswered requests of the closed connection `id`, in sending order.
@@ -653,40 +686,44 @@ impl<A: ShardRequest> Core<A> {
 
     /// Probes silent connections with a heartbeat, and closes those that stay silent.
     pub(in crate::core) fn tick_links(&mut self, now: Moment) {
-        let silence = self.silence;
         let expects_frames = |link: &Link| link.up && (link.prompts > 0 || link.has_subscription);
         let watched = self.links.iter().filter(|(_, link)| expects_frames(link));
         let watched: Vec<LinkId> = watched.map(|(key, _)| LinkId(key)).collect();
 
         for id in watched {
-            let Some(link) = self.links.get(id.0) else { continue };
-            if now.since(link.heard) < self.half_silence {
-                let check_at = link.heard + self.half_silence;
-                self.due(check_at);
-                continue;
-            }
-
-            // If no reply is due, the connection only carries an idle subscription. Probe it with a
-            // heartbeat.
-            let Some(since) = self.waits_since(id) else {
-                self.send_heartbeat(now, id, SessionKey(0), Vec::new());
-                continue;
-            };
-
-            // A reply is due. Probe after half of the allowed silence, unless a heartbeat is
-            // already in flight, and disconnect after all of it.
-            let quiet = now.since(since);
-            if quiet >= silence {
-                self.disconnect(now, id, ConnectionError::Silent(quiet));
-            } else if quiet >= self.half_silence {
-                if self.links[id.0].beats == 0 {
-                    self.send_heartbeat(now, id, SessionKey(0), Vec::new());
-                }
-                self.due(since + silence);
-            } else {
-                self.due(since + self.half_silence);
-            }
+            self.check_silence(now, id);
         }
+    }
+
+    /// Probes a connection after half of the allowed silence, and closes it once a reply has been
+    /// due for all of it.
+    fn check_silence(&mut self, now: Moment, id: LinkId) {
+        let Some(link) = self.links.get(id.0) else { return };
+        if now.since(link.heard) < self.half_silence {
+            return self.due(link.heard + self.half_silence);
+        }
+
+        // If no reply is due, the connection only carries an idle subscription.
+        let Some(since) = self.waits_since(id) else { return self.send_probe(now, id) };
+
+        let silent_for = now.since(since);
+        if silent_for < self.half_silence {
+            self.due(since + self.half_silence);
+        } else if silent_for < self.silence {
+            // A heartbeat that is already in flight serves as the probe.
+            if link.beats == 0 {
+                self.send_probe(now, id);
+            }
+            self.due(since + self.silence);
+        } else {
+            self.disconnect(now, id, ConnectionError::Silent(silent_for));
+        }
+    }
+
+    /// Sends a heartbeat only to get a reply from the node. It names the core's first session, and
+    /// expects no shard to confirm it.
+    fn send_probe(&mut self, now: Moment, id: LinkId) {
+        self.send_heartbeat(now, id, SessionKey(0), Vec::new());
     }
 }
 

@@ -1,6 +1,6 @@
 //! The handling of received frames. A reply completes its call, or causes a redirect or a retry.
 
-use super::calls::{Call, FreedEarly};
+use super::calls::{Call, FreedEarly, WindowSlot};
 use super::denials::is_denial;
 use super::links::{Beat, Purpose};
 use super::session::Opening;
@@ -19,6 +19,16 @@ use wire::message::{
 };
 use wire::{Code, Header, WireError};
 
+/// Decodes an error reply, in either of its two formats. Returns `None` for any other frame.
+#[inline]
+fn decode_refusal<'f>(header: &Header, body: &'f [u8]) -> Result<Option<Refusal<'f>>, WireError> {
+    match header.kind {
+        Error::KIND => Ok(Some(Refusal::from(Error::decode(body)?))),
+        Refusal::KIND => Ok(Some(Refusal::decode(body)?)),
+        _ => Ok(None),
+    }
+}
+
 impl<A: ShardRequest> Core<A> {
     /// Handles a received frame. If the frame completes a call that a caller is waiting for,
     /// returns that call.
@@ -30,22 +40,15 @@ impl<A: ShardRequest> Core<A> {
         header: &Header,
         body: &'f [u8],
     ) -> Option<Finished<'f, A>> {
-        // An error reply has one of two formats. Both are handled as a `Refusal`.
-        let refusal = match header.kind {
-            Error::KIND => Some(Error::decode(body).map(Refusal::from)),
-            Refusal::KIND => Some(Refusal::decode(body)),
-            _ => None,
-        };
-
         let link = self.links.get_mut(link_id.0)?;
         link.heard = now;
-        let refusal = match refusal {
-            Some(Err(error)) => {
+
+        let refusal = match decode_refusal(header, body) {
+            Ok(refusal) => refusal,
+            Err(error) => {
                 self.disconnect(now, link_id, ConnectionError::Malformed(error));
                 return None;
             }
-            Some(Ok(refusal)) => Some(refusal),
-            None => None,
         };
 
         // Most frames answer the latest attempt of an open call.
@@ -195,26 +198,11 @@ impl<A: ShardRequest> Core<A> {
         let ask = self.calls.remove_with(id.0, |call| call.ask).expect("it was just found");
         self.forget(ask.bytes());
 
-        // A call with a sequence number reports its session's lease, and frees its window slot.
-        let session = &mut self.sessions[key.0 as usize];
-        let lease = self.lease;
-        let mut standing = None;
-        let mut is_slot_awaited = false;
-        if let Some(slot) = slot
-            && slot.incarnation == session.incarnation
-        {
-            let in_shard = session.in_shard(shard).expect("a numbered call has a window");
-            let until = session.capped_by_children(in_shard, in_shard.holds_until(lease), lease);
-            standing = Some(SessionLease { session: session.id, shard, until });
-
-            let in_shard = session.in_shard_mut(shard).expect("it was just found");
-            if freed_early == FreedEarly::No {
-                is_slot_awaited = in_shard.free(slot.sequence);
-            }
-        }
-        if is_slot_awaited {
-            self.fill_window(now, key, shard);
-        }
+        // Only a call with a sequence number has a window slot, and reports its session's lease.
+        let standing = match slot {
+            Some(slot) => self.on_slot_answered(now, key, shard, slot, freed_early),
+            None => None,
+        };
 
         match caller {
             Caller::Waits => {
@@ -233,29 +221,60 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
+    /// Frees the window slot of an answered call, unless it was freed early, and returns the
+    /// session's lease in `shard`. Returns `None` if the slot's session has ended.
+    #[inline]
+    fn on_slot_answered(
+        &mut self,
+        now: Moment,
+        key: SessionKey,
+        shard: u32,
+        slot: WindowSlot,
+        freed_early: FreedEarly,
+    ) -> Option<SessionLease> {
+        let lease = self.lease;
+        let session = &mut self.sessions[key.0 as usize];
+        if slot.incarnation != session.incarnation {
+            return None;
+        }
+
+        let in_shard = session.in_shard(shard).expect("a numbered call has a window");
+        let until = session.capped_by_children(in_shard, in_shard.holds_until(lease), lease);
+        let standing = SessionLease { session: session.id, shard, until };
+
+        if freed_early == FreedEarly::No {
+            let in_shard = session.in_shard_mut(shard).expect("it was just found");
+            let is_slot_awaited = in_shard.free(slot.sequence);
+            if is_slot_awaited {
+                self.fill_window(now, key, shard);
+            }
+        }
+        Some(standing)
+    }
+
     /// Submits `ask` to release a lock or a message that no caller received, unless the session
     /// that held it has ended.
     pub fn give_back(&mut self, now: Moment, session: SessionKey, ask: A, standing: SessionLease) {
-        // A release is normally bound to the session that holds the grant, and is skipped if that
-        // session has ended. A gateway (`waits.are_used()`) always sends it, because its grants
-        // belong to its callers and outlive its own sessions.
-        let (session, bound) = match self.waits.are_used() {
-            true => (SessionKey(0), None),
-            false => (session, Some(standing.session)),
+        if self.phase != Phase::Running {
+            return;
+        }
+
+        let release = Submission {
+            ask,
+            session,
+            shard: Some(standing.shard),
+            limit: Duration::MAX,
+            bound: Some(standing.session),
+            caller: Caller::Nobody,
         };
 
-        let can_release =
-            self.phase == Phase::Running && bound.is_none_or(|id| id == self.session_id(session));
-        if can_release {
-            let order = Submission {
-                ask,
-                session,
-                shard: Some(standing.shard),
-                limit: Duration::MAX,
-                bound,
-                caller: Caller::Nobody,
-            };
-            self.submit(now, order);
+        let is_gateway = self.waits.are_used();
+        if is_gateway {
+            // A gateway's grants belong to its callers and outlive its own sessions. So it always
+            // sends the release, in its first session, and binds it to no session id.
+            self.submit(now, Submission { session: SessionKey(0), bound: None, ..release });
+        } else if standing.session == self.session_id(session) {
+            self.submit(now, release);
         }
     }
 

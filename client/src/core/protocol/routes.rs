@@ -12,6 +12,7 @@ use crate::limits::{FETCH_PAUSE_MAX, FETCH_PAUSE_MIN, TOPOLOGY_MAX};
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use wire::layout::Layout;
 use wire::message::{TopologyReply, Welcome};
 use wire::topology::{Node, engine_of_group};
 
@@ -342,46 +343,65 @@ impl<A: ShardRequest> Core<A> {
             }
         };
 
-        // Adopt the reply's layout. Once the core has a map, the reply must be from the same
-        // cluster, and new splits are applied. Before that, keep a later layout that a node has
-        // already announced.
         let layout = map.layout();
-        let is_related = self.is_related(layout);
-        match &self.map {
-            Some(old) if old.cluster != map.cluster || !is_related => {
-                return self.disconnect(now, link, ConnectionError::OtherCluster);
-            }
-            Some(_) => self.grow(now, layout),
-            None if is_related => self.layout = self.layout.max(layout),
-            None => self.layout = layout,
+        let is_other_cluster = self
+            .map
+            .as_ref()
+            .is_some_and(|old| old.cluster != map.cluster || !self.is_related(layout));
+        if is_other_cluster {
+            return self.disconnect(now, link, ConnectionError::OtherCluster);
         }
+        self.adopt_layout(now, layout);
 
-        // The reply may be older than the layout and the engine counts that the core knows.
+        // The reply may be older than the layout and the engine counts that the core knows, so
+        // bring it up to date.
         splits::extend(&mut map, self.layout);
         for &EngineCount { node, engines } in self.engine_counts.values() {
             set_engines(&mut map, node, engines);
         }
 
+        // End this fetch, and set the pause before the next one.
         self.fetch.asked = None;
         self.fetch.wanted = false;
         let is_same = self.map.as_ref().is_some_and(|old| *old == map);
         self.delay_fetch(now, if is_same { FetchResult::Unchanged } else { FetchResult::Changed });
 
-        // Install the map unless it is older than the current one. Leaders may have moved, so
-        // forget the cached routes.
-        if self.map.as_ref().is_none_or(|old| old.epoch <= map.epoch) {
-            self.routes.clear();
-            self.routes.resize(self.layout.count() as usize, None);
-            self.lone_node = self.find_lone_node(&map, link);
-            self.map = Some(map);
-            self.fetch_zone(now, link);
+        let is_outdated = self.map.as_ref().is_some_and(|old| map.epoch < old.epoch);
+        if !is_outdated {
+            self.install_map(now, link, map);
         }
 
+        // The first topology completes the startup.
         if self.unready.is_some() {
             self.unready = None;
             self.event(Event::Ready);
         }
         self.unpark(now);
+    }
+
+    /// Updates the core's layout from the one in a topology reply.
+    fn adopt_layout(&mut self, now: Moment, layout: Layout) {
+        if self.map.is_some() {
+            // Apply any splits that the core has not seen yet.
+            self.grow(now, layout);
+        } else if self.is_related(layout) {
+            // This is the first topology, and a node may already have announced a later layout.
+            self.layout = self.layout.max(layout);
+        } else {
+            // No series of splits connects the two layouts, so the first topology's prevails.
+            self.layout = layout;
+        }
+    }
+
+    /// Makes `map`, which arrived on `link`, the current topology.
+    fn install_map(&mut self, now: Moment, link: LinkId, map: ClusterMap) {
+        // Leaders may have moved, so forget the cached routes.
+        self.routes.clear();
+        self.routes.resize(self.layout.count() as usize, None);
+
+        self.lone_node = self.find_lone_node(&map, link);
+        self.map = Some(map);
+        self.fetch_zone(now, link);
     }
 
     /// Emits `Event::Unreached` if no topology has arrived by the startup deadline.

@@ -61,6 +61,18 @@ impl Place {
         self.is_exclusive.store(true, Ordering::SeqCst);
     }
 
+    /// Records that the lock was just granted to `session`. This place stops blocking later
+    /// acquires when that session ends, or when `lease` has certainly expired.
+    fn on_granted(&self, session: Arc<SessionState>, lease: Option<Duration>) {
+        // Add 10 % and 1 s: the cluster's clock may be 5 % slower, and the cluster may end a lease
+        // up to a second late.
+        let expired_by = match lease {
+            Some(lease) => Moment::now() + lease * 11 / 10 + Duration::from_secs(1),
+            None => Moment::MAX,
+        };
+        self.granted.get_or_init(|| (session, expired_by));
+    }
+
     fn blocks(&self, mode: Mode) -> bool {
         let is_over = |(session, until): &(Arc<SessionState>, Moment)| {
             session.ended.get().is_some() || Moment::now() > *until
@@ -113,39 +125,46 @@ impl Plain {
     /// Acquires the lock with `LockAcquire`, once no earlier guard or acquire of this client
     /// conflicts with it.
     async fn acquire_for_session(self, handle: Arc<Handle>) -> Result<LockGuard, Error> {
-        let Plain { name, mode, wait, lease } = self;
-        let until = Moment::now() + wait;
+        let until = Moment::now() + self.wait;
+        let place = self.wait_in_local_queue(&handle, until).await?;
 
-        // Wait in the client's own queue first.
-        let (place, ahead) = handle.with_extension(|it: &mut WaitQueues| it.join(&name, mode));
-        while ahead.iter().filter_map(Weak::upgrade).any(|it| it.blocks(mode)) {
+        // Wait at least 1 ms, so that an exhausted wait still fails with `lock-timeout`.
+        let Plain { name, mode, wait, lease } = self;
+        let wait_ms_min = if wait.is_zero() { 0 } else { 1 };
+        let wait_ms = millis(until.since(Moment::now())).max(wait_ms_min);
+        let lease_ms = lease.map_or(0, millis);
+        let op = Op::new(LockAcquire { call: Call::NONE, wait_ms, lease_ms, mode, name: &name });
+        let granted = handle.call(op, wait, None, move |handle, outcome| {
+            let is_standalone = true;
+            Ok(LockGuard::new(handle, outcome?, name, lease, mode, is_standalone))
+        });
+        let mut guard = granted.await?;
+
+        place.on_granted(Arc::clone(&guard.held.session_lease.session_state), lease);
+        guard.place = Some(place);
+        Ok(guard)
+    }
+
+    /// Joins the client's own wait queue for the lock, and waits until no earlier place in it
+    /// conflicts. Fails as the cluster would if one still does at `until`.
+    async fn wait_in_local_queue(
+        &self,
+        handle: &Handle,
+        until: Moment,
+    ) -> Result<Arc<Place>, Error> {
+        let (place, ahead) =
+            handle.with_extension(|queues: &mut WaitQueues| queues.join(&self.name, self.mode));
+
+        while ahead.iter().filter_map(Weak::upgrade).any(|it| it.blocks(self.mode)) {
             if Moment::now() >= until {
-                let code = if wait.is_zero() { Code::LockHeld } else { Code::LockTimeout };
-                let subject = format!("acquire lock \"{}\"", name.readable());
+                let code = if self.wait.is_zero() { Code::LockHeld } else { Code::LockTimeout };
+                let subject = format!("acquire lock \"{}\"", self.name.readable());
                 let node = String::from("this client");
                 let text = String::from(code.advice());
                 return Err(Error::Refused { code, subject, node, text, detail: None });
             }
             handle.sleep(Moment::now() + POLL_EVERY).await?;
         }
-
-        // Wait at least 1 ms, so that an exhausted wait still fails with `lock-timeout`.
-        let wait_ms_min = if wait.is_zero() { 0 } else { 1 };
-        let wait_ms = millis(until.since(Moment::now())).max(wait_ms_min);
-        let lease_ms = lease.map_or(0, millis);
-        let op = Op::new(LockAcquire { call: Call::NONE, wait_ms, lease_ms, mode, name: &name });
-        let granted = handle.call(op, wait, None, move |handle, outcome| {
-            Ok(LockGuard::new(handle, outcome?, name, lease, mode, true))
-        });
-        let mut guard = granted.await?;
-
-        // Add 10 % and 1 s, so that the lease has certainly ended before the next local acquire
-        // proceeds. The cluster's clock may be 5 % slower, and the cluster may end a lease up to a
-        // second late.
-        let over = |lease: Duration| Moment::now() + lease * 11 / 10 + Duration::from_secs(1);
-        let session = Arc::clone(&guard.held.session_lease.session_state);
-        place.granted.get_or_init(|| (session, lease.map_or(Moment::MAX, over)));
-        guard.place = Some(place);
-        Ok(guard)
+        Ok(place)
     }
 }

@@ -586,8 +586,7 @@ impl LockGuard {
 
     /// Upgrades or downgrades the lock to `mode`.
     fn convert(mut self, mode: Mode, wait: Duration) -> Pending<LockGuard> {
-        let wait_ms = millis(wait);
-        if wait_ms > WAIT_MS_MAX {
+        if millis(wait) > WAIT_MS_MAX {
             let subject = format!("convert lock \"{}\"", self.held.name.readable());
             let what = out_of_range("the wait", 0, WAIT_MS_MAX, wait);
             return Pending::failed(Error::Invalid { subject, what });
@@ -598,41 +597,57 @@ impl LockGuard {
             place.make_exclusive();
         }
 
+        if self.is_standalone {
+            return self.send_conversion(mode, wait);
+        }
+
+        // In a transaction, `drop` must send the release after this call, and so needs its id. The
+        // guard moves into the call before the id is known, so it gets the id through a shared
+        // cell.
+        let call_id = Arc::new(OnceLock::new());
+        self.converting = Some(Arc::clone(&call_id));
+        let pending = self.send_conversion(mode, wait);
+        if let Some(call) = pending.call() {
+            call_id.get_or_init(|| call);
+        }
+        pending
+    }
+
+    /// Sends the request to convert the lock to `mode`, and moves the guard into that call. If the
+    /// call fails, the guard is dropped, which releases the lock.
+    fn send_conversion(self, mode: Mode, wait: Duration) -> Pending<LockGuard> {
         let fence = self.held.fence;
         let name = &self.held.name[..];
-        let op = Op::new(LockConvert { call: Call::NONE, fence, wait_ms, mode, name });
+        let op =
+            Op::new(LockConvert { call: Call::NONE, fence, wait_ms: millis(wait), mode, name });
         let handle = Arc::clone(&self.handle);
         let bound = Some(self.session());
 
-        // In a transaction, `drop` must send the release after this call, and so needs its id. The
-        // guard moves into the call before the id is known, so a shared cell receives it below.
-        let converting = if self.is_standalone { None } else { Some(Arc::new(OnceLock::new())) };
-        self.converting = converting.clone();
+        handle.call(op, wait, bound, move |_, outcome| {
+            outcome.map(|answer| self.into_converted(mode, answer))
+        })
+    }
 
-        // If the call fails, the guard is dropped, which releases the lock.
-        let pending = handle.call(op, wait, bound, move |_, outcome| {
-            let answer = outcome?;
-            self.converting = None;
-            let OwnedReply::Token(fence) = answer.reply else {
-                unreachable!("a conversion is answered with a token")
-            };
-            self.mode = mode;
+    /// Updates the guard from the answer to its successful conversion to `mode`.
+    fn into_converted(mut self, mode: Mode, answer: Answer) -> LockGuard {
+        // The call has ended, so a release no longer has to wait for it.
+        self.converting = None;
+        self.mode = mode;
 
-            // `grant.undo` is set if the fencing token has changed, and has the request that
-            // releases the new grant. In that case, replace `held` and `release_op`. Otherwise they
-            // stay valid, as do the guard's watchers.
-            if let Some((release_op, _)) = answer.grant.and_then(|grant| grant.undo) {
-                self.replace_grant(fence, release_op);
-            }
-            Ok(self)
-        });
+        let OwnedReply::Token(fence) = answer.reply else {
+            unreachable!("a conversion is answered with a token")
+        };
 
-        if let Some(converting) = converting
-            && let Some(call) = pending.call()
-        {
-            converting.get_or_init(|| call);
+        // With the same fencing token, the guard's grant, release request and watchers stay valid.
+        if fence == self.held.fence {
+            return self;
         }
-        pending
+
+        // A new token is a new grant, and `undo` is the request that releases it.
+        if let Some((release_op, _)) = answer.grant.and_then(|grant| grant.undo) {
+            self.replace_grant(fence, release_op);
+        }
+        self
     }
 
     /// Makes the guard hold the grant that a conversion created, which `release_op` releases.
@@ -723,28 +738,17 @@ impl LockGuard {
 
         let fence = self.held.fence;
         let op = Op::new(LockReleaseWith { call: Call::NONE, fence, name: &self.held.name, value });
-        let handle = Arc::clone(&self.handle);
-        let bound = Some(self.session());
+        if self.mode != Mode::Exclusive {
+            return self.refuse_value_and_release(&op);
+        }
 
         // Disable the plain release on drop, which could overtake this call and lose the value. The
         // lock is still released, because the client retries this call even if nobody waits for its
         // result.
         let release_op = self.release_op.take();
 
-        if self.mode != Mode::Exclusive {
-            // Refuse the value in the client, and send only a plain release. A node would wrongly
-            // accept the value if another guard of the transaction holds the lock exclusively.
-            let code = if self.mode == Mode::Shared { Code::HeldShared } else { Code::HeldCounted };
-            let subject = op.to_string();
-            let node = String::from("this client");
-            let text = String::from(code.advice());
-            let refused = Error::Refused { code, subject, node, text, detail: None };
-
-            let release_op = release_op.expect("a guard is released once");
-            return handle
-                .call(release_op, Duration::ZERO, bound, |_, outcome| outcome.and(Err(refused)));
-        }
-
+        let handle = Arc::clone(&self.handle);
+        let bound = Some(self.session());
         handle.call(op, Duration::ZERO, bound, move |_, outcome| match outcome {
             Ok(_) => {
                 self.detach();
@@ -759,6 +763,22 @@ impl LockGuard {
                 Err(error)
             }
         })
+    }
+
+    /// Sends a plain release in place of `op`, the `LockReleaseWith` of a guard that is not
+    /// exclusive, and then reports `op` as refused. The client refuses it itself, because a node
+    /// would wrongly accept the value if another guard of the transaction holds the lock
+    /// exclusively.
+    fn refuse_value_and_release(mut self, op: &Op) -> Pending<()> {
+        let code = if self.mode == Mode::Shared { Code::HeldShared } else { Code::HeldCounted };
+        let subject = op.to_string();
+        let node = String::from("this client");
+        let text = String::from(code.advice());
+        let refused = Error::Refused { code, subject, node, text, detail: None };
+
+        let release_op = self.release_op.take().expect("a guard is released once");
+        let bound = Some(self.session());
+        self.handle.call(release_op, Duration::ZERO, bound, |_, outcome| outcome.and(Err(refused)))
     }
 
     /// Re-enables the release of the lock on drop. Called after `release_with` was definitely

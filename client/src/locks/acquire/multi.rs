@@ -73,39 +73,67 @@ pub(crate) fn any(mut locks: Vec<Lock>, wait: Duration, first: u64) -> Operation
         let first = usize::try_from(first % locks.len() as u64).expect("there are few");
         locks.rotate_left(first);
 
-        // `tries` is lazy: it sends each request only when the loop reaches that lock.
         let mut timeout = locks[0].handle().sleep(Moment::now() + TRIES_TIMEOUT);
-        let mut tries = locks.iter().map(|lock| lock.clone().try_once().acquire());
-        let mut refused = None;
-        let mut in_flight = Vec::new();
-        for mut tried in tries.by_ref() {
-            match during(&mut tried, &mut timeout).await {
-                ControlFlow::Break(done @ (Ok(_) | Err(Error::Invalid { .. }))) => return done,
-                // Remember the error and try the next lock, which may be free.
-                ControlFlow::Break(Err(error)) => refused = Some(error),
-                // The timeout has passed. Leave this try in flight, and stop trying one by one.
-                ControlFlow::Continue(_) => {
-                    in_flight.push(tried);
-                    break;
+        let tries = try_one_by_one(&locks, &mut timeout).await;
+
+        match tries {
+            Tries::Decided(result) => result,
+            Tries::AllFailed(error) if wait.is_zero() => Err(error),
+            Tries::AllFailed(_) => first_of(wait_for_each(locks, until).collect()).await,
+            // Keep the unanswered try, and request the locks concurrently: without a wait only the
+            // untried ones, and otherwise all.
+            Tries::TimedOut { unanswered, tried_count } => {
+                let mut in_flight = vec![unanswered];
+                if wait.is_zero() {
+                    in_flight.extend(locks[tried_count..].iter().map(send_try));
+                } else {
+                    in_flight.extend(wait_for_each(locks, until));
                 }
+                first_of(in_flight).await
             }
         }
-
-        // Request the locks concurrently: without a wait only the untried ones, and otherwise all.
-        if wait.is_zero() {
-            in_flight.extend(tries);
-        } else {
-            // Wait at least 1 ms, so that the error is a timeout even if the earlier attempts used
-            // all the time.
-            let wait = until.since(Moment::now()).max(Duration::from_millis(1));
-            in_flight.extend(locks.into_iter().map(|lock| lock.wait(wait).acquire()));
-        }
-
-        match in_flight.is_empty() {
-            true => Err(refused.expect("there is a lock")),
-            false => first_of(in_flight).await,
-        }
     })
+}
+
+/// The result of trying locks one by one.
+enum Tries {
+    /// A lock was granted, or a request was invalid. No other lock is needed in either case.
+    Decided(Result<LockGuard, Error>),
+    /// Every try has failed. This is the last error.
+    AllFailed(Error),
+    /// The timeout passed during the try `unanswered`, which is included in `tried_count`.
+    TimedOut { unanswered: Pending<LockGuard>, tried_count: usize },
+}
+
+/// Tries each lock in turn without waiting for it, until one is granted or `timeout` completes.
+async fn try_one_by_one(locks: &[Lock], timeout: &mut (impl Future + Unpin)) -> Tries {
+    let mut last_error = None;
+    for (at, lock) in locks.iter().enumerate() {
+        let mut pending = send_try(lock);
+        match during(&mut pending, &mut *timeout).await {
+            ControlFlow::Break(result @ (Ok(_) | Err(Error::Invalid { .. }))) => {
+                return Tries::Decided(result);
+            }
+            // The next lock may be free.
+            ControlFlow::Break(Err(error)) => last_error = Some(error),
+            ControlFlow::Continue(_) => {
+                return Tries::TimedOut { unanswered: pending, tried_count: at + 1 };
+            }
+        }
+    }
+    Tries::AllFailed(last_error.expect("there is a lock"))
+}
+
+/// Sends an acquire that fails if the lock is not free.
+fn send_try(lock: &Lock) -> Pending<LockGuard> {
+    lock.clone().try_once().acquire()
+}
+
+/// Returns an iterator that sends, for each lock, an acquire that waits until `until`.
+fn wait_for_each(locks: Vec<Lock>, until: Moment) -> impl Iterator<Item = Pending<LockGuard>> {
+    // Wait at least 1 ms, so that the error is a timeout even if the tries used all the time.
+    let wait = until.since(Moment::now()).max(Duration::from_millis(1));
+    locks.into_iter().map(move |lock| lock.wait(wait).acquire())
 }
 
 /// Returns the first grant, or the last error if all acquires fail.

@@ -46,50 +46,67 @@ type Acquired = Result<LockGuard, Error>;
 #[derive(Default)]
 struct NextSearch(Option<Moment>);
 
-/// Implements [`Lock::acquire_within`].
+/// Implements [`Lock::acquire_within`]: repeats the acquire until it has a final result or `wait`
+/// is over.
 pub(super) async fn acquire_within(lock: Lock, wait: Duration) -> Acquired {
     let until = Moment::now() + wait;
 
-    // Only a lock outside a transaction, in the client's own session, can go on in a new session. A
-    // full wait queue is retried unless the caller has limited the waiters ahead.
-    let survives_outages = lock.owner.is_none() && !lock.handle.is_proxied();
-    let may_queue_later = lock.ahead_max == u32::MAX;
-    let is_full = |error: &Error| error.code() == Some(Code::WaitersFull) && may_queue_later;
-
-    let mut left = wait;
+    let mut wait_left = wait;
     loop {
-        let result = lock.clone().wait(left.min(WAIT_MAX)).acquire().await;
-        let retries = match &result {
-            // A grant is useless if its session was lost before it arrived.
-            Ok(guard) => survives_outages && guard.held.session_lease.lost(Moment::now()).is_some(),
-            // The request may have covered only a part of the wait.
-            Err(error) if error.code() == Some(Code::LockTimeout) => left > WAIT_MAX,
-            Err(error) => is_full(error) || (survives_outages && error.is_transient()),
-        };
-        if !retries || wait.is_zero() {
+        let result = lock.clone().wait(wait_left.min(WAIT_MAX)).acquire().await;
+        if !is_worth_retrying(&lock, &result, wait_left) || wait.is_zero() {
             return result;
         }
 
         // Retry after a pause, unless the wait would be over by then.
         let again_at = Moment::now() + BACKOFF_MAX;
-        left = until.since(again_at);
-        if left.is_zero() {
-            return match result {
-                Err(error) if is_full(&error) => Err(as_timeout(error)),
-                // The outage may be over, and then one more request tells whether the lock is still
-                // taken.
-                Err(error @ (Error::OutcomeUnknown { .. } | Error::SessionLost { .. })) => {
-                    let timer = lock.handle.sleep(Moment::now() + LAST_ANSWER_MAX);
-                    let last = during(&mut lock.wait(WAIT_MIN).acquire(), timer).await;
-                    last.break_value().unwrap_or(Err(error))
-                }
-                result => result,
-            };
+        wait_left = until.since(again_at);
+        if wait_left.is_zero() {
+            return end_wait(lock, result).await;
         }
 
         // Drop any useless guard before the pause.
         drop(result);
         lock.handle.sleep(again_at).await?;
+    }
+}
+
+/// Returns whether another request may do better than `result`, whose request was sent when
+/// `wait_left` of the whole wait remained.
+fn is_worth_retrying(lock: &Lock, result: &Acquired, wait_left: Duration) -> bool {
+    // Only a lock outside a transaction, in the client's own session, can go on in a new session.
+    let survives_outages = lock.owner.is_none() && !lock.handle.is_proxied();
+
+    match result {
+        // A grant is useless if its session was lost before it arrived.
+        Ok(guard) => survives_outages && guard.held.session_lease.lost(Moment::now()).is_some(),
+        // One request waits for at most `WAIT_MAX`, so it may have covered only a part of the wait.
+        Err(error) if error.code() == Some(Code::LockTimeout) => wait_left > WAIT_MAX,
+        Err(error) if may_join_queue_later(lock, error) => true,
+        Err(error) => survives_outages && error.is_transient(),
+    }
+}
+
+/// Returns whether `error` reports a full wait queue, and the caller has set no limit of its own on
+/// the waiters ahead.
+fn may_join_queue_later(lock: &Lock, error: &Error) -> bool {
+    error.code() == Some(Code::WaitersFull) && lock.ahead_max == u32::MAX
+}
+
+/// Returns the final result of a wait that has no time left to retry after `last_result`.
+async fn end_wait(lock: Lock, last_result: Acquired) -> Acquired {
+    match last_result {
+        Err(error) if may_join_queue_later(&lock, &error) => Err(as_timeout(error)),
+        // The outage may be over, and then one more request shows whether the lock is still taken.
+        Err(error @ (Error::OutcomeUnknown { .. } | Error::SessionLost { .. })) => {
+            let timer = lock.handle.sleep(Moment::now() + LAST_ANSWER_MAX);
+            let mut last_try = lock.wait(WAIT_MIN).acquire();
+            match during(&mut last_try, timer).await {
+                ControlFlow::Break(acquired) => acquired,
+                ControlFlow::Continue(_) => Err(error),
+            }
+        }
+        result => result,
     }
 }
 

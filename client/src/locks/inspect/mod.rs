@@ -260,7 +260,7 @@ impl List {
     }
 
     /// Fetches the next page.
-    pub fn page(mut self) -> Pending<Page> {
+    pub fn page(self) -> Pending<Page> {
         let (shard, cursor) = self.pages.next();
         let list = LockList {
             cursor,
@@ -272,33 +272,38 @@ impl List {
         let op = Op::new(list);
         let handle = Arc::clone(&self.pages.handle);
         let needs_layout_check = self.pages.needs_layout_check();
+        let finish = move |_, outcome: Outcome| Ok(self.into_page(shard, outcome?.reply));
 
-        let finish = move |_, outcome: Outcome| {
-            let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
-                unreachable!("a list is answered with locks")
-            };
-            let rows = read_rows(&rows).expect(VALIDATED);
-
-            // A listing of waits has a row for each waiter of a lock, so the name alone is not
-            // unique.
-            let lists_waits = self.listed == message::Listed::Waits;
-            let mut locks = Vec::new();
-            for lock in rows.iter().map(Listed::of) {
-                let wait = if lists_waits { lock.party.number } else { 0 };
-                let is_new = self.pages.is_new((&lock.name, wait));
-                if is_new {
-                    locks.push(lock);
-                }
-            }
-
-            let continues = self.pages.advance(shard, cursor);
-            Ok(Page { locks, rest: continues.then_some(self) })
-        };
-
+        // A listing that was resumed from a cursor must detect the splits that this client has
+        // missed.
         match needs_layout_check {
             true => paging::ask_resumed(handle, op, shard, finish),
             false => handle.call_shard(op, shard, Duration::ZERO, finish),
         }
+    }
+
+    /// Builds a page from the reply of `shard`, without the rows that this listing has already
+    /// returned.
+    fn into_page(mut self, shard: u32, reply: OwnedReply) -> Page {
+        let OwnedReply::Rows { cursor, rows } = reply else {
+            unreachable!("a list is answered with locks")
+        };
+        let rows = read_rows(&rows).expect(VALIDATED);
+
+        let lists_waits = self.listed == message::Listed::Waits;
+        let mut locks = Vec::new();
+        for lock in rows.iter().map(Listed::of) {
+            // The lock's name identifies a row, except in a listing of waits. That has a row for
+            // each waiter, and so also needs the waiter's number.
+            let waiter_number = if lists_waits { lock.party.number } else { 0 };
+            let is_new = self.pages.is_new((&lock.name, waiter_number));
+            if is_new {
+                locks.push(lock);
+            }
+        }
+
+        let has_more_pages = self.pages.advance(shard, cursor);
+        Page { locks, rest: has_more_pages.then_some(self) }
     }
 
     /// Fetches the first `count` items, or all of them if there are fewer.
