@@ -60,30 +60,17 @@ impl Connector {
     /// # Errors
     /// When the CAs, the certificate or the key are unusable.
     pub fn new(trust: Trust, identity: Option<(Vec<u8>, Vec<u8>)>) -> Result<Connector, Error> {
-        let identity = identity.map(|(chain, key)| pem::pair(&chain, &key)).transpose();
-        let identity =
-            identity.map_err(|error| error.about("the client certificate is unusable"))?;
+        let parse_identity = |(chain, key): (Vec<u8>, Vec<u8>)| {
+            pem::pair(&chain, &key)
+                .map_err(|error| error.about("the client certificate is unusable"))
+        };
+        let identity = identity.map(parse_identity).transpose()?;
 
         let checks_host = matches!(trust, Trust::CaPem(_));
         let config = match trust {
-            Trust::Fingerprints(pinned) if pinned.is_empty() => {
-                return Err(Error::config("no CA is trusted. Give a CA's fingerprint or file"));
-            }
-            Trust::Fingerprints(pinned) => {
-                let protocols = pinned.iter().map(pinned_protocol).collect();
-                let verifier = ByCa { known: RootCertStore::empty(), pinned };
-                client_config(Arc::new(verifier), identity, protocols)
-            }
-            Trust::CaPem(file) => {
-                let roots = pem::certificates(&file).and_then(|cas| pem::roots(&cas));
-                let roots = roots.map_err(|error| error.about("the CA file is unusable"))?;
-                let verifier =
-                    WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
-                let verifier = verifier.build().expect("there is at least one CA");
-                client_config(verifier, identity, Vec::new())
-            }
+            Trust::Fingerprints(pinned) => config_for_fingerprints(pinned, identity)?,
+            Trust::CaPem(file) => config_for_ca_file(&file, identity)?,
         };
-
         Ok(Connector { config: Arc::new(move || Arc::clone(&config)), checks_host, identify: None })
     }
 
@@ -114,6 +101,36 @@ impl fmt::Debug for Connector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Connector").field("checks_host", &self.checks_host).finish_non_exhaustive()
     }
+}
+
+/// Builds a configuration that trusts the CAs with the `pinned` fingerprints, for any host name.
+fn config_for_fingerprints(
+    pinned: Vec<Fingerprint>,
+    identity: Option<CertifiedKey>,
+) -> Result<Arc<ClientConfig>, Error> {
+    if pinned.is_empty() {
+        return Err(Error::config("no CA is trusted. Give a CA's fingerprint or file"));
+    }
+
+    // Announce the pinned CAs, so that a node presents the certificate that one of them issued.
+    let alpn_protocols = pinned.iter().map(pinned_protocol).collect();
+    // No CA certificate is known in advance. The node sends its CA's certificate in its chain.
+    let verifier = ByCa { known: RootCertStore::empty(), pinned };
+    Ok(client_config(Arc::new(verifier), identity, alpn_protocols))
+}
+
+/// Builds a configuration that trusts the CAs of a PEM file, and checks the host name.
+fn config_for_ca_file(
+    file: &[u8],
+    identity: Option<CertifiedKey>,
+) -> Result<Arc<ClientConfig>, Error> {
+    let roots = pem::certificates(file).and_then(|cas| pem::roots(&cas));
+    let roots = roots.map_err(|error| error.about("the CA file is unusable"))?;
+
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
+    let verifier = verifier.build().expect("there is at least one CA");
+    let no_alpn_protocols = Vec::new();
+    Ok(client_config(verifier, identity, no_alpn_protocols))
 }
 
 /// The ALPN protocol name with which a client announces that it pins the CA `ca`. If that CA issued

@@ -147,48 +147,61 @@ impl Session {
             return Err(self.plain_text());
         }
 
-        let bytes_read = match &mut self.state {
-            State::Accepting { acceptor, .. } => acceptor.read_tls(ciphertext),
-            State::Running(connection) => connection.read_tls(ciphertext),
-            State::Failed { error, .. } => return Err(error.clone()),
-        };
-        let bytes_read = bytes_read.map_err(|_| oversized())?;
+        let bytes_read = self.buffer_ciphertext(ciphertext)?;
+        self.accept_client_hello(alert)?;
 
-        self.accept(alert)?;
-        if let State::Running(connection) = &mut self.state {
-            let state = connection.process_new_packets().map_err(Error::from_rustls)?;
-            self.received_close = state.peer_has_closed();
+        let was_handshaking = self.is_handshaking();
+        self.process_records(plaintext)?;
 
-            // Identify the other side once, when the handshake has just finished.
-            if !self.is_established && !connection.is_handshaking() {
-                if let Some((identify, chain)) = self.identify.zip(connection.peer_certificates()) {
-                    (self.remote, self.issuer) = identify(chain)?;
-                }
-                self.is_established = true;
-                self.handshake_bytes += bytes_read;
-            }
-
-            // Collect all the plain text that is available.
-            let mut reader = connection.reader();
-            while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
-                let length = chunk.len();
-                plaintext.extend_from_slice(chunk);
-                reader.consume(length);
-            }
-        }
-
-        // Limit the input of a handshake that is still unfinished.
-        if !self.is_established {
+        // Limit the input of the handshake. The bytes that finish it are counted but never refused.
+        if was_handshaking {
             self.handshake_bytes += bytes_read;
-            if self.handshake_bytes > HANDSHAKE_BYTES_MAX {
+            if self.is_handshaking() && self.handshake_bytes > HANDSHAKE_BYTES_MAX {
                 return Err(oversized());
             }
         }
         Ok(())
     }
 
+    /// Moves a prefix of `ciphertext` into the input buffer of rustls, and returns its length.
+    #[inline]
+    fn buffer_ciphertext(&mut self, ciphertext: &mut &[u8]) -> Result<usize, Error> {
+        let bytes_read = match &mut self.state {
+            State::Accepting { acceptor, .. } => acceptor.read_tls(ciphertext),
+            State::Running(connection) => connection.read_tls(ciphertext),
+            State::Failed { error, .. } => return Err(error.clone()),
+        };
+        bytes_read.map_err(|_| oversized())
+    }
+
+    /// Processes the buffered TLS records, which may finish the handshake, and appends their data
+    /// to `plaintext`. Does nothing on a server that still waits for the ClientHello.
+    #[inline]
+    fn process_records(&mut self, plaintext: &mut Vec<u8>) -> Result<(), Error> {
+        let State::Running(connection) = &mut self.state else { return Ok(()) };
+        let state = connection.process_new_packets().map_err(Error::from_rustls)?;
+        self.received_close = state.peer_has_closed();
+
+        // Identify the other side once, when the handshake has just finished.
+        if !self.is_established && !connection.is_handshaking() {
+            if let Some((identify, chain)) = self.identify.zip(connection.peer_certificates()) {
+                (self.remote, self.issuer) = identify(chain)?;
+            }
+            self.is_established = true;
+        }
+
+        // Collect all the plain text that is available.
+        let mut reader = connection.reader();
+        while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
+            let length = chunk.len();
+            plaintext.extend_from_slice(chunk);
+            reader.consume(length);
+        }
+        Ok(())
+    }
+
     /// Chooses the server's configuration, once the ClientHello is complete.
-    fn accept(&mut self, alert: &mut Vec<u8>) -> Result<(), Error> {
+    fn accept_client_hello(&mut self, alert: &mut Vec<u8>) -> Result<(), Error> {
         let State::Accepting { acceptor, chooser, unsent } = &mut self.state else { return Ok(()) };
         let mut refuse = |(error, mut refusal): (_, rustls::server::AcceptedAlert)| {
             refusal.write_all(alert).expect("a Vec takes every byte");

@@ -330,14 +330,16 @@ pub struct Parser {
     /// The buffer for a header, checksum or trailer that is still incomplete.
     kept: [u8; HEAD_BYTES],
     kept_bytes: usize,
-    /// The number of bytes received, including buffered bytes. `sum` is the checksum of the bytes
-    /// already parsed.
+    /// The number of bytes received, including buffered bytes.
     at: u64,
-    sum: u32,
-    section: u32,
-    /// The Raft group whose section comes next. `groups` is the total number of groups.
-    group: u32,
-    groups: u32,
+    /// The checksum of the bytes already parsed.
+    file_sum: u32,
+    /// The checksum of the current snapshot's bytes so far.
+    snapshot_sum: u32,
+    /// The Raft group whose section comes next.
+    next_group: u32,
+    /// The total number of groups.
+    group_count: u32,
 }
 
 impl Default for Parser {
@@ -347,10 +349,10 @@ impl Default for Parser {
             kept: [0; HEAD_BYTES],
             kept_bytes: 0,
             at: 0,
-            sum: 0,
-            section: 0,
-            group: 0,
-            groups: 0,
+            file_sum: 0,
+            snapshot_sum: 0,
+            next_group: 0,
+            group_count: 0,
         }
     }
 }
@@ -366,44 +368,16 @@ impl Parser {
         each: &mut dyn FnMut(Part<'_>),
     ) -> Result<(), BackupError> {
         while !bytes.is_empty() {
-            // A snapshot's bytes are passed on as they arrive.
-            if let Next::Bytes { left } = self.next {
-                let count = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
-                let (chunk, rest) = bytes.split_at(count);
-                bytes = rest;
-
-                self.at += chunk.len() as u64;
-                self.sum = crate::crc::append(self.sum, chunk);
-                self.section = crate::crc::append(self.section, chunk);
-                each(Part::Bytes(chunk));
-                self.next = Parser::bytes_left(left - chunk.len() as u64);
-                continue;
-            }
-
-            // The other parts have a fixed size, and are collected in `kept` until they are
-            // complete.
-            let size = match self.next {
-                Next::Head => HEAD_BYTES,
-                Next::Section => SECTION_BYTES,
-                Next::Sum => SUM_BYTES,
-                Next::End => END_BYTES,
-                Next::Bytes { .. } | Next::Nothing => {
+            bytes = match self.next {
+                Next::Head => self.feed_fixed(HEAD_BYTES, bytes, each)?,
+                Next::Section => self.feed_fixed(SECTION_BYTES, bytes, each)?,
+                Next::Bytes { left } => self.feed_snapshot(left, bytes, each),
+                Next::Sum => self.feed_fixed(SUM_BYTES, bytes, each)?,
+                Next::End => self.feed_fixed(END_BYTES, bytes, each)?,
+                Next::Nothing => {
                     return Err(damaged(self.at, "there is data after the end marker"));
                 }
             };
-            let count = (size - self.kept_bytes).min(bytes.len());
-            let (chunk, rest) = bytes.split_at(count);
-            bytes = rest;
-
-            self.kept[self.kept_bytes..self.kept_bytes + count].copy_from_slice(chunk);
-            self.kept_bytes += count;
-            self.at += count as u64;
-
-            if self.kept_bytes == size {
-                self.kept_bytes = 0;
-                let whole = self.kept;
-                self.take(&whole[..size], each)?;
-            }
         }
         Ok(())
     }
@@ -420,51 +394,112 @@ impl Parser {
         }
     }
 
-    fn bytes_left(left: u64) -> Next {
+    /// Passes on up to `left` bytes of a snapshot without buffering them. Returns the rest of
+    /// `bytes`.
+    fn feed_snapshot<'b>(
+        &mut self,
+        left: u64,
+        bytes: &'b [u8],
+        each: &mut dyn FnMut(Part<'_>),
+    ) -> &'b [u8] {
+        let count = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
+        let (chunk, rest) = bytes.split_at(count);
+
+        self.at += chunk.len() as u64;
+        self.file_sum = crate::crc::append(self.file_sum, chunk);
+        self.snapshot_sum = crate::crc::append(self.snapshot_sum, chunk);
+        each(Part::Bytes(chunk));
+
+        self.next = Parser::snapshot_or_sum(left - chunk.len() as u64);
+        rest
+    }
+
+    /// Buffers a header, checksum or trailer of `size` bytes, and parses it once it is complete.
+    /// Returns the rest of `bytes`.
+    fn feed_fixed<'b>(
+        &mut self,
+        size: usize,
+        bytes: &'b [u8],
+        each: &mut dyn FnMut(Part<'_>),
+    ) -> Result<&'b [u8], BackupError> {
+        let count = (size - self.kept_bytes).min(bytes.len());
+        let (chunk, rest) = bytes.split_at(count);
+
+        self.kept[self.kept_bytes..self.kept_bytes + count].copy_from_slice(chunk);
+        self.kept_bytes += count;
+        self.at += count as u64;
+
+        if self.kept_bytes == size {
+            self.kept_bytes = 0;
+            // Copy the buffer, because `parse_fixed` borrows the whole parser.
+            let element = self.kept;
+            self.parse_fixed(&element[..size], each)?;
+        }
+        Ok(rest)
+    }
+
+    /// The element to expect when `left` bytes of a snapshot remain: those bytes, or else the
+    /// snapshot's checksum.
+    fn snapshot_or_sum(left: u64) -> Next {
         if left == 0 { Next::Sum } else { Next::Bytes { left } }
     }
 
-    /// Parses a completed header, checksum or trailer.
-    fn take(&mut self, whole: &[u8], each: &mut dyn FnMut(Part<'_>)) -> Result<(), BackupError> {
+    /// Parses the complete header, checksum or trailer that `self.next` expects, and moves on to
+    /// the element that follows it.
+    fn parse_fixed(
+        &mut self,
+        element: &[u8],
+        each: &mut dyn FnMut(Part<'_>),
+    ) -> Result<(), BackupError> {
         // The file's checksum covers everything but itself, which is the end of the trailer.
-        let covered = if self.next == Next::End { END_BYTES - SUM_BYTES } else { whole.len() };
-        self.sum = crate::crc::append(self.sum, &whole[..covered]);
+        let covered = if self.next == Next::End { END_BYTES - SUM_BYTES } else { element.len() };
+        self.file_sum = crate::crc::append(self.file_sum, &element[..covered]);
 
         match self.next {
             Next::Head => {
-                let head = Head::decode(whole)?;
+                let head = Head::decode(element)?;
                 // The meta shard has a group too.
-                self.groups = head.shards + 1;
+                self.group_count = head.shards + 1;
                 self.next = Next::Section;
                 each(Part::Head(head));
             }
             Next::Section => {
-                let section = Section::decode(whole, self.group, self.at)?;
-                self.group += 1;
-                self.section = 0;
-                self.next = Parser::bytes_left(section.length);
+                let section = Section::decode(element, self.next_group, self.at)?;
+                self.next_group += 1;
+                self.snapshot_sum = 0;
+                self.next = Parser::snapshot_or_sum(section.length);
                 each(Part::Section(section));
             }
             Next::Sum => {
-                if u32_at(whole, 0) != self.section {
-                    return Err(damaged(
-                        self.at,
-                        "the checksum of a group's snapshot does not match",
-                    ));
-                }
-                self.next = if self.group == self.groups { Next::End } else { Next::Section };
+                self.check_snapshot_sum(element)?;
+                let was_last_section = self.next_group == self.group_count;
+                self.next = if was_last_section { Next::End } else { Next::Section };
                 each(Part::SectionEnd);
             }
             Next::End => {
-                let is_valid = whole[..8] == *MAGIC_END
-                    && u64_at(whole, 8) == self.at
-                    && u32_at(whole, 16) == self.sum;
-                if !is_valid {
-                    return Err(damaged(self.at, "its end does not match what stands before it"));
-                }
+                self.check_trailer(element)?;
                 self.next = Next::Nothing;
             }
             Next::Bytes { .. } | Next::Nothing => unreachable!("they have no head to be whole"),
+        }
+        Ok(())
+    }
+
+    /// Compares the checksum that follows a snapshot with that of the bytes received.
+    fn check_snapshot_sum(&self, stored: &[u8]) -> Result<(), BackupError> {
+        if u32_at(stored, 0) != self.snapshot_sum {
+            return Err(damaged(self.at, "the checksum of a group's snapshot does not match"));
+        }
+        Ok(())
+    }
+
+    /// Checks the trailer's magic, and compares its length and checksum with the bytes received.
+    fn check_trailer(&self, trailer: &[u8]) -> Result<(), BackupError> {
+        let magic = &trailer[..8];
+        let length = u64_at(trailer, 8);
+        let sum = u32_at(trailer, 16);
+        if *magic != *MAGIC_END || length != self.at || sum != self.file_sum {
+            return Err(damaged(self.at, "its end does not match what stands before it"));
         }
         Ok(())
     }

@@ -124,50 +124,58 @@ impl Guard {
             };
         }
 
+        match self.identify(tls, handshake, scheme, presented) {
+            Ok(identity) => Standing::Known(Arc::new(identity)),
+            Err((code, detail)) => Standing::Refused(Refusal { code, detail }),
+        }
+    }
+
+    /// Verifies a credential with the node's keys, and looks up its principal in the access policy.
+    /// The error is the code and the text with which to refuse the caller.
+    fn identify(
+        &self,
+        tls: &tls::Security,
+        handshake: &Handshake,
+        scheme: Scheme,
+        presented: &[u8],
+    ) -> Result<Identity, (Code, String)> {
         // Read the generation (the counter of policy and key changes) before the policy. If the
         // policy changes in between, `is_current` fails and the credential is just verified again.
         // In the opposite order, rights from the old policy could get the new generation, and pass
         // as current.
         let generation = self.generation();
         let now = unix_ms();
+        let policy = self.policy.load_full().ok_or((Code::NotReady, STARTING.to_owned()))?;
 
-        let identify = || {
-            let policy = self.policy.load_full().ok_or((Code::NotReady, STARTING.to_owned()))?;
-            let (credential, login_expires) = match scheme {
-                // Only a login has an expiry besides that of its credential.
-                Scheme::Bearer => (tls.verify(handshake, presented, now)?.credential, u64::MAX),
-                Scheme::Cookie => {
-                    let login = tls.verify_login(presented, now)?;
-                    (login.verified.credential, login.expires_unix_ms)
-                }
-            };
-
-            // A caller needs a credential of its own here. Delegation is only for a node's gateway.
-            if matches!(credential, Credential::Anonymous | Credential::Delegated(_)) {
-                return Err((Code::CredentialMissing, MISSING.to_owned()));
+        // A console login has an expiry besides that of its credential. `u64::MAX` means never.
+        let (credential, login_expires) = match scheme {
+            Scheme::Bearer => (tls.verify(handshake, presented, now)?.credential, u64::MAX),
+            Scheme::Cookie => {
+                let login = tls.verify_login(presented, now)?;
+                (login.verified.credential, login.expires_unix_ms)
             }
-
-            let (principal, expires_unix_ms) = policy
-                .authenticate(&credential, now)
-                .map_err(|code| (code, credential.explain(code)))?;
-            Ok(Identity {
-                principal,
-                name: policy.name_of(principal).unwrap_or_default().to_owned(),
-                token: credential.token(),
-                rights: policy.rights(principal),
-                generation,
-                connections_max: policy.quota(principal).connections,
-                expires_unix_ms: expires_unix_ms.min(login_expires),
-                handshake: handshake.clone(),
-                scheme,
-                presented: presented.into(),
-            })
         };
 
-        match identify() {
-            Ok(identity) => Standing::Known(Arc::new(identity)),
-            Err((code, detail)) => Standing::Refused(Refusal { code, detail }),
+        // A caller needs a credential of its own here. Delegation is only for a node's gateway.
+        if matches!(credential, Credential::Anonymous | Credential::Delegated(_)) {
+            return Err((Code::CredentialMissing, MISSING.to_owned()));
         }
+
+        let (principal, credential_expires) = policy
+            .authenticate(&credential, now)
+            .map_err(|code| (code, credential.explain(code)))?;
+        Ok(Identity {
+            principal,
+            name: policy.name_of(principal).unwrap_or_default().to_owned(),
+            token: credential.token(),
+            rights: policy.rights(principal),
+            generation,
+            connections_max: policy.quota(principal).connections,
+            expires_unix_ms: credential_expires.min(login_expires),
+            handshake: handshake.clone(),
+            scheme,
+            presented: presented.into(),
+        })
     }
 
     /// Signs a console login for a token or a JWT. Returns `None` if the credential fails

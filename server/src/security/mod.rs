@@ -147,18 +147,26 @@ impl Guard {
     /// stays in use.
     pub fn reload(&self) {
         let Some(tls) = &self.tls else { return };
-        // The result is `Ok(true)` if a file has changed.
-        let reloaded = tls.reload().map_err(|why| why.to_string());
+        let has_changed = tls.reload().map_err(|why| why.to_string());
 
         // Advance `generation`, which makes connections verify their credentials again. Do so after
         // an error too, because the files other than the failed one may have been reloaded.
-        if reloaded != Ok(false) {
+        let may_have_changed = matches!(has_changed, Ok(true) | Err(_));
+        if may_have_changed {
             self.generation.fetch_add(1, Release);
         }
 
-        let previous_error =
-            std::mem::replace(&mut *lock(&self.reload_error), reloaded.clone().err());
-        match reloaded {
+        self.report_reload(has_changed);
+        self.log_new_warnings(tls.warnings());
+    }
+
+    /// Stores or clears the reload error that `/status` shows. Logs a new error, a change of the
+    /// files, or the end of an error.
+    fn report_reload(&self, has_changed: Result<bool, String>) {
+        let error = has_changed.clone().err();
+        let previous_error = std::mem::replace(&mut *lock(&self.reload_error), error);
+
+        match has_changed {
             Err(why) if previous_error.as_ref() != Some(&why) => {
                 warn!(
                     "cannot reload a security file, so its last valid content stays in use: {why}"
@@ -166,11 +174,13 @@ impl Guard {
             }
             Ok(true) => info!("reloaded the certificates and keys"),
             Ok(false) if previous_error.is_some() => info!("the security files are valid again"),
-            _ => {}
+            // The outcome is the same error as last time, or no change.
+            Err(_) | Ok(false) => {}
         }
+    }
 
-        // Log only the warnings that are new.
-        let warnings = tls.warnings();
+    /// Logs each of the current `warnings` about the files that the previous call did not have.
+    fn log_new_warnings(&self, warnings: Vec<String>) {
         let logged = std::mem::replace(&mut *lock(&self.file_warnings), warnings.clone());
         for warning in warnings.iter().filter(|it| !logged.contains(it)) {
             warn!("{warning}");

@@ -87,28 +87,34 @@ impl<'a> Visitor<'a> {
             return Ok(Caller { address: self.address, ..Caller::ANONYMOUS });
         }
 
-        let standing = match bearer(headers) {
-            Some(token) => self.authenticate(Scheme::Bearer, token),
-            // The login cookie counts only on the console's pages.
-            None => match browser::login(headers) {
-                Some(login) if browser::is_console(method, path) => {
-                    let may_be_forged = !method.is_safe() && !browser::is_same_origin(headers);
-                    if may_be_forged {
-                        Standing::Refused(Refusal::new(Code::NotAllowed, FORGED))
-                    } else {
-                        self.authenticate(Scheme::Cookie, login)
-                    }
-                }
-                // A client certificate may still identify the caller.
-                _ => self.authenticate(Scheme::Bearer, b""),
-            },
-        };
-
+        let standing = self.authenticate_request(method, path, headers);
         self.note_if_anonymous(&standing, "HTTP");
         if let Standing::Known(identity) = &standing {
             self.admit(identity, slots(), || renews_or_releases(method, path))?;
         }
         Ok(Caller { address: self.address, standing })
+    }
+
+    /// Authenticates an HTTP request by the first credential that it has: a bearer token, the
+    /// console's login cookie, or the connection's client certificate.
+    fn authenticate_request(&self, method: &Method, path: &str, headers: &HeaderMap) -> Standing {
+        if let Some(token) = bearer(headers) {
+            return self.authenticate(Scheme::Bearer, token);
+        }
+
+        // The login cookie counts only for the console's requests.
+        if let Some(login) = browser::login(headers)
+            && browser::is_console(method, path)
+        {
+            let may_be_forged = !method.is_safe() && !browser::is_same_origin(headers);
+            if may_be_forged {
+                return Standing::Refused(Refusal::new(Code::NotAllowed, FORGED));
+            }
+            return self.authenticate(Scheme::Cookie, login);
+        }
+
+        // An empty token selects the client certificate, if there is one.
+        self.authenticate(Scheme::Bearer, b"")
     }
 
     /// Authenticates a Redis connection. `token` is the last token that the client sent, or empty
@@ -190,26 +196,26 @@ impl<'a> Visitor<'a> {
     }
 
     /// Counts the connection against the quota of `identity`, instead of any earlier principal's.
-    /// Fails with `Busy` at the quota, unless the request `renews` or releases something.
-    fn count_for(&self, identity: &Identity, renews: impl Fn() -> bool) -> Result<(), Refusal> {
-        // A connection that was admitted above the quota is checked again for each request.
+    /// Fails with `Busy` at the quota, unless the request `is_exempt` from it.
+    fn count_for(&self, identity: &Identity, is_exempt: impl Fn() -> bool) -> Result<(), Refusal> {
+        // A connection that is counted within the quota needs no further check. One that was
+        // admitted above the quota is checked again for each request.
         if self.counted.get() == Some(identity.principal) && !self.exceeds_quota.get() {
             return Ok(());
         }
-        self.uncount();
 
-        let mut all = lock(&self.guard.connections);
+        // Remove the earlier count first, so that only other connections are compared to the quota.
+        self.uncount();
+        let mut connections = lock(&self.guard.connections);
+        let open = connections.entry(identity.principal).or_default();
+
         let quota = identity.connections_max;
         let has_quota = quota != 0;
-        let open = all.entry(identity.principal).or_default();
-        self.exceeds_quota.set(has_quota && *open >= quota);
-        if self.exceeds_quota.get() && !renews() {
+        let exceeds_quota = has_quota && *open >= quota;
+        self.exceeds_quota.set(exceeds_quota);
+        if exceeds_quota && !is_exempt() {
             self.guard.counts.quota_refusals.fetch_add(1, Relaxed);
-            let name = &identity.name;
-            let why = format!(
-                "\"{name}\" is at its quota of {quota} HTTP connections to this node. Reuse a connection, or raise the quota with `tercet auth quota`"
-            );
-            return Err(Refusal::new(Code::Busy, why));
+            return Err(quota_refusal(&identity.name, quota));
         }
 
         *open += 1;
@@ -236,6 +242,14 @@ impl Drop for Visitor<'_> {
             lock(&self.guard.anonymous).close(clock::now(), label);
         }
     }
+}
+
+/// The refusal of a connection whose principal, `name`, already has `quota` connections.
+fn quota_refusal(name: &str, quota: u32) -> Refusal {
+    let why = format!(
+        "\"{name}\" is at its quota of {quota} HTTP connections to this node. Reuse a connection, or raise the quota with `tercet auth quota`"
+    );
+    Refusal::new(Code::Busy, why)
 }
 
 /// True if an HTTP request renews or releases a session, a lock or a delivery. These requests may

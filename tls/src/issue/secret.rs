@@ -56,19 +56,16 @@ impl NodeSecret {
                 "the last section is not {ADMIN_HASHES}, so the file is truncated or is not a node secret. Use the node-secret.pem that `tercet init` wrote"
             )));
         };
-        let (admin_hashes, []) = hashes.bytes.as_chunks::<32>() else {
+
+        let (admin_hashes, partial_hash) = hashes.bytes.as_chunks::<32>();
+        if !partial_hash.is_empty() {
             return Err(Error::config(format!("the section {ADMIN_HASHES} is damaged")));
-        };
+        }
 
         let mut cas = Vec::new();
         for (number, pair) in (1..).zip(pairs.chunks(2)) {
-            let ca = match (&pair[0], pair.get(1).and_then(pem::Section::key)) {
-                (first, Some(key)) if first.label == pem::CERTIFICATE => {
-                    Authority::new(first.bytes.clone().into(), key)
-                }
-                _ => Err(Error::config("expected a certificate followed by its private key")),
-            };
-            cas.push(ca.map_err(|error| error.about(format_args!("CA {number}")))?);
+            let ca = parse_ca(pair).map_err(|error| error.about(format_args!("CA {number}")))?;
+            cas.push(ca);
         }
         if cas.is_empty() {
             return Err(Error::config("the node secret contains no CA"));
@@ -159,4 +156,15 @@ impl fmt::Debug for NodeSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeSecret").field("cas", &self.fingerprints()).finish_non_exhaustive()
     }
+}
+
+/// Parses the two PEM sections of one CA: its certificate, and then its private key.
+fn parse_ca(sections: &[pem::Section]) -> Result<Authority, Error> {
+    if let [certificate, key] = sections
+        && let Some(key) = key.key()
+        && certificate.label == pem::CERTIFICATE
+    {
+        return Authority::new(certificate.bytes.clone().into(), key);
+    }
+    Err(Error::config("expected a certificate followed by its private key"))
 }

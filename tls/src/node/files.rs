@@ -81,48 +81,68 @@ impl Files {
     /// Reloads each file that has changed and is usable. Returns the error of the first unusable
     /// file.
     pub fn refresh(&mut self, settings: &Settings, unix_ms: u64) -> Result<(), Error> {
-        // Adopt the secret first, because the client CAs are checked against it below.
-        let old_client_cas = self.client_cas.as_ref().map_or(&[][..], |cas| &cas.value);
-        let secret = match read_secret(settings, Some(&self.secret), old_client_cas) {
-            Ok(Some(new)) => {
-                self.secret = new;
-                self.version += 1;
-                Ok(())
-            }
-            Ok(None) => Ok(()),
-            Err(error) => Err(error),
-        };
+        // Try every file, even if another one has failed. The secret comes first, because the
+        // client CAs are checked against it.
+        let secret = self.refresh_secret(settings);
+        let certificate = self.refresh_certificate(settings, unix_ms);
+        let client_cas = self.refresh_client_cas(settings);
+        let jwt = self.refresh_jwt_keys(settings);
 
-        // Each of these is `Ok(None)` if its file is not configured, or has not changed.
-        let certificate = settings.certificate.as_ref().map_or(Ok(None), |(chain, key)| {
-            let files = [("--tls-cert", chain.as_path()), ("--tls-key", key)];
-            Parsed::read(files, self.certificate.as_ref(), |contents| {
-                self.parse_certificate(&contents[0], &contents[1], unix_ms)
-            })
-        });
+        secret.and(certificate).and(client_cas).and(jwt)
+    }
 
-        let client_cas = settings.client_ca.as_ref().map_or(Ok(None), |path| {
+    /// The certificates of `--client-ca`. There are none if it is not set.
+    pub fn client_ca_certificates(&self) -> &[CertificateDer<'static>] {
+        self.client_cas.as_ref().map_or(&[], |cas| &cas.value)
+    }
+
+    /// Reloads `--node-secret` if it has changed.
+    fn refresh_secret(&mut self, settings: &Settings) -> Result<(), Error> {
+        let changed = read_secret(settings, Some(&self.secret), self.client_ca_certificates())?;
+        if let Some(secret) = changed {
+            self.secret = secret;
+            self.version += 1;
+        }
+        Ok(())
+    }
+
+    /// Reloads `--tls-cert` and `--tls-key` if they are set, and either has changed.
+    fn refresh_certificate(&mut self, settings: &Settings, unix_ms: u64) -> Result<(), Error> {
+        let Some((chain, key)) = &settings.certificate else { return Ok(()) };
+
+        let files = [("--tls-cert", chain.as_path()), ("--tls-key", key)];
+        let changed = Parsed::read(files, self.certificate.as_ref(), |contents| {
+            self.parse_certificate(&contents[0], &contents[1], unix_ms)
+        })?;
+        adopt(changed, &mut self.certificate, &mut self.version);
+        Ok(())
+    }
+
+    /// Reloads `--client-ca` if it is set and has changed.
+    fn refresh_client_cas(&mut self, settings: &Settings) -> Result<(), Error> {
+        let Some(path) = &settings.client_ca else { return Ok(()) };
+
+        let changed =
             Parsed::read([("--client-ca", path)], self.client_cas.as_ref(), |contents| {
                 let cas = pem::certificates(&contents[0])?;
                 // Only check that the certificates are usable as roots.
                 pem::roots(&cas)?;
-                require_distinct(&self.secret.value, &cas).map(|()| cas)
-            })
-        });
+                require_distinct(&self.secret.value, &cas)?;
+                Ok(cas)
+            })?;
+        adopt(changed, &mut self.client_cas, &mut self.version);
+        Ok(())
+    }
 
-        let jwt = settings.jwt.as_ref().map_or(Ok(None), |jwt| {
-            let parse = |contents: &[Vec<u8>]| Verifier::new(&contents[0], jwt).map(Arc::new);
-            Parsed::read([("--jwt-keys", &jwt.keys)], self.jwt.as_ref(), parse)
-        });
+    /// Reloads `--jwt-keys` if it is set and has changed.
+    fn refresh_jwt_keys(&mut self, settings: &Settings) -> Result<(), Error> {
+        let Some(jwt) = &settings.jwt else { return Ok(()) };
 
-        // Adopt every usable file, even if another one has failed.
-        let results = [
-            secret,
-            adopt(certificate, &mut self.certificate, &mut self.version),
-            adopt(client_cas, &mut self.client_cas, &mut self.version),
-            adopt(jwt, &mut self.jwt, &mut self.version),
-        ];
-        results.into_iter().collect()
+        let changed = Parsed::read([("--jwt-keys", &jwt.keys)], self.jwt.as_ref(), |contents| {
+            Verifier::new(&contents[0], jwt).map(Arc::new)
+        })?;
+        adopt(changed, &mut self.jwt, &mut self.version);
+        Ok(())
     }
 
     /// Warnings about loaded files that will prevent some clients from connecting: an invalid
@@ -172,16 +192,12 @@ fn why_invalid(pair: &CertifiedKey, unix_ms: u64) -> Option<String> {
         .then(|| format!("the certificate is not valid before {from}. Check this machine's clock"))
 }
 
-fn adopt<T>(
-    new: Result<Option<T>, Error>,
-    old: &mut Option<T>,
-    version: &mut u64,
-) -> Result<(), Error> {
-    if let Some(new) = new? {
-        *old = Some(new);
+/// If there is a `changed` value, makes it the `current` one and increments `version`.
+fn adopt<T>(changed: Option<T>, current: &mut Option<T>, version: &mut u64) {
+    if changed.is_some() {
+        *current = changed;
         *version += 1;
     }
-    Ok(())
 }
 
 fn read_secret(

@@ -16,7 +16,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -61,69 +61,39 @@ impl State {
         unix_ms: u64,
     ) -> Result<State, Error> {
         let secret = &files.secret.value;
-        let cas: Vec<_> = secret.cas.iter().map(|ca| ca.certificate.clone()).collect();
-        let roots = pem::roots(&cas)?;
+        let node_cas: Vec<_> = secret.cas.iter().map(|ca| ca.certificate.clone()).collect();
+        let node_roots = pem::roots(&node_cas)?;
 
-        // Build two chains. Peers have the CA certificates, so they get the node's certificate
-        // alone (`own`). A client may know only the CA's fingerprint, so it also gets the CA
-        // certificate (`with_ca`).
-        let own = issue(&secret.cas[0], node, &settings.names, unix_ms)?;
-        let with_ca = CertifiedKey::new(vec![own.cert[0].clone(), cas[0].clone()], own.key.clone());
-
-        // A certificate is optional for a client, and required of a peer.
-        let client_cas = files.client_cas.as_ref().map_or(&[][..], |cas| &cas.value);
-        let by_client_ca = if client_cas.is_empty() {
-            WebPkiClientVerifier::no_client_auth()
-        } else {
-            let roots = pem::roots(client_cas)?.into();
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider());
-            verifier.allow_unauthenticated().build().expect("there is at least one CA")
-        };
-        let by_node_ca =
-            WebPkiClientVerifier::builder_with_provider(roots.clone().into(), provider());
-        let by_node_ca = by_node_ca.build().expect("a node secret has at least one CA");
+        let issuer = &secret.cas[0];
+        let node_pair = issue(issuer, node, &settings.names, unix_ms)?;
 
         // A client that pins the CA's fingerprint always gets the node's certificate. The others
         // get the one from `--tls-cert`, if it is set.
-        let operator_certificate = files.certificate.as_ref().map(|pair| &pair.value);
-        let pinning_clients = server_config(with_ca.into(), by_client_ca.clone(), None);
-        let clients = match operator_certificate {
-            Some(pair) => server_config(Arc::clone(pair), by_client_ca, None),
+        let verifier = client_verifier(files.client_ca_certificates())?;
+        let pinning_clients = pinning_client_config(&node_pair, issuer, verifier.clone());
+        let clients = match &files.certificate {
+            Some(pair) => server_config(Arc::clone(&pair.value), verifier, None),
             None => Arc::clone(&pinning_clients),
         };
 
-        let name = identity::node_name(node);
-        let expires = identity::expires_unix_ms(&parse(&own.cert[0])?);
-        let mut expiries = vec![Expiry { kind: "node", name, unix_ms: expires }];
-        let operator_chain = operator_certificate.map_or(&[][..], |pair| &pair.cert);
-        for (kind, all) in
-            [("node-ca", &cas[..]), ("server", operator_chain), ("client-ca", client_cas)]
-        {
-            add_expiries(&mut expiries, kind, all)?;
-        }
-
-        let ca_names = cas.iter().map(|ca| Ok(parse(ca)?.subject().as_raw().to_vec()));
-        let by_ca = Arc::new(ByCa { known: roots, pinned: Vec::new() });
-
-        let client_cas = client_cas.iter().map(ClientCa::new).collect::<Result<Vec<_>, _>>()?;
-        let mut anchors: BTreeSet<_> = client_cas.iter().map(|ca| ca.anchor).collect();
-        anchors.extend(secret.admin_hashes().iter().copied().map(Anchor));
-        anchors.extend(files.jwt.iter().flat_map(|jwt| jwt.value.anchors()));
+        let expiries = list_expiries(node, &node_pair, &node_cas, files)?;
+        let client_cas = files.client_ca_certificates().iter().map(ClientCa::new);
+        let client_cas = client_cas.collect::<Result<Vec<_>, _>>()?;
 
         Ok(State {
-            peers: server_config(own.clone().into(), by_node_ca, Some(PEER_PROTOCOL)),
+            peers: incoming_peer_config(node_pair.clone(), node_roots.clone()),
             pinning_clients,
             clients,
-            dialing: client_config(by_ca, Some(own), vec![PEER_PROTOCOL.to_vec()]),
+            dialing: outgoing_peer_config(node_pair, node_roots),
             jwt: files.jwt.as_ref().map(|jwt| Arc::clone(&jwt.value)),
             admin_hashes: secret.admin_hashes().to_vec(),
-            anchors,
+            anchors: trusted_anchors(&client_cas, files),
             client_cas,
             login_keys: secret.cas.iter().map(login::key).collect(),
             fingerprints: secret.fingerprints(),
-            ca_names: ca_names.collect::<Result<_, Error>>()?,
+            ca_names: subjects(&node_cas)?,
             expiries,
-            pinned_protocol: pinned_protocol(&secret.cas[0].fingerprint()),
+            pinned_protocol: pinned_protocol(&issuer.fingerprint()),
             files_version: files.version,
             issued_ms: unix_ms,
         })
@@ -218,6 +188,39 @@ fn issue(ca: &Authority, node: u32, more: &[String], unix_ms: u64) -> Result<Cer
     pem::certified(vec![certificate], &key)
 }
 
+/// Returns the anchors of the client CAs, the initial admin tokens and the JWT keys.
+fn trusted_anchors(client_cas: &[ClientCa], files: &Files) -> BTreeSet<Anchor> {
+    let mut anchors: BTreeSet<_> = client_cas.iter().map(|ca| ca.anchor).collect();
+    anchors.extend(files.secret.value.admin_hashes().iter().copied().map(Anchor));
+    anchors.extend(files.jwt.iter().flat_map(|jwt| jwt.value.anchors()));
+    anchors
+}
+
+/// Returns the subject of each certificate, in DER.
+fn subjects(certificates: &[CertificateDer<'_>]) -> Result<Vec<Vec<u8>>, Error> {
+    certificates.iter().map(|it| Ok(parse(it)?.subject().as_raw().to_vec())).collect()
+}
+
+/// Lists the expiry of each certificate in use: the node's, the node CAs', those of `--tls-cert`
+/// and the client CAs'.
+fn list_expiries(
+    node: u32,
+    node_pair: &CertifiedKey,
+    node_cas: &[CertificateDer<'_>],
+    files: &Files,
+) -> Result<Vec<Expiry>, Error> {
+    let name = identity::node_name(node);
+    let unix_ms = identity::expires_unix_ms(&parse(&node_pair.cert[0])?);
+    let mut expiries = vec![Expiry { kind: "node", name, unix_ms }];
+
+    add_expiries(&mut expiries, "node-ca", node_cas)?;
+    if let Some(pair) = &files.certificate {
+        add_expiries(&mut expiries, "server", &pair.value.cert)?;
+    }
+    add_expiries(&mut expiries, "client-ca", files.client_ca_certificates())?;
+    Ok(expiries)
+}
+
 fn add_expiries(
     expiries: &mut Vec<Expiry>,
     kind: &'static str,
@@ -232,6 +235,46 @@ fn add_expiries(
         }
     }
     Ok(())
+}
+
+/// Builds the verifier of clients' certificates. A certificate is optional for a client, and is not
+/// requested if there is no client CA.
+fn client_verifier(
+    client_cas: &[CertificateDer<'static>],
+) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    if client_cas.is_empty() {
+        return Ok(WebPkiClientVerifier::no_client_auth());
+    }
+
+    let roots = pem::roots(client_cas)?.into();
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider());
+    Ok(verifier.allow_unauthenticated().build().expect("there is at least one CA"))
+}
+
+/// Builds the configuration for clients that pin `issuer`. Such a client knows only the CA's
+/// fingerprint, so the CA's certificate follows the node's in the chain.
+fn pinning_client_config(
+    node_pair: &CertifiedKey,
+    issuer: &Authority,
+    verifier: Arc<dyn ClientCertVerifier>,
+) -> Arc<ServerConfig> {
+    let chain = vec![node_pair.cert[0].clone(), issuer.certificate.clone()];
+    let pair = CertifiedKey::new(chain, node_pair.key.clone());
+    server_config(pair.into(), verifier, None)
+}
+
+/// Builds the configuration for connections from peers, which must present a certificate from a
+/// node CA. Peers have the CA certificates, so they get the node's certificate alone.
+fn incoming_peer_config(node_pair: CertifiedKey, node_roots: RootCertStore) -> Arc<ServerConfig> {
+    let verifier = WebPkiClientVerifier::builder_with_provider(node_roots.into(), provider());
+    let verifier = verifier.build().expect("a node secret has at least one CA");
+    server_config(node_pair.into(), verifier, Some(PEER_PROTOCOL))
+}
+
+/// Builds the configuration for connections to peers. It trusts only the node CAs.
+fn outgoing_peer_config(node_pair: CertifiedKey, node_roots: RootCertStore) -> Arc<ClientConfig> {
+    let verifier = Arc::new(ByCa { known: node_roots, pinned: Vec::new() });
+    client_config(verifier, Some(node_pair), vec![PEER_PROTOCOL.to_vec()])
 }
 
 /// Builds a TLS 1.3 server configuration without session resumption. `protocol` is the ALPN name to

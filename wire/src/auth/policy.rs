@@ -320,6 +320,12 @@ impl Policy {
             ));
         }
 
+        let role_names = self.validate_roles()?;
+        self.validate_principals(&role_names)
+    }
+
+    /// Checks that each role is valid and is listed once. Returns the names of the roles.
+    fn validate_roles(&self) -> Result<BTreeSet<&String>, String> {
         let mut roles = BTreeSet::new();
         for Role { name, permissions } in &self.roles {
             validate_name("role", name)?;
@@ -329,7 +335,12 @@ impl Policy {
                 return Err(format!("the role \"{name}\" is listed twice"));
             }
         }
+        Ok(roles)
+    }
 
+    /// Checks that each principal has a unique name, number and tokens, only roles that are among
+    /// `role_names`, and at most `PERMISSIONS_MAX` permissions.
+    fn validate_principals(&self, role_names: &BTreeSet<&String>) -> Result<(), String> {
         // The names and numbers of the built-in principals are taken.
         let mut names = BTreeSet::from([ADMIN, ANONYMOUS]);
         let mut ids = BTreeSet::from([PrincipalId::ADMIN, PrincipalId::ANONYMOUS]);
@@ -339,12 +350,13 @@ impl Policy {
             let wrong = |what: &str| Err(format!("the principal \"{name}\" {what}"));
 
             let is_new_name = names.insert(name);
-            let is_unique = is_new_name && ids.insert(*id);
-            if !is_unique || *id > self.last_id {
+            let is_new_id = ids.insert(*id);
+            // A number above `last_id` could be given to a later principal as well.
+            if !is_new_name || !is_new_id || *id > self.last_id {
                 return wrong("needs a name and a number of its own");
             }
 
-            if let Some(role) = principal.roles.iter().find(|role| !roles.contains(role)) {
+            if let Some(role) = principal.roles.iter().find(|role| !role_names.contains(role)) {
                 let role = role.as_bytes().readable();
                 return wrong(&format!("has the role \"{role}\", which does not exist"));
             }

@@ -30,6 +30,7 @@ pub const LOCK_VISIBLE: Verbs = LOCK_LISTED.union(LOCK_USE);
 const QUEUE_PUSH: Verbs = Verbs::of(&[Verb::QueuePush]);
 const QUEUE_POP: Verbs = Verbs::of(&[Verb::QueuePop]);
 const QUEUE_MANAGE: Verbs = Verbs::of(&[Verb::QueueManage]);
+const QUEUE_POP_OR_MANAGE: Verbs = QUEUE_POP.union(QUEUE_MANAGE);
 const QUEUE_USED: Verbs = QUEUE_PUSH.union(QUEUE_POP).union(QUEUE_MANAGE);
 /// The verbs that each let a caller see a queue in listings and metrics, and read its state.
 pub const QUEUE_VISIBLE: Verbs =
@@ -40,15 +41,20 @@ pub const TOPIC_SUBSCRIBED: Verbs = QUEUE_POP.union(Verbs::of(&[Verb::QueueSubsc
 /// The verb that lets a caller see a cache entry in listings and watches.
 pub const CACHE_READ: Verbs = Verbs::of(&[Verb::CacheRead]);
 const CACHE_WRITE: Verbs = Verbs::of(&[Verb::CacheWrite]);
+const CACHE_READ_OR_WRITE: Verbs = CACHE_READ.union(CACHE_WRITE);
 const CACHE_MANAGE: Verbs = Verbs::of(&[Verb::CacheManage]);
+const CACHE_READ_OR_MANAGE: Verbs = CACHE_READ.union(CACHE_MANAGE);
 /// The verbs that each let a caller see a cache namespace's policy, if granted on any name in the
 /// namespace.
 pub const CACHE_VISIBLE: Verbs = CACHE_READ.union(CACHE_WRITE).union(CACHE_MANAGE);
 
+/// The scope that a permission on any name satisfies: a listing with an empty prefix.
+const ANY_NAME: Scope<'static> = Scope::Listing(&[]);
+
 /// The verbs that permit an operation of a [`CacheApply`]. Any one of them is sufficient.
 pub fn verbs_of<V: AsRef<[u8]>>(op: &ops::Op<V>) -> Verbs {
     match op {
-        ops::Op::Check(_) | ops::Op::AbsentSince(_) => CACHE_READ.union(CACHE_WRITE),
+        ops::Op::Check(_) | ops::Op::AbsentSince(_) => CACHE_READ_OR_WRITE,
         _ if op.writes() => CACHE_WRITE,
         _ => CACHE_READ,
     }
@@ -87,6 +93,7 @@ struct Checker<'r> {
 }
 
 impl Checker<'_> {
+    /// Requires at least one of `verbs` on `scope`.
     // The scope is a constant at each call, so inlining removes the match on it.
     #[inline(always)]
     fn need<'a>(self, verbs: impl Into<Verbs>, scope: Scope<'a>) -> Checked<'a> {
@@ -223,7 +230,7 @@ impl Checker<'_> {
                 .is_ok_and(|it| it.is_temporary && it.drops_oldest);
         let verbs = match request.how {
             SubscriptionAction::Await => QUEUE_USED,
-            _ if is_own => QUEUE_POP.union(QUEUE_MANAGE),
+            _ if is_own => QUEUE_POP_OR_MANAGE,
             _ => QUEUE_MANAGE,
         };
         self.need(verbs, Scope::Name(queue))?;
@@ -236,6 +243,7 @@ impl Checker<'_> {
         }
     }
 
+    /// Checks a cache operation against the keys or the namespace that it names.
     #[inline]
     fn cache<'a>(self, op: &CacheOp<'a>) -> Checked<'a> {
         use {CacheOp as C, Scope::*};
@@ -248,19 +256,22 @@ impl Checker<'_> {
             | C::Own(CacheOwn { key, .. })
             | C::Update(CacheUpdate { key, .. })
             | C::WriteBack(CacheWriteBack { key, .. }) => self.need(CACHE_WRITE, Name(key)),
-            C::Check(CacheCheck { key, .. }) => self.need(CACHE_READ.union(CACHE_WRITE), Name(key)),
+            C::Check(CacheCheck { key, .. }) => self.need(CACHE_READ_OR_WRITE, Name(key)),
             C::Execute(list) => {
                 self.operations(list.ops)?;
                 self.conditions(list.ops, list.conditions)
             }
             C::Hold(CacheHold { name, ops, .. }) => {
-                self.need(CACHE_READ.union(CACHE_WRITE), Name(name))?;
+                self.need(CACHE_READ_OR_WRITE, Name(name))?;
+                // Only a step that stages writes has `ops`. `operations` refuses an empty list.
                 if ops.is_empty() { Ok(()) } else { self.operations(ops) }
             }
             C::Configure(it) => self.need(CACHE_MANAGE, Namespace(it.namespace)),
         }
     }
 
+    /// Checks a read of the cache, the locks, the queues or the access policy. A listing needs a
+    /// permission on only one name under its prefix, because its reply is filtered.
     #[inline]
     fn read<'a>(self, read: &Read<'a>) -> Checked<'a> {
         use DirectoryRead::{Announce, AskOwner, Follow, Report, Show};
@@ -271,35 +282,31 @@ impl Checker<'_> {
             }
             Read::Entries(CacheRead { key, more, .. }) | Read::Fetch(Fetch { key, more, .. }) => {
                 self.need(CACHE_READ, Name(key))?;
-                let more = cache::read_keys(more).map_err(|_| Denial::Invalid)?;
-                more.into_iter().try_for_each(|key| self.need(CACHE_READ, Name(key)))
+                let other_keys = cache::read_keys(more).map_err(|_| Denial::Invalid)?;
+                other_keys.into_iter().try_for_each(|key| self.need(CACHE_READ, Name(key)))
             }
             Read::Directory(Show { key } | AskOwner { key }) => {
-                self.need(CACHE_READ.union(CACHE_MANAGE), Name(key))
+                self.need(CACHE_READ_OR_MANAGE, Name(key))
             }
             Read::Keys(CacheList { prefix, .. }) | Read::Changes(CacheWatch { prefix, .. }) => {
                 self.need(CACHE_READ, Listing(prefix))
             }
-            // `databases` is a bit set.
-            Read::Usage { databases } => (0..cache::redis::DATABASES)
-                .filter(|it| databases >> it & 1 == 1)
-                .try_for_each(|it| self.need(CACHE_VISIBLE, Listing(cache::redis::prefix(it)))),
+            Read::Usage { databases } => self.redis_databases(databases),
             Read::Directory(Follow(_) | Announce(_) | Report(_)) | Read::Namespaces { .. } => {
-                self.need(CACHE_VISIBLE, Listing(&[]))
+                self.need(CACHE_VISIBLE, ANY_NAME)
             }
 
             Read::LockNotice(LockWatch { name, .. }) => self.need(LOCK_USE, Name(name)),
             Read::LockValue { name } | Read::Lock { name } => self.need(LOCK_VISIBLE, Name(name)),
             Read::Locks(LockList { prefix, .. }) => self.need(LOCK_LISTED, Listing(prefix)),
+            // The history of one lock needs a permission on that lock, unlike the other reports.
             Read::LockHistory(LockJournal { told: HistoryReport::Lock, lock }) => {
                 self.need(LOCK_LISTED, Name(lock))
             }
-            Read::LockHistory(_) => self.need(LOCK_LISTED, Listing(&[])),
-            Read::OwnedLocks(_) => self.need(LOCK_VISIBLE, Listing(&[])),
+            Read::LockHistory(_) => self.need(LOCK_LISTED, ANY_NAME),
+            Read::OwnedLocks(_) => self.need(LOCK_VISIBLE, ANY_NAME),
 
-            Read::Messages(QueuePeek { name, .. }) => {
-                self.need(QUEUE_POP.union(QUEUE_MANAGE), Name(name))
-            }
+            Read::Messages(QueuePeek { name, .. }) => self.need(QUEUE_POP_OR_MANAGE, Name(name)),
             Read::Queue(QueueShow { name, .. }) => self.need(QUEUE_VISIBLE, Name(name)),
             Read::Subscription { name } => self.need(QUEUE_VISIBLE, Name(queue_of(name))),
             Read::Queues(QueueList { prefix, .. })
@@ -307,8 +314,18 @@ impl Checker<'_> {
                 self.need(QUEUE_VISIBLE, Listing(prefix))
             }
 
+            // The rule is that of the request `AuthRead`, whose only field is unused.
             Read::Policy => self.admin(&AdminRequest::AuthRead(AuthRead { reserved: 0 })),
         }
+    }
+
+    /// Checks that the caller may see some key of each Redis database in the bit set `databases`.
+    #[inline]
+    fn redis_databases(self, databases: u32) -> Checked<'static> {
+        let mut selected = (0..cache::redis::DATABASES).filter(|it| databases >> it & 1 == 1);
+        selected.try_for_each(|database| {
+            self.need(CACHE_VISIBLE, Scope::Listing(cache::redis::prefix(database)))
+        })
     }
 
     #[inline(never)]

@@ -267,32 +267,54 @@ impl<'a> Keyed<'a> {
         let value_bytes = from.u32()?;
         let value = from.take(value_bytes as usize)?;
 
-        // An unused condition or number must be 0, which as a condition is `When::Always`. Only an
-        // `Expire` has a condition of another type.
-        let when = [When::Always, When::Absent, When::Present].get(usize::from(condition));
-        let op = match (kind & !JOINS, when, number) {
-            (kind::CHECK, Some(When::Always), _) => Op::Check(number),
-            (kind::PUT, Some(when), NO_EXPIRY) => Op::Put(value, Ttl::None, *when),
-            (kind::PUT, Some(when), KEEP) => Op::Put(value, Ttl::Keep, *when),
-            (kind::PUT, Some(when), 0..=APPLY_TTL_MS_MAX) => Op::Put(value, Ttl::Ms(number), *when),
-            (kind::DELETE, Some(When::Always), 0) => Op::Delete,
-            (kind::ADD, Some(When::Always), _) => Op::Add(number.cast_signed()),
-            (kind::APPEND, Some(When::Always), 0) => Op::Append(value),
-            (kind::EXPIRE, _, 0..=APPLY_TTL_MS_MAX) if condition <= TtlWhen::ALWAYS.0 => {
-                Op::Expire(number, TtlWhen(condition))
-            }
-            (kind::PERSIST, Some(When::Always), 0) => Op::Persist,
-            (kind::TTL, Some(When::Always), 0) => Op::Ttl,
-            (kind::LENGTH, Some(When::Always), 0) => Op::Length,
-            (kind::ABSENT_SINCE, Some(When::Always), _) => Op::AbsentSince(number),
-            _ => return Err(WireError::Malformed),
-        };
+        let op = Keyed::decode_op(kind & !JOINS, condition, number, value)?;
 
+        // An operation that takes no value drops it, but must have been sent an empty one.
         let has_stray_value = op.value().len() != value.len();
         if !name::is_valid(key) || value.len() > VALUE_BYTES_MAX || has_stray_value {
             return Err(WireError::Malformed);
         }
         Ok(Keyed { joins: kind & JOINS != 0, key, op })
+    }
+
+    /// Builds an operation from its encoded fields. `kind` is without the [`JOINS`] bit.
+    ///
+    /// `condition` is a [`When`] for a put, a [`TtlWhen`] for an expire, and otherwise must be 0.
+    /// `number` is the operation's argument, such as a TTL, and must be 0 if it has none.
+    #[inline(always)]
+    fn decode_op(
+        kind: u8,
+        condition: u8,
+        number: u64,
+        value: &'a [u8],
+    ) -> Result<Op<&'a [u8]>, WireError> {
+        const UNUSED: u8 = 0;
+
+        let op = match (kind, condition, number) {
+            (kind::CHECK, UNUSED, version) => Op::Check(version),
+            (kind::PUT, _, _) => {
+                let by_number = [When::Always, When::Absent, When::Present];
+                let when = *by_number.get(usize::from(condition)).ok_or(WireError::Malformed)?;
+                match number {
+                    NO_EXPIRY => Op::Put(value, Ttl::None, when),
+                    KEEP => Op::Put(value, Ttl::Keep, when),
+                    0..=APPLY_TTL_MS_MAX => Op::Put(value, Ttl::Ms(number), when),
+                    _ => return Err(WireError::Malformed),
+                }
+            }
+            (kind::DELETE, UNUSED, 0) => Op::Delete,
+            (kind::ADD, UNUSED, amount) => Op::Add(amount.cast_signed()),
+            (kind::APPEND, UNUSED, 0) => Op::Append(value),
+            (kind::EXPIRE, _, 0..=APPLY_TTL_MS_MAX) if condition <= TtlWhen::ALWAYS.0 => {
+                Op::Expire(number, TtlWhen(condition))
+            }
+            (kind::PERSIST, UNUSED, 0) => Op::Persist,
+            (kind::TTL, UNUSED, 0) => Op::Ttl,
+            (kind::LENGTH, UNUSED, 0) => Op::Length,
+            (kind::ABSENT_SINCE, UNUSED, mark) => Op::AbsentSince(mark),
+            _ => return Err(WireError::Malformed),
+        };
+        Ok(op)
     }
 }
 

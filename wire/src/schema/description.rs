@@ -85,46 +85,21 @@ pub struct Row {
 impl Message {
     /// Returns the layout of the message's fixed part.
     pub fn rows(&self) -> Vec<Row> {
-        // List the rows, still without offsets and sizes. A call identity has several rows.
         let mut rows = Vec::new();
         for field in self.fields {
             if field.word == "call" {
+                // A call identity has several rows.
                 for (name, ty, must, doc) in Call::FIELDS {
-                    rows.push(Row { at: 0, size: 0, name, ty, doc: doc.into(), must: must.into() });
+                    let at = end_of(&rows);
+                    let size = size_of_type(ty);
+                    rows.push(Row { at, size, name, ty, doc: doc.into(), must: must.into() });
                 }
-                continue;
+            } else {
+                rows.push(field.row(end_of(&rows)));
             }
-
-            let ty = match field.word {
-                "u8" | "u16" | "u32" | "u64" => field.word,
-                "id" | "session" => "id",
-                "name" | "value" | "bytes" => "bytes",
-                // Any other word names an enumeration.
-                _ => "u8",
-            };
-            let name = field.name;
-            let doc = text(field.doc);
-            let must = field.must();
-            rows.push(Row { at: 0, size: 0, name, ty, doc, must });
         }
 
-        // The rows follow each other without padding.
-        let mut at = 0;
-        for row in &mut rows {
-            let size = match row.ty {
-                "u8" => 1,
-                "u16" => 2,
-                "u32" => 4,
-                "u64" | "bytes" => 8,
-                // An id.
-                _ => 16,
-            };
-            row.at = at;
-            row.size = size;
-            at += size;
-        }
-
-        assert_eq!(at, self.fixed, "the rows of {} are its fixed part", self.name);
+        assert_eq!(end_of(&rows), self.fixed, "the rows of {} are its fixed part", self.name);
         rows
     }
 
@@ -135,6 +110,19 @@ impl Message {
 }
 
 impl FieldRow {
+    /// Returns the row of a field that is not a call identity, and starts at the offset `at`.
+    fn row(&self, at: usize) -> Row {
+        let ty = match self.word {
+            "u8" | "u16" | "u32" | "u64" => self.word,
+            "id" | "session" => "id",
+            "name" | "value" | "bytes" => "bytes",
+            // Any other word names an enumeration.
+            _ => "u8",
+        };
+        let size = size_of_type(ty);
+        Row { at, size, name: self.name, ty, doc: text(self.doc), must: self.must() }
+    }
+
     /// Describes the field's constraint for the protocol reference.
     fn must(&self) -> String {
         // `range` is the source text of the field's constraint, such as `(1..=MAX)` or `(A | B)`.
@@ -181,4 +169,21 @@ fn number(bound: &str) -> String {
 fn text(lines: &[&str]) -> String {
     let lines: Vec<&str> = lines.iter().map(|line| line.trim()).collect();
     lines.join(" ").replace("[`", "`").replace("`]", "`")
+}
+
+/// The offset at which `rows` end. The next row starts there, because there is no padding.
+fn end_of(rows: &[Row]) -> usize {
+    rows.last().map_or(0, |last| last.at + last.size)
+}
+
+/// The number of bytes that a field of the wire type `ty` occupies in a message's fixed part.
+fn size_of_type(ty: &str) -> usize {
+    match ty {
+        "u8" => 1,
+        "u16" => 2,
+        "u32" => 4,
+        "u64" | "bytes" => 8,
+        // An id.
+        _ => 16,
+    }
 }

@@ -83,27 +83,34 @@ pub fn size(text: &str) -> Result<u64, String> {
     };
 
     let unit = unit.to_ascii_lowercase();
-    let unit_bytes = match unit.as_bytes() {
-        // A number of bytes must be whole.
-        b"" | b"b" | b"byte" | b"bytes" if number.fraction.is_empty() => 1,
-        [prefix, suffix @ ..] => {
-            let power = match prefix {
-                b'k' => 1,
-                b'm' => 2,
-                b'g' => 3,
-                b't' => 4,
-                _ => return Err(malformed()),
-            };
-            match suffix {
-                b"" | b"i" | b"ib" => 1024u128.pow(power),
-                b"b" => 1000u128.pow(power),
-                _ => return Err(malformed()),
-            }
-        }
-        [] => return Err(malformed()),
-    };
+    let unit_bytes = bytes_per_unit(&unit).ok_or_else(malformed)?;
 
+    // A number of bytes must be whole.
+    if unit_bytes == 1 && !number.fraction.is_empty() {
+        return Err(malformed());
+    }
     u64::try_from(number.times(unit_bytes)).map_err(|_| wrong("it is too large"))
+}
+
+/// The number of bytes in a unit of size, written in lower case. `None` if the unit is unknown.
+fn bytes_per_unit(unit: &str) -> Option<u128> {
+    if matches!(unit, "" | "b" | "byte" | "bytes") {
+        return Some(1);
+    }
+
+    let (prefix, suffix) = unit.as_bytes().split_first()?;
+    let power = match prefix {
+        b'k' => 1,
+        b'm' => 2,
+        b'g' => 3,
+        b't' => 4,
+        _ => return None,
+    };
+    match suffix {
+        b"" | b"i" | b"ib" => Some(1024u128.pow(power)),
+        b"b" => Some(1000u128.pow(power)),
+        _ => None,
+    }
 }
 
 /// The digits before and after a decimal point.

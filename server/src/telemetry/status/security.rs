@@ -83,29 +83,13 @@ struct AnonymousRow {
 
 impl SecurityRow {
     pub(super) fn of(gathered: &Gathered) -> SecurityRow {
-        let of_engines = gathered.engines.iter().flat_map(|engine| &engine.access.anonymous);
-        let mut clients: Vec<_> = of_engines.chain(&gathered.security.anonymous).collect();
-
-        if gathered.security.mode == SecurityMode::Optional {
-            // Omit the gateways' own connections, because the HTTP and Redis clients behind them
-            // are listed directly.
-            clients.retain(|client| !client.label.name.starts_with(GATEWAY_NAME));
-        } else {
-            // Anonymous clients are listed only while credentials are optional.
-            clients.clear();
-        }
-
-        // List each client once, with its shortest absence.
-        clients.sort_by_key(|it| (&it.label, it.absent_for));
-        clients.dedup_by(|later, first| later.label == first.label);
-
         let row = |client: &AnonymousClient| AnonymousRow {
             name: client.label.name.clone(),
             address: client.label.address.clone(),
             absent_ms: super::millis(client.absent_for),
         };
         SecurityRow {
-            anonymous_clients: clients.into_iter().map(row).collect(),
+            anonymous_clients: anonymous_clients(gathered).into_iter().map(row).collect(),
             status: gathered.security.clone(),
             policy_version: gathered.policy_version(),
             policy_stale_ms: super::millis(gathered.policy_staleness()),
@@ -129,4 +113,24 @@ impl Gathered {
             .max()
             .unwrap_or_default()
     }
+}
+
+/// Lists the clients that recently used the node without a credential, each once. The list is empty
+/// unless credentials are optional.
+fn anonymous_clients(gathered: &Gathered) -> Vec<&AnonymousClient> {
+    if gathered.security.mode != SecurityMode::Optional {
+        return Vec::new();
+    }
+
+    let of_engines = gathered.engines.iter().flat_map(|engine| &engine.access.anonymous);
+    let mut clients: Vec<_> = of_engines.chain(&gathered.security.anonymous).collect();
+
+    // Omit the gateways' own connections, because the HTTP and Redis clients behind them are listed
+    // directly.
+    clients.retain(|client| !client.label.name.starts_with(GATEWAY_NAME));
+
+    // Several engines may list one client. Sort its shortest absence first, and keep only that one.
+    clients.sort_by_key(|it| (&it.label, it.absent_for));
+    clients.dedup_by(|later, first| later.label == first.label);
+    clients
 }
