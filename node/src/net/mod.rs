@@ -382,7 +382,8 @@ impl Net {
         conn.progressed_at = now;
         self.set_role(now, index, role);
 
-        // `set_role` does not start the receive for this role.
+        // Schedule the receive that reads the hello. `set_role` schedules a receive for the other
+        // roles that need one, but not for this role.
         if role == Role::Greeting {
             self.to_arm.push(index);
         }
@@ -462,6 +463,7 @@ impl Net {
 
         let received = match buffers.filled(completion) {
             None if completion.result == -libc::ENOBUFS => Received::Exhausted,
+            // The receive has failed, or the stream has ended.
             None | Some([]) => Received::Gone,
             Some(bytes) if conn.tls.is_some() => self.tls.receive(now, conn, index, bytes, each),
             Some(bytes) => match conn.role {
@@ -472,10 +474,12 @@ impl Net {
                 {
                     self.tls.accept(conn, index, bytes)
                 }
+                // The hello is not accepted yet. Buffer the bytes for `Net::greeting`.
                 Role::Greeting | Role::Dialed { .. } => {
                     conn.splitter.hold(bytes);
                     Received::Greeting
                 }
+                // Any other input, such as that of a closing connection, is discarded.
                 _ => Received::Nothing,
             },
         };
@@ -485,6 +489,8 @@ impl Net {
         if matches!(conn.role, Role::Dialed { .. }) {
             self.flush_session(now, index);
         }
+
+        // The splitter's buffer may have changed, so update the total that the input limit bounds.
         self.count_carry_bytes(index);
         received
     }

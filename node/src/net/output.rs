@@ -135,10 +135,13 @@ impl Net {
         let Ok(sent) = usize::try_from(completion.result) else { return Received::Gone };
 
         self.bytes_out += sent as u64;
+        conn.progressed_at = now;
+
+        // `enqueue` does not count the output of peers and streams in `queued_bytes`, so subtract
+        // no more than it has counted for this connection.
         let dequeued = sent.min(conn.queued_bytes);
         conn.queued_bytes -= dequeued;
         self.queued_bytes -= dequeued;
-        conn.progressed_at = now;
 
         let has_more = conn.on_sent(sent, self.buffer_limits.output);
         if has_more {

@@ -80,6 +80,7 @@ pub(super) struct Tls {
     urgent: VecDeque<ConnId>,
     /// The handshake queue for new clients.
     fresh: VecDeque<ConnId>,
+    /// True if `urgent` had the last turn, and false if `fresh` had it.
     served_urgent: bool,
     completed: u64,
 }
@@ -102,6 +103,20 @@ impl Tls {
         let queue = if is_urgent { &mut self.urgent } else { &mut self.fresh };
         queue.push_back(id);
         Received::Nothing
+    }
+
+    /// Takes the next connection from the handshake queues. The two queues alternate while both
+    /// have entries.
+    fn dequeue(&mut self) -> Option<ConnId> {
+        let is_urgent_turn = match (self.urgent.is_empty(), self.fresh.is_empty()) {
+            (false, false) => !self.served_urgent,
+            (true, false) => false,
+            (_, true) => true,
+        };
+        self.served_urgent = is_urgent_turn;
+
+        let queue = if is_urgent_turn { &mut self.urgent } else { &mut self.fresh };
+        queue.pop_front()
     }
 
     /// Handles ciphertext received on a TLS connection.
@@ -215,11 +230,7 @@ impl Net {
     /// Processes the buffered ciphertext of the next connection queued for TLS handshake work.
     /// Returns `None` if none is queued.
     pub fn advance_handshake(&mut self, now: Time) -> Option<(u32, Received)> {
-        // Alternate between the two queues while both have entries.
-        let Tls { urgent, fresh, served_urgent, .. } = &mut self.tls;
-        *served_urgent = fresh.is_empty() || (!*served_urgent && !urgent.is_empty());
-        let queue = if *served_urgent { urgent } else { fresh };
-        let id = queue.pop_front()?;
+        let id = self.tls.dequeue()?;
         let index = id.index;
 
         // The connection may have been closed while it was queued.
@@ -227,34 +238,45 @@ impl Net {
             return Some((index, Received::Nothing));
         }
 
-        let conn = &mut self.conns[index as usize];
-        let is_sending = conn.waiting() > 0;
-        let secured = conn.tls.as_mut().expect("only a secured connection waits");
-
         // Postpone a connection that is still sending. Its buffered ciphertext may contain the
         // client's `Hello`, which may ask for an engine on another thread. The connection must then
         // move to that thread, and cannot do so with a send in flight.
+        let is_sending = self.conns[index as usize].waiting() > 0;
         if is_sending {
             self.tls.urgent.push_back(id);
             return Some((index, Received::Nothing));
         }
 
-        let bytes = std::mem::take(&mut secured.waiting);
-        let mut received = self.tls.greet(conn, &bytes);
-        let secured = conn.tls.as_mut().expect("the connection is still secured");
+        let received = self.process_ciphertext(now, index);
 
-        // Send the TLS session's output only while the handshake is unfinished. Output produced
-        // after that stays in the session until the `Hello` frame is handled, because a send in
-        // flight would prevent moving the connection to another thread.
-        if secured.session.is_handshaking() && received == Received::Greeting {
-            secured.is_answered |= secured.session.wants_write();
-            self.flush_session(now, index);
-            received = Received::Nothing;
-        }
-
+        // The socket was not read while its ciphertext waited, so schedule the next receive.
         self.to_arm.push(index);
         self.count_carry_bytes(index);
         Some((index, received))
+    }
+
+    /// Passes a connection's buffered ciphertext to its TLS session, and queues the session's
+    /// answer if the handshake is still unfinished.
+    fn process_ciphertext(&mut self, now: Time, index: u32) -> Received {
+        let conn = &mut self.conns[index as usize];
+        let secured = conn.tls.as_mut().expect("only a secured connection waits");
+        let ciphertext = std::mem::take(&mut secured.waiting);
+        let received = self.tls.greet(conn, &ciphertext);
+
+        let secured = conn.tls.as_mut().expect("the connection is still secured");
+        match received {
+            // The handshake goes on, so there is no `Hello` frame for the caller yet. The first
+            // output of the session is its answer to the ClientHello.
+            Received::Greeting if secured.session.is_handshaking() => {
+                secured.is_answered |= secured.session.wants_write();
+                self.flush_session(now, index);
+                Received::Nothing
+            }
+            // The handshake has finished, or the connection has failed or closed. After a finished
+            // handshake, output stays in the session until the `Hello` frame is handled, because a
+            // send in flight would prevent moving the connection to another thread.
+            _ => received,
+        }
     }
 
     /// Queues the output that the TLS session itself has generated: handshake messages and alerts.

@@ -257,15 +257,18 @@ pub fn load(
     };
     let length = file.metadata().map_err(failed)?.len();
 
-    let verify_only: &mut dyn FnMut(&[u8]) = &mut |_| ();
-    for consumer in [verify_only, each] {
+    let mut read_pass = |consumer: &mut dyn FnMut(&[u8])| {
         file.rewind().map_err(failed)?;
         match read_through(&mut file, length, group, index, consumer).map_err(failed)? {
-            Ok(VERSION) => {}
-            Ok(got) => return Err(LoadError::OtherVersion { path, got }),
-            Err(why) => return Err(LoadError::Damaged { path, why }),
+            Verdict::Intact => Ok(()),
+            Verdict::OtherVersion(got) => Err(LoadError::OtherVersion { path: path.clone(), got }),
+            Verdict::Damaged(why) => Err(LoadError::Damaged { path: path.clone(), why }),
         }
-    }
+    };
+
+    // The first pass discards the state, and only verifies it.
+    read_pass(&mut |_| ())?;
+    read_pass(each)?;
     Ok(true)
 }
 
@@ -292,40 +295,74 @@ pub(super) fn is_intact(
     group: GroupId,
     index: Index,
 ) -> io::Result<bool> {
-    Ok(read_through(file, length, group, index, &mut |_| {})?.is_ok())
+    let verdict = read_through(file, length, group, index, &mut |_| {})?;
+    Ok(!matches!(verdict, Verdict::Damaged(_)))
 }
 
-/// Reads a snapshot file of `file_length` bytes once. The inner result is the file's format
-/// version, or a description of how the file is damaged. The state is verified and passed to `each`
-/// only if the version is [`VERSION`].
+/// The result of verifying a snapshot file, or its header alone.
+enum Verdict {
+    /// Every check has passed.
+    Intact,
+    /// The header is intact, but has this format version, so nothing more can be verified.
+    OtherVersion(u32),
+    /// The file is corrupt, in the way that the text describes.
+    Damaged(&'static str),
+}
+
+/// Reads a snapshot file of `file_length` bytes once, and verifies it. If the header passes its
+/// checks, `each` receives the state in pieces, before the state's checksum is compared.
 fn read_through(
     file: &mut impl Read,
     file_length: u64,
     group: GroupId,
     index: Index,
     each: &mut dyn FnMut(&[u8]),
-) -> io::Result<Result<u32, &'static str>> {
+) -> io::Result<Verdict> {
     let mut head = [0; HEADER_BYTES];
     let head_length = fill(file, &mut head)?;
     if head_length < HEADER_BYTES {
-        return Ok(Err("it is shorter than a header"));
-    }
-    if head[..MAGIC.len()] != *MAGIC {
-        return Ok(Err("it does not begin with \"TCTSNAP1\""));
-    }
-    if u32_at(&head, CHECKSUM_AT) != wire::crc::sum(&head[CHECKED_FROM..]) {
-        return Ok(Err("the header's checksum does not match"));
-    }
-    if u32_at(&head, VERSION_AT) != VERSION {
-        return Ok(Ok(u32_at(&head, VERSION_AT)));
-    }
-    if u32_at(&head, GROUP_AT) != group.0 || u64_at(&head, INDEX_AT) != index.0 {
-        return Ok(Err("it is a snapshot of something else"));
-    }
-    if file_length.checked_sub(HEADER_BYTES as u64) != Some(u64_at(&head, LENGTH_AT)) {
-        return Ok(Err("its length does not match its header"));
+        return Ok(Verdict::Damaged("it is shorter than a header"));
     }
 
+    match check_header(&head, file_length, group, index) {
+        Verdict::Intact => read_state(file, &head, each),
+        refused => Ok(refused),
+    }
+}
+
+/// Checks that `head` is the header of a snapshot of `group` at `index`, in a file of `file_length`
+/// bytes.
+fn check_header(
+    head: &[u8; HEADER_BYTES],
+    file_length: u64,
+    group: GroupId,
+    index: Index,
+) -> Verdict {
+    if head[..MAGIC.len()] != *MAGIC {
+        return Verdict::Damaged("it does not begin with \"TCTSNAP1\"");
+    }
+    if u32_at(head, CHECKSUM_AT) != wire::crc::sum(&head[CHECKED_FROM..]) {
+        return Verdict::Damaged("the header's checksum does not match");
+    }
+    if u32_at(head, VERSION_AT) != VERSION {
+        return Verdict::OtherVersion(u32_at(head, VERSION_AT));
+    }
+    if u32_at(head, GROUP_AT) != group.0 || u64_at(head, INDEX_AT) != index.0 {
+        return Verdict::Damaged("it is a snapshot of something else");
+    }
+    if file_length.checked_sub(HEADER_BYTES as u64) != Some(u64_at(head, LENGTH_AT)) {
+        return Verdict::Damaged("its length does not match its header");
+    }
+    Verdict::Intact
+}
+
+/// Passes the rest of `file`, which is the state, to `each` in pieces. Then compares the state's
+/// length and checksum with those in the header `head`.
+fn read_state(
+    file: &mut impl Read,
+    head: &[u8; HEADER_BYTES],
+    each: &mut dyn FnMut(&[u8]),
+) -> io::Result<Verdict> {
     let piece = &mut vec![0; PIECE_BYTES];
     let mut sum = 0;
     let mut length = 0;
@@ -339,10 +376,10 @@ fn read_through(
         each(&piece[..read]);
     }
 
-    if length != u64_at(&head, LENGTH_AT) || sum != u32_at(&head, STATE_SUM_AT) {
-        return Ok(Err("the state's checksum does not match"));
+    if length != u64_at(head, LENGTH_AT) || sum != u32_at(head, STATE_SUM_AT) {
+        return Ok(Verdict::Damaged("the state's checksum does not match"));
     }
-    Ok(Ok(VERSION))
+    Ok(Verdict::Intact)
 }
 
 /// Reads until the buffer is full or the file ends. Returns the number of bytes read.

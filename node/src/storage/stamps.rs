@@ -26,6 +26,9 @@ const RETRY: Duration = Duration::from_secs(10);
 /// timestamp. `None` stops the writer thread.
 pub type Job = Option<(u32, Vec<u8>)>;
 
+/// Encoded stamps, by the number of their engine.
+type StampsByEngine = BTreeMap<u32, Vec<u8>>;
+
 /// The kernel's boot id, which changes at every reboot. `None` if it is unavailable.
 pub fn boot_id() -> Option<BootId> {
     let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
@@ -64,38 +67,55 @@ pub fn start(data_dir: &Path) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
 /// Saves the stamps that arrive as `jobs`, until it is told to stop. A failed write is retried.
 fn write_stamps(data_dir: &Path, jobs: &Receiver<Job>) {
     let mut unwritten = BTreeMap::new();
-    let mut is_ending = false;
-    while !is_ending {
-        // Wait for a job, but only until the retry if a write has failed.
-        let first = if unwritten.is_empty() {
-            jobs.recv().map_err(|_| RecvTimeoutError::Disconnected)
-        } else {
-            jobs.recv_timeout(RETRY)
-        };
-        is_ending = matches!(first, Err(RecvTimeoutError::Disconnected));
-
-        // Take all waiting jobs. Only an engine's newest stamp is kept.
-        for job in first.into_iter().chain(jobs.try_iter()) {
-            match job {
-                Some((engine, stamp)) => _ = unwritten.insert(engine, stamp),
-                None => is_ending = true,
-            }
+    loop {
+        let must_stop = receive_stamps(jobs, &mut unwritten);
+        unwritten = save_all(data_dir, unwritten);
+        if must_stop {
+            return;
         }
-
-        // Write the stamps, and keep those that fail for the retry.
-        let mut failed = BTreeMap::new();
-        for (engine, stamp) in unwritten {
-            let dir = engine_dir(data_dir, engine);
-            if let Err(error) = save(&dir, &stamp) {
-                tracing::warn!(
-                    "cannot write the stamp in {}, so TTLs may not count an outage: {error}",
-                    dir.display()
-                );
-                failed.insert(engine, stamp);
-            }
-        }
-        unwritten = failed;
     }
+}
+
+/// Waits for a job, and then moves all queued stamps into `unwritten`, where each replaces its
+/// engine's older stamp. Returns true if the thread must stop, because a job says so or because no
+/// sender is left.
+fn receive_stamps(jobs: &Receiver<Job>, unwritten: &mut StampsByEngine) -> bool {
+    // Stamps that are left from a failed write limit the wait to the time of their retry.
+    let waited = if unwritten.is_empty() {
+        jobs.recv().map_err(|_| RecvTimeoutError::Disconnected)
+    } else {
+        jobs.recv_timeout(RETRY)
+    };
+    let first_job = match waited {
+        Ok(job) => Some(job),
+        Err(RecvTimeoutError::Timeout) => None,
+        Err(RecvTimeoutError::Disconnected) => return true,
+    };
+
+    let mut must_stop = false;
+    for job in first_job.into_iter().chain(jobs.try_iter()) {
+        match job {
+            Some((engine, stamp)) => _ = unwritten.insert(engine, stamp),
+            None => must_stop = true,
+        }
+    }
+    must_stop
+}
+
+/// Saves each stamp in its engine's directory, and returns those that could not be saved.
+fn save_all(data_dir: &Path, stamps: StampsByEngine) -> StampsByEngine {
+    let mut failed = BTreeMap::new();
+    for (engine, stamp) in stamps {
+        let dir = engine_dir(data_dir, engine);
+        if let Err(error) = save(&dir, &stamp) {
+            tracing::warn!(
+                "cannot write the stamp in {}, so TTLs may not count an outage: {error}",
+                dir.display()
+            );
+            failed.insert(engine, stamp);
+        }
+    }
+    failed
 }
 
 /// Durably replaces the wall-clock timestamp file in an engine's directory.

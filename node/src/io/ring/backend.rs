@@ -90,23 +90,47 @@ fn probe_uring(threads: u32) -> Result<(), RingError> {
         return Err(RingError::Memlock { limit_kib });
     }
 
-    // Try all three io_uring system calls (setup, register and enter), because a seccomp profile
-    // may refuse any of them.
-    let mut ring = Ring::with(Backend::Uring, SMALL_SIZES)?;
-    let buffers = BufferRing::new(&ring, 0, 1, 1).map_err(RingError::of)?;
-    let entered = ring.wait(super::Park::Block, 0, Duration::ZERO);
-    drop((ring, buffers));
-    entered.map_err(RingError::of)?;
+    probe_system_calls()?;
 
+    // The locked-memory limit may be too low, but whether rings count against it depends on the
+    // kernel and on the process's capabilities. Only creating the rings can show that.
     if limit_kib < u64::from(threads) * THREAD_MEMLOCK_KIB {
-        // The locked-memory limit may be too low, but whether rings count against it depends on the
-        // kernel and on the process's capabilities. Find out by creating one ring per thread.
-        // Create 50 % more, to stand in for the memory that glommio's rings and the receive buffers
-        // will lock.
-        let rings =
-            (0..threads + threads.div_ceil(2)).map(|_| Ring::with(Backend::Uring, CORE_SIZES));
-        drop(rings.collect::<Result<Vec<Ring>, RingError>>()?);
-        std::thread::sleep(RING_TEARDOWN);
+        probe_locked_memory(threads)?;
     }
+    Ok(())
+}
+
+/// Tries all three io_uring system calls, because a seccomp profile may refuse any of them.
+fn probe_system_calls() -> Result<(), RingError> {
+    // `io_uring_setup`: create a ring.
+    let mut ring = Ring::with(Backend::Uring, SMALL_SIZES)?;
+
+    // `io_uring_register`: register the smallest pool of buffers.
+    let group = 0;
+    let count = 1;
+    let size = 1;
+    let buffers = BufferRing::new(&ring, group, count, size).map_err(RingError::of)?;
+
+    // `io_uring_enter`: wait for no time.
+    let inline_sends = 0;
+    let entered = ring.wait(super::Park::Block, inline_sends, Duration::ZERO);
+
+    // A ring must be dropped before the buffers that are registered with it.
+    drop(ring);
+    drop(buffers);
+    entered.map_err(RingError::of)
+}
+
+/// Checks that the rings of `threads` data threads can exist at the same time.
+fn probe_locked_memory(threads: u32) -> Result<(), RingError> {
+    // Create one ring per thread, and 50 % more to stand in for the memory that glommio's rings and
+    // the receive buffers will lock.
+    let count = threads + threads.div_ceil(2);
+    let rings = (0..count).map(|_| Ring::with(Backend::Uring, CORE_SIZES));
+    let rings = rings.collect::<Result<Vec<Ring>, RingError>>()?;
+
+    // Give the kernel time to free these rings, because the real ones need their locked memory.
+    drop(rings);
+    std::thread::sleep(RING_TEARDOWN);
     Ok(())
 }

@@ -234,25 +234,17 @@ impl Epoll {
                 continue;
             };
 
-            // An error or a hang-up runs both operations, which then report it in their results.
-            if ready & (EPOLLOUT | EPOLLERR | EPOLLHUP) != 0
-                && let Some((output, token)) = &mut pending.output
-                && let Some(result) = output.run(fd)
-            {
-                self.done.push(Completion::last(*token, result));
-                pending.output = None;
+            // An error or a hang-up is passed on by running the pending operations, whose system
+            // calls then report it.
+            if ready & (EPOLLOUT | EPOLLERR | EPOLLHUP) != 0 {
+                pending.run_output(fd, &mut self.done);
             }
-
-            if ready & (EPOLLIN | EPOLLERR | EPOLLHUP) != 0
-                && let Some((input, token)) = &pending.input
-            {
+            if ready & (EPOLLIN | EPOLLERR | EPOLLHUP) != 0 {
                 let unserved = count - at;
-                let stays_armed = input.run(fd, *token, unserved, &mut self.done);
-                if !stays_armed {
-                    pending.input = None;
-                }
+                pending.run_input(fd, unserved, &mut self.done);
             }
 
+            // Stop watching for the events of operations that have just ended.
             if pending.wanted() != pending.registered {
                 self.register(fd);
             }
@@ -317,6 +309,28 @@ impl Pending {
         let output = if self.output.is_some() { EPOLLOUT } else { 0 };
         input | output
     }
+
+    /// Continues the pending send or connect, if there is one. If the operation ends, it is removed
+    /// and its completion is added to `done`.
+    #[inline]
+    fn run_output(&mut self, fd: RawFd, done: &mut Vec<Completion>) {
+        let Some((output, token)) = &mut self.output else { return };
+        let Some(result) = output.run(fd) else { return };
+        done.push(Completion::last(*token, result));
+        self.output = None;
+    }
+
+    /// Runs the pending accept or read, if there is one, and adds its completions to `done`. If the
+    /// operation ends, it is removed. `unserved` is the number of ready descriptors that are still
+    /// to be served, including `fd`.
+    #[inline]
+    fn run_input(&mut self, fd: RawFd, unserved: usize, done: &mut Vec<Completion>) {
+        let Some((input, token)) = &self.input else { return };
+        let stays_armed = input.run(fd, *token, unserved, done);
+        if !stays_armed {
+            self.input = None;
+        }
+    }
 }
 
 impl Input {
@@ -361,9 +375,7 @@ fn accept(listener: RawFd, token: u64, done: &mut Vec<Completion>) -> i32 {
 /// receive stays pending for more data.
 ///
 /// For a multishot receive, `sharers` is the number of ready descriptors that are still to be
-/// served, including `fd`. The free buffers are divided by that number, so that this read leaves
-/// some for the other sockets. If `sharers` is `None`, the receive is single-shot and uses one
-/// buffer.
+/// served, including `fd`. For a single-shot receive, it is `None`.
 fn receive(
     fd: RawFd,
     token: u64,
@@ -372,31 +384,27 @@ fn receive(
     done: &mut Vec<Completion>,
 ) -> bool {
     let mut free = pool.free.borrow_mut();
-    let share = sharers.map_or(1, |sharers| (free.len() / sharers).clamp(1, READ_BUFFERS_MAX));
-    let mut parts = [libc::iovec { iov_base: null_mut(), iov_len: pool.size }; READ_BUFFERS_MAX];
-    for (part, buffer) in parts.iter_mut().zip(free.iter().rev().take(share)) {
-        part.iov_base = pool.address(*buffer).cast();
-    }
-
-    // SAFETY: all zeros are a valid message header.
-    let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
-    header.msg_iov = parts.as_mut_ptr();
-    header.msg_iovlen = share as _;
-    let result = match free.is_empty() {
-        true => -libc::ENOBUFS,
-        // SAFETY: the first `share` parts are free buffers of the pool, to which nothing else
-        // refers.
-        false => retrying(|| unsafe { libc::recvmsg(fd, &raw mut header, MSG_DONTWAIT) }),
+    let buffers_max = match sharers {
+        // Take only an equal share of the free buffers, to leave some for the other ready sockets.
+        Some(sharers) => (free.len() / sharers).clamp(1, READ_BUFFERS_MAX),
+        // A single-shot receive has one completion, which names one buffer.
+        None => 1,
     };
+    let result = read_into_buffers(fd, pool, &free, buffers_max);
+
+    // The socket has no data after all.
     if result == -EAGAIN {
         return true;
     }
+
+    // The stream has ended, or the read has failed.
     if result <= 0 {
         done.push(Completion::last(token, result));
         return false;
     }
 
-    // The read has filled the last buffers of `free`, starting with the very last.
+    // `result` bytes have arrived. `pop` returns the buffers in the order in which they were
+    // filled, and all but the final one are full.
     let is_multishot = sharers.is_some();
     let size = i32::try_from(pool.size).expect("buffers are small");
     for start in (0..result).step_by(pool.size) {
@@ -404,6 +412,29 @@ fn receive(
         done.push(Completion::new(token, size.min(result - start), buffer, is_multishot));
     }
     is_multishot
+}
+
+/// Reads once from a socket into the last `count` buffers of `free`, the pool's free list, starting
+/// with the very last. Returns the number of bytes read or the negated error number, which is
+/// `ENOBUFS` if `free` is empty. Otherwise `count` may not exceed the length of `free`, nor
+/// `READ_BUFFERS_MAX`.
+#[inline]
+fn read_into_buffers(fd: RawFd, pool: &Pool, free: &[u16], count: usize) -> i32 {
+    if free.is_empty() {
+        return -libc::ENOBUFS;
+    }
+
+    let mut parts = [libc::iovec { iov_base: null_mut(), iov_len: pool.size }; READ_BUFFERS_MAX];
+    for (part, buffer) in parts.iter_mut().zip(free.iter().rev().take(count)) {
+        part.iov_base = pool.address(*buffer).cast();
+    }
+
+    // SAFETY: all zeros are a valid message header.
+    let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
+    header.msg_iov = parts[..count].as_mut_ptr();
+    header.msg_iovlen = count as _;
+    // SAFETY: the first `count` parts are free buffers of the pool, to which nothing else refers.
+    retrying(|| unsafe { libc::recvmsg(fd, &raw mut header, MSG_DONTWAIT) })
 }
 
 impl Output {

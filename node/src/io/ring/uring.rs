@@ -224,31 +224,13 @@ impl Uring {
     /// Implements `Ring::wait`. With `Park::Watch`, it polls for a short time before it blocks.
     pub fn wait(&mut self, park: Park, inline: u32, timeout: Duration) -> io::Result<()> {
         if timeout.is_zero() {
-            return self.enter(0, None);
+            return self.enter_without_waiting();
         }
 
         if park == Park::Watch {
-            self.enter(0, None)?;
-            if self.ready() > inline {
+            let has_completed = self.watch(inline, timeout)?;
+            if has_completed {
                 return Ok(());
-            }
-
-            // The kernel sets `TASKRUN` when it has completions to process.
-            let since = Instant::now();
-            loop {
-                if self.ring.submission().taskrun() {
-                    self.enter(0, None)?;
-                    if self.ready() > inline {
-                        return Ok(());
-                    }
-                }
-
-                let watched = since.elapsed();
-                if watched > WATCH_MAX.min(timeout) {
-                    break;
-                }
-                // SAFETY: the call has no arguments and accesses no memory.
-                unsafe { libc::sched_yield() };
             }
         }
 
@@ -267,6 +249,41 @@ impl Uring {
 
     pub fn stats(&self) -> RingStats {
         self.stats
+    }
+
+    /// Submits the queued entries, and polls without sleeping for at most `WATCH_MAX` or `timeout`.
+    /// Returns true as soon as there is a completion besides those of the `inline` sends, and false
+    /// if the time runs out.
+    #[inline]
+    fn watch(&mut self, inline: u32, timeout: Duration) -> io::Result<bool> {
+        self.enter_without_waiting()?;
+        if self.ready() > inline {
+            return Ok(true);
+        }
+
+        let since = Instant::now();
+        loop {
+            // The kernel sets `TASKRUN` when it has completions to process. It posts them only when
+            // this thread enters the ring.
+            if self.ring.submission().taskrun() {
+                self.enter_without_waiting()?;
+                if self.ready() > inline {
+                    return Ok(true);
+                }
+            }
+
+            if since.elapsed() > WATCH_MAX.min(timeout) {
+                return Ok(false);
+            }
+            // SAFETY: the call has no arguments and accesses no memory.
+            unsafe { libc::sched_yield() };
+        }
+    }
+
+    /// Submits the queued entries, and lets the kernel post the completions that it already has.
+    #[inline]
+    fn enter_without_waiting(&mut self) -> io::Result<()> {
+        self.enter(0, None)
     }
 
     /// The number of completions that are ready to be drained.

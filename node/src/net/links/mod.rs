@@ -229,14 +229,6 @@ impl Links {
         peer_engine: u32,
         pairing: Pairing,
     ) {
-        let vacant = self.links.iter().position(|link| !link.is_live);
-        if let Some(vacant) = vacant {
-            // The kernel may still read the old link's socket address, so keep that allocation
-            // alive.
-            self.retired.push(std::mem::take(&mut self.links[vacant].address));
-        }
-
-        let address = Box::default();
         let link = Link {
             local,
             engine: self.engines[local],
@@ -252,12 +244,17 @@ impl Links {
             backoff: BACKOFF_MIN,
             retry_at: Time::ZERO,
             tried: None,
-            address,
+            address: Box::default(),
             last_refusal: String::new(),
         };
 
-        match vacant {
-            Some(vacant) => self.links[vacant] = link,
+        match self.links.iter_mut().find(|it| !it.is_live) {
+            Some(place) => {
+                // The kernel may still read the removed link's socket address for a connect in
+                // flight, so keep that allocation alive.
+                let removed = std::mem::replace(place, link);
+                self.retired.push(removed.address);
+            }
             None => self.links.push(link),
         }
     }

@@ -155,57 +155,35 @@ impl DataDir {
     ) -> Result<(), RegroupRefusal> {
         assert!(engines != manifest.engines, "the manifest distinguishes old from new");
 
+        // Map the old WALs into memory. An `OldWal` borrows a list of slices, which in turn borrow
+        // the mappings, so each of the three needs a variable.
         let sources = (0..manifest.engines).map(|engine| self.read_wal(manifest, engine));
         let sources = sources.collect::<Result<Vec<Source>, RegroupRefusal>>()?;
-        let segments: Vec<Vec<(u32, &[u8])>> = sources.iter().map(Source::slices).collect();
-        let old: Vec<OldWal<'_>> = sources
-            .iter()
-            .zip(&segments)
-            .map(|(source, segments)| OldWal {
-                segments,
-                high_water_mark: source.high_water.copies(),
-            })
-            .collect();
+        let slices: Vec<Vec<(u32, &[u8])>> = sources.iter().map(Source::slices).collect();
+        let old = old_wals(&sources, &slices);
 
         // A dry run finds damage, and measures the required disk space.
         let segment_bytes = manifest.segment_bytes;
         let shape = WalShape { segment_bytes, segments_max, seed: environment::random_seed() };
-        let record = manifest.record();
-        let wals = regroup::rewrite_wals(&record, &old, engines, shape, &mut |_, _, _| {})?;
-        let needed = needed_segments(&wals, manifest.engines, segments_max) * segment_bytes;
+        let rewrite = WalRewrite { record: manifest.record(), old: &old, engines, shape };
+        let planned = rewrite.dry_run()?;
+        let needed = needed_segments(&planned, manifest.engines, segments_max) * segment_bytes;
         if needed > free {
             return Err(RegroupRefusal::Disk { needed, free });
         }
 
+        // Create the new engines, and write their WALs.
         let staging = self.staging(engines);
-        fs::create_dir(&staging)?;
-        for dir in (0..engines).map(|engine| engine_dir(&staging, engine)) {
-            segments::ensure_sparse(&dir, segment_bytes, manifest.writer)?;
-            snapshots::prepare(&dir)?;
-            pages::prepare(&dir)?;
-        }
-
-        // Rewrite the WALs again, this time into files. The callback cannot fail, so it keeps the
-        // first error and skips the later writes.
+        create_empty_engines(&staging, manifest, engines)?;
         let mut files = SegmentFiles { staging: &staging, manifest, open: BTreeMap::new() };
-        let mut written = Ok(());
-        let wals =
-            regroup::rewrite_wals(&record, &old, engines, shape, &mut |engine, at, bytes| {
-                if written.is_ok() {
-                    written = files.write(engine, at, bytes);
-                }
-            })?;
-        written?;
-        for segment in files.open.values() {
-            segment.file.sync_all()?;
-        }
-        for (engine, wal) in (0..).zip(wals) {
-            high_water::create(&staging, engine, wal.high_water_mark)?;
-        }
+        rewrite.write_durably(&mut files)?;
 
+        // Give the new engines the old engines' other files.
         self.link_files(manifest.engines, engines, snapshots::dir)?;
         self.link_files(manifest.engines, engines, pages::dir)?;
         self.stage_stamps(manifest, engines)?;
+
+        // The staging directory must be durable before the new manifest commits it.
         sync_dir(&staging)?;
         Ok(sync_dir(&self.path)?)
     }
@@ -294,6 +272,72 @@ impl DataDir {
 impl Source {
     fn slices(&self) -> Vec<(u32, &[u8])> {
         self.segments.iter().map(|(slot, map)| (*slot, &map[..])).collect()
+    }
+}
+
+/// Describes each of `sources` as an `OldWal`. `slices` has the result of `Source::slices` for
+/// each.
+fn old_wals<'a>(sources: &'a [Source], slices: &'a [Vec<(u32, &'a [u8])>]) -> Vec<OldWal<'a>> {
+    let mut wals = Vec::with_capacity(sources.len());
+    for (source, segments) in sources.iter().zip(slices) {
+        wals.push(OldWal { segments, high_water_mark: source.high_water.copies() });
+    }
+    wals
+}
+
+/// Creates the directory `staging`, and in it `engines` engine directories. Each has the first
+/// segments of a WAL, and empty directories for snapshots and pages.
+fn create_empty_engines(staging: &Path, manifest: &Manifest, engines: u32) -> io::Result<()> {
+    fs::create_dir(staging)?;
+    for dir in (0..engines).map(|engine| engine_dir(staging, engine)) {
+        segments::ensure_sparse(&dir, manifest.segment_bytes, manifest.writer)?;
+        snapshots::prepare(&dir)?;
+        pages::prepare(&dir)?;
+    }
+    Ok(())
+}
+
+/// The inputs for rewriting the `old` WALs as the WALs of `engines` new engines.
+struct WalRewrite<'a> {
+    record: NodeRecord,
+    old: &'a [OldWal<'a>],
+    engines: u32,
+    shape: WalShape,
+}
+
+impl WalRewrite<'_> {
+    /// Describes the new WALs, without writing them.
+    fn dry_run(&self) -> Result<Vec<NewWal>, RegroupError> {
+        regroup::rewrite_wals(&self.record, self.old, self.engines, self.shape, &mut |_, _, _| {})
+    }
+
+    /// Writes the new WALs to `files`, syncs them, and then saves their high-water marks.
+    fn write_durably(&self, files: &mut SegmentFiles<'_>) -> Result<(), RegroupRefusal> {
+        let wals = self.write_segments(files)?;
+
+        // Only each engine's last segment is still open. `files` has synced the earlier ones.
+        for segment in files.open.values() {
+            segment.file.sync_all()?;
+        }
+        for (engine, wal) in (0..).zip(wals) {
+            high_water::create(files.staging, engine, wal.high_water_mark)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the batches of the new WALs to `files`, and describes those WALs.
+    fn write_segments(&self, files: &mut SegmentFiles<'_>) -> Result<Vec<NewWal>, RegroupRefusal> {
+        // The callback cannot return an error, so it keeps the first one and skips later writes.
+        let mut written = Ok(());
+        let mut write = |engine, at, bytes: &[u8]| {
+            if written.is_ok() {
+                written = files.write(engine, at, bytes);
+            }
+        };
+        let wals =
+            regroup::rewrite_wals(&self.record, self.old, self.engines, self.shape, &mut write)?;
+        written?;
+        Ok(wals)
     }
 }
 
