@@ -6,6 +6,7 @@ use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
 use std::num::NonZeroU32;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use wire::Call;
 use wire::limits::{DELAY_MS_MAX, RECEIVE_MESSAGES_MAX};
@@ -24,6 +25,24 @@ pub struct Selection {
     pub(super) states: u8,
     pub(super) group: Vec<u8>,
     pub(super) tag: Vec<u8>,
+}
+
+/// A bulk change in progress. [`Topic::change`] describes its settings.
+struct Changing {
+    which: Selection,
+    action: Action,
+    amount: u32,
+    rate: Option<NonZeroU32>,
+    /// The number of messages changed so far, in all partitions.
+    count: u64,
+}
+
+impl Changing {
+    /// Returns the maximum number of messages that one request may change.
+    fn messages_per_step(&self) -> u32 {
+        let at_rate = self.rate.map_or(u32::MAX, |rate| rate.get() / STEPS_A_SECOND);
+        at_rate.clamp(1, RECEIVE_MESSAGES_MAX)
+    }
 }
 
 impl Selection {
@@ -114,59 +133,64 @@ impl Topic {
             );
         }
 
-        let per_step = rate.map_or(u32::MAX, |rate| rate.get() / STEPS_A_SECOND);
-        let most = per_step.clamp(1, RECEIVE_MESSAGES_MAX);
-        let Selection { sub_queue, states, ref group, ref tag, id } = which;
-
-        let mut count = 0_u64;
+        let mut changing = Changing { which, action, amount, rate, count: 0 };
         for (partition, state) in (0..).zip(self.stats().await?.partitions) {
             // In a topic created below feature level 14, a partition's name may belong to an
             // unrelated queue. Skip that queue.
-            if partition > 0 && state.partition != partition {
+            let is_unrelated = partition > 0 && state.partition != partition;
+            if is_unrelated || !changing.which.reaches(partition) {
                 continue;
             }
 
-            if !which.reaches(partition) {
-                continue;
-            }
-            let name = &self.partition(partition);
-
-            // Cover the selected id, or all ids that exist now, so that later messages are spared.
-            // Each reply has the id at which to continue, or 0 at the end.
-            let (mut from, to) = match id {
-                Some(only) => (only.id, only.id),
-                None => (1, state.mark),
+            // `mark` is an upper bound on the ids that exist now, so later messages are spared.
+            let ids = match changing.which.id {
+                Some(only) => only.id..=only.id,
+                None => 1..=state.mark,
             };
-            while from != 0 && from <= to {
-                let begun = Moment::now();
-                let change = QueueChange {
-                    call: Call::NONE,
-                    from,
-                    to,
-                    most,
-                    amount,
-                    action,
-                    side: sub_queue,
-                    states,
-                    group,
-                    tag,
-                    name,
-                };
-                let page =
-                    self.ask(change).await.map_err(|error| self.failed_after(count, error))?;
+            self.change_partition(&mut changing, partition, ids).await?;
+        }
+        Ok(changing.count)
+    }
 
-                let Receipt { id: next, number: changed } = page.only()?;
-                from = next;
-                count += u64::from(changed);
+    /// Changes a partition's selected messages with an id in `ids`, in steps of one request each.
+    async fn change_partition(
+        &self,
+        changing: &mut Changing,
+        partition: u32,
+        ids: RangeInclusive<u64>,
+    ) -> Result<(), Error> {
+        let name = &self.partition(partition);
+        let (mut from, to) = ids.into_inner();
 
-                // Stretch this step to the time that its messages may take at `rate`.
-                if let Some(rate) = rate {
-                    let step_time = Duration::from_secs(changed.into()) / rate.get();
-                    self.handle.sleep(begun + step_time).await?;
-                }
+        // Each reply has the id at which to continue, or 0 at the end.
+        while from != 0 && from <= to {
+            let begun = Moment::now();
+            let step = self.ask(QueueChange {
+                call: Call::NONE,
+                from,
+                to,
+                most: changing.messages_per_step(),
+                amount: changing.amount,
+                action: changing.action,
+                side: changing.which.sub_queue,
+                states: changing.which.states,
+                group: &changing.which.group,
+                tag: &changing.which.tag,
+                name,
+            });
+            let page = step.await.map_err(|error| self.failed_after(changing.count, error))?;
+
+            let Receipt { id: next, number: changed } = page.only()?;
+            from = next;
+            changing.count += u64::from(changed);
+
+            // Stretch this step to the time that its messages may take at `rate`.
+            if let Some(rate) = changing.rate {
+                let step_time = Duration::from_secs(changed.into()) / rate.get();
+                self.handle.sleep(begun + step_time).await?;
             }
         }
-        Ok(count)
+        Ok(())
     }
 
     /// Returns the error for a bulk change that failed after it had changed `count` messages.

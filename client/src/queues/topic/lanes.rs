@@ -110,35 +110,28 @@ impl Lanes {
 
         loop {
             let now = Moment::now();
-            self.reconcile(now, context)?;
+            self.refresh_policy(now, context)?;
+            self.advance_all(now, demand.until, context)?;
 
-            // Handle all replies and timers. A new deadline means that the application has begun a
-            // new receive; see `polled_until`.
-            let was_waiting = self.polled_until == demand.until;
-            self.polled_until = demand.until;
-            for at in 0..self.lanes.len() {
-                let mut has_changed = true;
-                while has_changed {
-                    has_changed = self.advance(now, at, was_waiting, context)?;
+            match self.next_lane(now) {
+                // The lane only knows that a message is ready, so it must fetch its messages first.
+                Some(at) if matches!(self.lanes[at], Lane::Signalled) => {
+                    let until = now + TAKE_TIMEOUT;
+                    self.ask(at, ReceiveKind::Take { most: demand.most, until });
+                }
+                Some(at) => return Poll::Ready(Ok(self.hand_out(at, demand.most))),
+                None => {
+                    if now >= demand.until {
+                        let is_empty = self.confirm_empty(now, demand.until);
+                        if is_empty {
+                            return Poll::Ready(Ok(Vec::new()));
+                        }
+                    }
+
+                    // Return `Pending`, unless the timer has already fired. Then loop again.
+                    std::task::ready!(self.sleep(now, demand, context));
                 }
             }
-
-            // The next lane hands out its messages, or first fetches them if it was only signalled.
-            if let Some(at) = self.next_lane(now) {
-                if !matches!(self.lanes[at], Lane::Signalled) {
-                    return Poll::Ready(Ok(self.hand_out(at, demand.most)));
-                }
-                self.ask(at, ReceiveKind::Take { most: demand.most, until: now + TAKE_TIMEOUT });
-                continue;
-            }
-
-            if now >= demand.until {
-                let is_empty = self.confirm_empty(now, demand.until);
-                if is_empty {
-                    return Poll::Ready(Ok(Vec::new()));
-                }
-            }
-            std::task::ready!(self.sleep(now, demand, context));
         }
     }
 
@@ -213,26 +206,16 @@ impl Lanes {
     }
 
     /// Refreshes the topic's policy periodically, and maintains one lane per partition.
-    fn reconcile(&mut self, now: Moment, context: &mut Context<'_>) -> Result<(), Error> {
-        // Start a refresh when one is due. The first only needs the partition count, so it may use
-        // the cached policy.
-        let is_first = self.lanes.is_empty();
-        let reconciled = self.reconciled;
+    fn refresh_policy(&mut self, now: Moment, context: &mut Context<'_>) -> Result<(), Error> {
         if self.reconciling.is_none() && now >= self.reconcile_at {
             self.reconcile_at = now + POLICY_READ_EVERY;
-            self.reconciling = Some(self.topic.steps(|topic| async move {
-                if is_first {
-                    topic.known().await.map(|_| reconciled)
-                } else {
-                    topic.reconcile(reconciled).await
-                }
-            }));
+            self.reconciling = Some(self.new_refresh());
         }
 
-        let Some(reconciling) = &mut self.reconciling else { return Ok(()) };
-        match Pin::new(reconciling).poll(context) {
+        let Some(refresh) = &mut self.reconciling else { return Ok(()) };
+        match Pin::new(refresh).poll(context) {
             // No lane can be created before the partition count is known.
-            Poll::Pending if is_first => return Ok(()),
+            Poll::Pending if self.lanes.is_empty() => return Ok(()),
             Poll::Pending => {}
             Poll::Ready(Ok(version)) => {
                 self.reconciling = None;
@@ -250,6 +233,22 @@ impl Lanes {
         Ok(())
     }
 
+    /// Returns an operation that refreshes the cached policy. Its result is the next value of
+    /// `self.reconciled`.
+    fn new_refresh(&self) -> Operation<u64> {
+        let is_first = self.lanes.is_empty();
+        let reconciled = self.reconciled;
+        self.topic.steps(|topic| async move {
+            if is_first {
+                // Creating the lanes needs only the partition count, so a cached policy is enough.
+                topic.known().await?;
+                Ok(reconciled)
+            } else {
+                topic.reconcile(reconciled).await
+            }
+        })
+    }
+
     /// Saves a transient error in `last_error` and returns `Ok`. Any other error is returned.
     fn tolerate(&mut self, error: Error) -> Result<(), Error> {
         if !self.topic.is_transient(&error) {
@@ -259,22 +258,38 @@ impl Lanes {
         Ok(())
     }
 
+    /// Handles the replies and timers of all lanes. `until` is the deadline of the application's
+    /// receive.
+    fn advance_all(
+        &mut self,
+        now: Moment,
+        until: Moment,
+        context: &mut Context<'_>,
+    ) -> Result<(), Error> {
+        // An unchanged deadline means that the application is still in the same receive as in the
+        // previous poll.
+        let is_same_receive = self.polled_until == until;
+        self.polled_until = until;
+
+        for at in 0..self.lanes.len() {
+            let mut has_changed = true;
+            while has_changed {
+                has_changed = self.advance(now, at, is_same_receive, context)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Advances a lane by one state if a reply or a timer allows it. Returns whether the state
     /// changed.
     fn advance(
         &mut self,
         now: Moment,
         at: usize,
-        was_waiting: bool,
+        is_same_receive: bool,
         context: &mut Context<'_>,
     ) -> Result<bool, Error> {
-        // Do not probe if the backoff ends after the deadline of the application's receive. That
-        // receive can return empty only while no probe is in flight, so failing lanes that probe in
-        // turn could block it forever. While a partition is unreachable, the receive cannot return
-        // empty anyway, so probing continues.
-        if matches!(self.lanes[at], Lane::Backoff(until) if until > self.polled_until)
-            && !self.lanes.iter().any(|it| matches!(it, Lane::Unreachable(_)))
-        {
+        if self.must_postpone_probe(at) {
             return Ok(false);
         }
 
@@ -289,21 +304,36 @@ impl Lanes {
             Lane::Receiving(kind, call) => {
                 let kind = *kind;
                 let Poll::Ready(reply) = Pin::new(call).poll(context) else { return Ok(false) };
-                self.on_reply(now, at, kind, reply, was_waiting)?;
+                self.on_reply(now, at, kind, reply, is_same_receive)?;
             }
             _ => return Ok(false),
         }
         Ok(true)
     }
 
-    /// Moves a lane to its next state after the reply to its receive request.
+    /// Returns whether a lane's next probe must wait for the application's next receive, because
+    /// its backoff ends after the deadline of the current one.
+    ///
+    /// A receive can return empty only while no probe is in flight, so failing lanes that probe in
+    /// turn could block it forever.
+    fn must_postpone_probe(&self, at: usize) -> bool {
+        let Lane::Backoff(until) = self.lanes[at] else { return false };
+
+        // While a partition is unreachable, the receive cannot return empty anyway, so probing
+        // continues.
+        let is_unreachable = |lane: &Lane| matches!(lane, Lane::Unreachable(_));
+        until > self.polled_until && !self.lanes.iter().any(is_unreachable)
+    }
+
+    /// Moves a lane to its next state after the reply to its receive request. `is_same_receive` is
+    /// false if the application has begun a new receive since the lane was last polled.
     fn on_reply(
         &mut self,
         now: Moment,
         at: usize,
         kind: ReceiveKind,
         reply: Result<Deliveries, Error>,
-        was_waiting: bool,
+        is_same_receive: bool,
     ) -> Result<(), Error> {
         match (kind, reply) {
             (_, Ok(deliveries)) if !deliveries.messages.is_empty() => {
@@ -322,7 +352,10 @@ impl Lanes {
             }
             // The partition is empty, or a take found nothing.
             (_, Ok(_) | Err(Error::Refused { code: Code::QueueEmpty, .. })) => {
-                self.ask(at, ReceiveKind::LongPoll { empty_at: was_waiting.then_some(now) });
+                // Lanes are not polled between receives. A reply that is found at the start of one
+                // may thus be old, and does not prove that the partition is empty now.
+                let empty_at = is_same_receive.then_some(now);
+                self.ask(at, ReceiveKind::LongPoll { empty_at });
             }
             (_, Err(error)) => {
                 let until = now + BACKOFF_MAX;
@@ -393,26 +426,38 @@ impl Lanes {
             };
             let handed = deliveries.len().min(most - batch.len());
             batch.extend(deliveries.drain(..handed));
+            self.rotation = at + 1;
 
-            // Restart a lane that is exhausted or has served a take, which gives back the take's
-            // surplus. Without prefetch, the lane assumes that more messages are ready.
-            let is_take = matches!(kind, ReceiveKind::Take { .. });
-            if is_take || deliveries.is_empty() {
-                match self.share() {
-                    0 => self.lanes[at] = Lane::Signalled,
-                    _ => self.ask(at, ReceiveKind::LongPoll { empty_at: None }),
-                }
+            // The messages of a take never share a batch with others, so the batch ends here.
+            // Restarting the lane gives back those that did not fit.
+            if matches!(kind, ReceiveKind::Take { .. }) {
+                self.restart(at);
+                break;
             }
 
-            // The messages of a take never share a batch with others.
-            self.rotation = at + 1;
-            if is_take || batch.len() == most {
+            if deliveries.is_empty() {
+                self.restart(at);
+            }
+            if batch.len() == most {
                 break;
             }
         }
 
+        // The application has its batch, so it no longer waits for a take in another lane.
         self.end_takes();
         batch
+    }
+
+    /// Makes a lane that has handed out messages look for more. Any messages that remain in the
+    /// lane are given back.
+    fn restart(&mut self, at: usize) {
+        let may_prefetch = self.share() > 0;
+        if may_prefetch {
+            self.ask(at, ReceiveKind::LongPoll { empty_at: None });
+        } else {
+            // Assume that more messages are ready. The lane fetches them in its next turn.
+            self.lanes[at] = Lane::Signalled;
+        }
     }
 
     /// Abandons the remaining `Take` requests once the application has its batch. Their messages

@@ -59,6 +59,21 @@ impl KnownPolicy {
         // If a partition other than 0 is addressed by its own name, it acts as a plain queue.
         Ok(if partition == 0 { KnownPolicy { version, policy } } else { KnownPolicy::PLAIN })
     }
+
+    /// Returns the policy to cache in place of `self`, or `None` to clear the cache. `refreshed` is
+    /// the policy that a background refresh has read, or `None` if the refresh failed.
+    fn after_refresh(self, refreshed: Option<KnownPolicy>) -> Option<KnownPolicy> {
+        match refreshed {
+            // Accept an equal version too: a subscription's version stays the same when its topic
+            // grows.
+            Some(read) if read.version >= self.version => Some(read),
+            // Either the topic was deleted or this reply is stale. Clear the cache, so that a new
+            // lookup finds out which.
+            Some(read) if read.version == 0 => None,
+            // The refresh has returned an older version, or has failed.
+            Some(_) | None => Some(self),
+        }
+    }
 }
 
 impl TopicCache {
@@ -235,29 +250,46 @@ impl Topic {
                 topic.purge(Selection::of(*side)).await?;
             }
 
-            let known = topic.read().await?;
-            let delete = |partition| topic.order(partition, PolicyAction::Delete, known);
-            let partition_states = topic.partition_states(known.policy.partitions).await?;
-
-            // Delete partition 0, which has the authoritative policy, after the others. Skip any
-            // partition name that belongs to another topic.
-            let is_own =
-                |(at, state): &(u32, &QueueState<'_>)| state.version == 0 || state.partition == *at;
-            let own = (0..).zip(&partition_states).filter(is_own);
-            let later: Vec<u32> = own.map(|(at, _)| at).filter(|at| *at > 0).collect();
-            all(later.iter().copied().map(delete)).await?;
-            delete(0).await?;
-            topic.cache().known = None;
-
-            // Delete the partitions after 0 a second time: below feature level 14, a producer may
-            // have recreated one of them meanwhile. If this second deletion fails, recreate the
-            // topic, so that consumers can still reach the messages in the remaining partitions.
-            let swept = all(later.iter().copied().map(delete)).await;
-            if swept.is_err() {
-                topic.recreate(known.policy).await?;
-            }
-            swept.map(drop)
+            topic.delete_partitions().await
         })
+    }
+
+    /// Deletes the policy from each of the topic's partitions, which must have been emptied.
+    async fn delete_partitions(&self) -> Result<(), Error> {
+        let known = self.read().await?;
+        let others = self.partitions_after_first(known.policy.partitions).await?;
+        let delete = |partition| self.order(partition, PolicyAction::Delete, known);
+
+        // Delete partition 0, which has the authoritative policy, after the others.
+        all(others.iter().copied().map(delete)).await?;
+        delete(0).await?;
+        self.cache().known = None;
+
+        // Below feature level 14, a producer may have recreated one of the others meanwhile, so
+        // delete them a second time.
+        let deleted_again = all(others.iter().copied().map(delete)).await;
+        if let Err(error) = deleted_again {
+            // Restore the topic, so that consumers can reach the messages in the partitions that
+            // remain.
+            self.recreate(known.policy).await?;
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    /// Returns the partition numbers in `1..partitions`, except those whose name belongs to another
+    /// topic.
+    async fn partitions_after_first(&self, partitions: u32) -> Result<Vec<u32>, Error> {
+        let states = self.partition_states(partitions).await?;
+
+        let mut numbers = Vec::new();
+        for (number, state) in (0..).zip(&states).skip(1) {
+            let is_of_another_topic = state.version > 0 && state.partition != number;
+            if !is_of_another_topic {
+                numbers.push(number);
+            }
+        }
+        Ok(numbers)
     }
 
     /// Fails if a partition in `added` would have a name that is too long or belongs to another
@@ -366,17 +398,8 @@ impl Topic {
             // No call waits for the refresh, so it needs no waker.
             let polled = Pin::new(reading).poll(&mut Context::from_waker(Waker::noop()));
             if let Poll::Ready(page) = polled {
-                let read = page.and_then(|page| KnownPolicy::of(&page)).ok();
-                cache.known = match read {
-                    // Accept an equal version too: a subscription's version stays the same when its
-                    // topic grows.
-                    Some(read) if read.version >= known.version => Some(read),
-                    // Either the topic was deleted or this reply is stale. Clear the cache, so that
-                    // a new lookup finds out which.
-                    Some(read) if read.version == 0 && known.version > 0 => None,
-                    // The refresh has failed, or has returned an older version.
-                    _ => Some(known),
-                };
+                let refreshed = page.and_then(|page| KnownPolicy::of(&page)).ok();
+                cache.known = known.after_refresh(refreshed);
                 cache.reading = None;
             }
         } else if now.since(cache.read_at) >= POLICY_READ_EVERY {
@@ -477,8 +500,9 @@ impl Topic {
         Ok(self.whole_topic().reconcile_topic(done).await.unwrap_or(done))
     }
 
-    /// Implements [`Topic::reconcile`] for the topic itself. While work may remain, it returns
-    /// `done` unchanged, so that the next call checks again.
+    /// Implements [`Topic::reconcile`] for the topic itself. `done` is the last policy version that
+    /// needed no work. Returns the current version if it leaves this client no work, and otherwise
+    /// `done`, so that the next call checks again.
     async fn reconcile_topic(&self, done: u64) -> Result<u64, Error> {
         let KnownPolicy { version, policy } = self.read().await?;
         let is_plain_queue = version == 0;
@@ -492,27 +516,31 @@ impl Topic {
             self.propagate().await?;
             return Ok(done);
         }
-        if policy.settled == policy.partitions {
+
+        let is_growing = policy.settled != policy.partitions;
+        if !is_growing {
             return Ok(version);
         }
 
-        // The topic has grown. That is complete once no partition has keys that belong in another.
+        // The growth cannot be completed while a partition has keys that belong in another.
         if partition_states.iter().any(|it| it.has_strays) {
             return Ok(done);
         }
-        let policy = Policy { settled: policy.partitions, ..policy };
-        let set = self.set(KnownPolicy { version, policy }).await;
 
-        // If this client is not allowed to change the policy, leave `settled` to a consumer that
-        // is. The topic works correctly in the meantime.
-        if is_denied(&set) {
-            return Ok(version);
+        // Mark the growth as complete.
+        let policy = Policy { settled: policy.partitions, ..policy };
+        match self.set(KnownPolicy { version, policy }).await {
+            Ok(()) => {
+                self.propagate().await?;
+                Ok(done)
+            }
+            // This client may not change the policy, so leave `settled` to a consumer that may. The
+            // topic works correctly in the meantime.
+            Err(Error::Refused { code: Code::NotAllowed, .. }) => Ok(version),
+            // Another client has changed the policy first.
+            Err(Error::Refused { code: Code::TopicChanged, .. }) => Ok(done),
+            Err(error) => Err(error),
         }
-        if !is_outdated(&set) {
-            set?;
-            self.propagate().await?;
-        }
-        Ok(done)
     }
 
     /// Copies the policy `known` to a partition. If the client lacks the permission for that, this

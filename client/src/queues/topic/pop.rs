@@ -121,7 +121,9 @@ impl Pop {
         Ok(None)
     }
 
-    /// Takes the messages that are ready. Returns false if a read took longer than `limit`.
+    /// Takes the messages that are ready. Returns false if `limit` passed while the backlogs were
+    /// read, so that a partition may have been skipped. Returns true in all other cases, also after
+    /// a transient error, which is saved in `last_error`.
     async fn take_ready(&mut self, limit: Option<Duration>) -> Result<bool, Error> {
         let known = self.topic.known().await;
         let Some(known) = self.tolerate(known)? else { return Ok(true) };
@@ -134,9 +136,8 @@ impl Pop {
             }
 
             // The cached policy may omit partitions that were added since.
-            let known = self.topic.read().await;
-            let known = self.tolerate(known)?;
-            if known.is_none_or(|known| known.policy.partitions == 1) {
+            let has_grown = self.has_several_partitions().await?;
+            if !has_grown {
                 return Ok(true);
             }
         }
@@ -145,6 +146,14 @@ impl Pop {
         let backlogs = self.read_backlogs(&mut timeout).await?;
         self.take_most_urgent(backlogs).await?;
         Ok(!matches!(timeout, Timeout::Passed))
+    }
+
+    /// Reads the current policy, and returns whether it has several partitions. Returns false after
+    /// a transient error.
+    async fn has_several_partitions(&mut self) -> Result<bool, Error> {
+        let read = self.topic.read().await;
+        let current = self.tolerate(read)?;
+        Ok(current.is_some_and(|it| it.policy.partitions != 1))
     }
 
     /// Reads the current policy, and the backlog of each of its partitions. A partition that does
@@ -179,46 +188,69 @@ impl Pop {
     /// Fills the batch with the most urgent messages. The loop terminates, because each iteration
     /// receives a message or rules out a partition.
     async fn take_most_urgent(&mut self, mut backlogs: Vec<Backlog>) -> Result<(), Error> {
-        let rotation = {
-            let mut cache = self.topic.cache();
-            cache.pops = cache.pops.wrapping_add(1);
-            cache.pops
-        };
+        let rotation = self.next_rotation();
 
         // Send the first receive on its own. It may return a message that must be delivered alone,
         // and it gives an estimate of the message size.
         while self.is_empty() {
-            let Some(&Take { partition, most }) =
-                plan(&backlogs, self.demand.most, rotation).first()
-            else {
+            let Some(&most_urgent) = plan(&backlogs, self.demand.most, rotation).first() else {
                 return Ok(());
             };
-
-            let may_combine =
-                self.demand.most > 1 && backlogs.iter().filter(|it| !it.is_empty()).count() > 1;
-            let mut whole_batch_max = self.demand.most;
-            if may_combine {
-                // This receive cannot return a suspect. A reply without messages means that one is
-                // next, and it is then taken alone.
-                let reply = self.take(partition, most, true).await;
-                let is_suspect_next = reply.as_ref().is_ok_and(|it| it.messages.is_empty());
-                self.add_to_batch(reply, &mut backlogs[partition as usize])?;
-                if !is_suspect_next {
-                    continue;
-                }
-                whole_batch_max = 1;
-            }
-
-            // This receive may return a suspect, so its messages are the whole batch. If it returns
-            // none, rule the partition out.
-            self.take_only(partition, whole_batch_max).await?;
-            if !self.is_empty() {
+            let is_complete = self.start_batch(most_urgent, &mut backlogs).await?;
+            if is_complete {
                 return Ok(());
             }
-            backlogs[partition as usize] = Backlog::default();
         }
 
         self.take_more(backlogs, rotation).await
+    }
+
+    /// Counts this pop, and returns the number with which [`plan`] chooses among partitions that
+    /// are equally urgent.
+    fn next_rotation(&self) -> u64 {
+        let mut cache = self.topic.cache();
+        cache.pops = cache.pops.wrapping_add(1);
+        cache.pops
+    }
+
+    /// Takes the batch's first messages from the partition of `take`, and updates its backlog.
+    /// Returns true if the batch is complete, and false if it is still empty or may be extended.
+    async fn start_batch(&mut self, take: Take, backlogs: &mut [Backlog]) -> Result<bool, Error> {
+        let Take { partition, most } = take;
+        let may_combine_partitions =
+            self.demand.most > 1 && backlogs.iter().filter(|it| !it.is_empty()).count() > 1;
+        let backlog = &mut backlogs[partition as usize];
+        if !may_combine_partitions {
+            return self.take_complete_batch(partition, self.demand.most, backlog).await;
+        }
+
+        // Receive as a prefetch, which never returns a suspect. A reply without messages means that
+        // a suspect is next, and it is then taken alone.
+        let is_prefetch = true;
+        let reply = self.take(partition, most, is_prefetch).await;
+        let is_suspect_next = reply.as_ref().is_ok_and(|it| it.messages.is_empty());
+        self.add_to_batch(reply, backlog)?;
+        if is_suspect_next {
+            return self.take_complete_batch(partition, 1, backlog).await;
+        }
+        Ok(false)
+    }
+
+    /// Takes up to `most` messages with a receive that may return a suspect, so nothing may be
+    /// added to them. Returns whether it got any. If not, it rules the partition out by clearing
+    /// `backlog`.
+    async fn take_complete_batch(
+        &mut self,
+        partition: u32,
+        most: usize,
+        backlog: &mut Backlog,
+    ) -> Result<bool, Error> {
+        self.take_only(partition, most).await?;
+        if self.is_empty() {
+            *backlog = Backlog::default();
+            return Ok(false);
+        }
+        Ok(true)
     }
 
     /// Adds more messages to a non-empty batch. The visibility timeout of the batch's messages is
@@ -298,32 +330,27 @@ impl Pop {
 
         let mut timeout = self.timeout(self.demand.until);
         let mut calls = Vec::new();
-        let mut partitions = 0;
+        let mut watched_partitions = 0;
+        // The last policy version that needed no reconciliation.
         let mut reconciled = 0;
         while self.is_empty() && Moment::now() < self.demand.until {
             // Keep a long poll open in each partition, and one policy refresh. Start them in the
             // first iteration, and again whenever the partition count changes.
-            let current = self.cached_policy().partitions;
-            if partitions != current {
-                partitions = current;
-                calls = (0..partitions).map(|it| self.watch(it, false)).collect();
+            let partitions = self.cached_policy().partitions;
+            if watched_partitions != partitions {
+                watched_partitions = partitions;
+                calls = self.watch_all(partitions);
                 calls.push(self.reconcile(reconciled));
             }
 
             let next = poll_fn(|context| poll_any(&mut calls, context));
             let Some(wake) = timeout.race(next).await else { break };
-            self.last_error = None;
 
-            // Handle the call that has ended, and start another in its place.
+            // Handle the call that has ended, and start another in its place. Clear `last_error`
+            // first, so that an earlier call's error does not make this partition back off.
+            self.last_error = None;
             let renewed = match wake? {
-                Wake::Partition(partition, ready) => {
-                    let is_ready = self.tolerate(ready)?.is_some();
-                    if is_ready {
-                        self.take_only(partition, self.demand.most).await?;
-                    }
-                    let backs_off = self.last_error.is_some();
-                    self.watch(partition, backs_off)
-                }
+                Wake::Partition(partition, ready) => self.on_long_poll(partition, ready).await?,
                 Wake::Policy(done) => {
                     reconciled = self.tolerate(done)?.unwrap_or(reconciled);
                     self.reconcile(reconciled)
@@ -332,6 +359,28 @@ impl Pop {
             calls.push(renewed);
         }
         Ok(())
+    }
+
+    /// Takes the batch from `partition` if its long poll has reported a ready message. Returns the
+    /// partition's next long poll, which backs off first if there was a transient error.
+    async fn on_long_poll(
+        &mut self,
+        partition: u32,
+        ready: Result<(), Error>,
+    ) -> Result<Operation<Wake>, Error> {
+        let is_ready = self.tolerate(ready)?.is_some();
+        if is_ready {
+            self.take_only(partition, self.demand.most).await?;
+        }
+
+        let backs_off = self.last_error.is_some();
+        Ok(self.watch(partition, backs_off))
+    }
+
+    /// Returns one long poll for each partition.
+    fn watch_all(&self, partitions: u32) -> Vec<Operation<Wake>> {
+        let backs_off = false;
+        (0..partitions).map(|it| self.watch(it, backs_off)).collect()
     }
 
     /// Waits for a partition to have a message. No request is sent until the returned operation is

@@ -83,24 +83,31 @@ impl Topic {
             let came_at = grant.received_at;
             let session_lease = Arc::clone(&grant.session_lease);
             let decoded = NewMessage::all_of(&Page::of(answer), partition)?;
-
-            // Use the remaining visibility timeout that the reply reports, not the requested one.
-            // If the call was retried, the timeout may have been running since an earlier attempt.
-            let left = decoded.iter().map(|message| message.due).min().unwrap_or(visibility);
-
-            // Messages are given back unless the application takes them within half of `left`. With
-            // a very short visibility timeout it would never get one, so use `TAKE_TIMEOUT`
-            // instead, except for a prefetch.
-            let left = if !ahead && visibility < TAKE_TIMEOUT { TAKE_TIMEOUT } else { left };
+            let fresh_until = came_at + fresh_for(&decoded, visibility, ahead);
 
             let messages = decoded.into_iter().map(|message| Received {
                 topic: topic.clone(),
                 message,
                 session_lease: Arc::clone(&session_lease),
             });
-            Ok(Deliveries { messages: messages.collect(), fresh_until: came_at + left / 2 })
+            Ok(Deliveries { messages: messages.collect(), fresh_until })
         })
     }
+}
+
+/// Returns how long after their arrival `messages` may be handed to the application, before they
+/// are given back. That is normally half of their remaining visibility timeout. `visibility` is the
+/// timeout that was requested.
+fn fresh_for(messages: &[NewMessage], visibility: Duration, is_prefetch: bool) -> Duration {
+    // With a very short visibility timeout, the application would never get a message.
+    if !is_prefetch && visibility < TAKE_TIMEOUT {
+        return TAKE_TIMEOUT / 2;
+    }
+
+    // Use the remaining timeout that the reply reports, not the requested one. If the call was
+    // retried, the timeout may have been running since an earlier attempt.
+    let remaining = messages.iter().map(|message| message.due).min().unwrap_or(visibility);
+    remaining / 2
 }
 
 impl Deliveries {

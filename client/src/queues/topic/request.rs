@@ -40,21 +40,22 @@ impl Topic {
         let topic = self.clone();
         let trace_id = trace::current();
 
-        // Run in the background, so that the request is sent after the permission lookup even if
-        // the caller is not polling.
-        let begun = Promise::of(async move {
-            let name = topic.reply_queue(&correlation).await?;
-            let exchange =
-                trace::traced(trace_id, || topic.exchange(request, &name, correlation, within));
+        // Choosing the reply queue may have to wait for the client's permissions. A promise runs in
+        // the background, so the request is then sent even if the caller is not polling.
+        let started = Promise::of(async move {
+            let reply_queue = topic.reply_queue(&correlation).await?;
+            let send = || topic.exchange(request, &reply_queue, correlation, within);
+            let reply = trace::traced(trace_id, send);
 
-            // A promise clones its result, so pass the operation in a shared cell.
-            Ok::<_, Error>(Arc::new(Mutex::new(Some(exchange))))
+            // A promise clones its result, but an operation cannot be cloned. Share it in a slot.
+            Ok::<_, Error>(Arc::new(Mutex::new(Some(reply))))
         });
 
+        // The caller takes that operation out of the slot, and waits for the reply.
         Operation::new(async move {
-            let slot = begun.get().await?;
-            let exchange = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
-            exchange.expect("only this operation takes it").await
+            let slot = started.get().await?;
+            let reply = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+            reply.expect("only this operation takes it").await
         })
     }
 

@@ -239,100 +239,99 @@ impl Sending {
         }
     }
 
-    /// Sends to several partitions at once. Returns the redirected messages, grouped by the
-    /// partition to try next. Adds partitions with an outdated policy to `behind`.
+    /// Sends one request to each partition of `round`, all at once. Returns the next round: the
+    /// messages that were redirected or are still unsent. Adds partitions with an outdated policy
+    /// to `behind`.
     async fn round(&mut self, round: Round, known: &KnownPolicy, behind: &mut Vec<u32>) -> Round {
-        // Each request has at most `width` of its partition's messages.
+        // `places` are the indexes of a partition's messages. A request has the first `width`.
         let width = self.width;
         let send = |(partition, places): (&u32, &Vec<_>)| {
             self.call(*partition, &places[..places.len().min(width)], known)
         };
         let calls: Vec<_> = round.iter().map(send).collect();
 
-        let mut moved = Round::new();
+        let mut next_round = Round::new();
         for ((partition, mut places), call) in round.into_iter().zip(calls) {
             let count = places.len().min(width);
             let receipts = call.await.and_then(|page| page.exactly::<Receipt>(count));
             match receipts.as_ref().map_err(Error::code) {
-                Err(Some(Code::TopicBehind)) => {
-                    behind.push(partition);
-                    continue;
-                }
+                // The messages stay without a result, so `run` sends them again after the repair.
+                Err(Some(Code::TopicBehind)) => behind.push(partition),
                 // Retry with half as many messages per request. That is impossible for a keyed
                 // batch, whose messages must stay in one request.
                 Err(Some(Code::SendTooWide)) if self.batch.is_none() && count > 1 => {
                     self.width = self.width.min(count / 2);
-                    moved.entry(partition).or_default().extend(places);
-                    continue;
+                    next_round.entry(partition).or_default().extend(places);
                 }
-                // The messages that did not fit in this request go in the next round.
-                Ok(_) if count < places.len() => {
-                    moved.entry(partition).or_default().extend(places.drain(count..));
+                // Any other error also applies to the messages that did not fit in the request.
+                Err(_) => self.record(partition, places, &receipts, known, &mut next_round),
+                Ok(_) => {
+                    // The messages that did not fit in the request go in the next round.
+                    if count < places.len() {
+                        next_round.entry(partition).or_default().extend(places.drain(count..));
+                    }
+                    self.record(partition, places, &receipts, known, &mut next_round);
                 }
-                _ => {}
             }
-
-            self.record(partition, places, &receipts, known, &mut moved);
         }
 
         // Restore the caller's order among messages that come from different partitions.
-        for places in moved.values_mut() {
+        for places in next_round.values_mut() {
             places.sort_unstable();
         }
-        moved
+        next_round
     }
 
-    /// Records a partition's reply for the messages at the indexes `places`. Adds those
-    /// that must be sent again in the next round to `moved`.
+    /// Records a partition's reply for the messages at the indexes `places`. Each message either
+    /// gets its result, or must be sent again and is routed into `next_round`.
     fn record(
         &mut self,
         partition: u32,
         places: Vec<usize>,
         receipts: &Result<Vec<Receipt>, Error>,
         known: &KnownPolicy,
-        moved: &mut Round,
+        next_round: &mut Round,
     ) {
-        // If `spreads` is true, the batch gives up its shared routing key.
-        let spreads = self.must_spread(&places, receipts);
-        for (row, at) in places.into_iter().enumerate() {
-            let receipt = receipts.as_ref().map(|all| (all[row].id, all[row].send_status()));
-            let own_key = self.messages[at].draft().key();
-            let batch = self.batch_of(at);
+        let gives_up_batch_key = self.must_spread(&places, receipts);
+        let is_batch_key_refused = gives_up_batch_key && receipts.is_err();
 
-            self.results[at] = match receipt {
-                // The shared key is given up, so route the message by its own key.
-                Ok((_, Some(SendStatus::Moved))) | Err(_) if spreads && batch.is_some() => {
-                    moved.entry(partition::first(own_key, &known.policy)).or_default().push(at);
-                    None
-                }
-                // The message does not use the shared key, but was in a request that was
-                // refused for it.
-                Err(_) if spreads => {
-                    moved.entry(partition).or_default().push(at);
-                    None
-                }
-                Ok((_, Some(SendStatus::Moved))) => {
-                    // If the known policy has no next partition, `run` refreshes it and
-                    // starts over.
-                    let key = batch.map_or(own_key, |it| &it.key);
-                    if let Some(next) = partition::next(key, &known.policy, partition) {
-                        moved.entry(next).or_default().push(at);
-                    }
-                    None
-                }
-                Ok((_, Some(SendStatus::Refused))) => {
-                    Some(Err(self.topic.refused(SEND, partition, Code::NotUnique)))
-                }
-                Ok((id, Some(send_status))) => {
-                    Some(Ok(Sent { id: MessageId { partition, id }, fate: send_status }))
-                }
-                Ok((_, None)) => Some(Err(unreadable())),
-                Err(error) => Some(Err(error.clone())),
+        for (row, at) in places.into_iter().enumerate() {
+            let receipt = receipts.as_ref().map(|all| &all[row]);
+            let is_redirected = receipt.is_ok_and(|it| it.send_status() == Some(SendStatus::Moved));
+            if !is_redirected && !is_batch_key_refused {
+                self.results[at] = Some(self.result_of(partition, receipt));
+                continue;
+            }
+
+            let message_key = self.messages[at].draft().key();
+            let next = match self.batch_of(at) {
+                Some(_) if gives_up_batch_key => Some(partition::first(message_key, &known.policy)),
+                Some(batch) => partition::next(&batch.key, &known.policy, partition),
+                None if is_redirected => partition::next(message_key, &known.policy, partition),
+                // The message was refused only because others in its request use the batch key.
+                None => Some(partition),
             };
+
+            // If the known policy has no next partition, `run` refreshes it and starts over.
+            if let Some(next) = next {
+                next_round.entry(next).or_default().push(at);
+            }
         }
 
-        if spreads {
+        // Clear the key only now, because `batch_of` needs it in the loop.
+        if gives_up_batch_key {
             self.batch = None;
+        }
+    }
+
+    /// Returns the result of a message that `partition` has not redirected, given its receipt or
+    /// the error of its request.
+    fn result_of(&self, partition: u32, receipt: Result<&Receipt, &Error>) -> Result<Sent, Error> {
+        let receipt = receipt.map_err(Error::clone)?;
+        match receipt.send_status() {
+            Some(SendStatus::Refused) => Err(self.topic.refused(SEND, partition, Code::NotUnique)),
+            Some(fate) => Ok(Sent { id: MessageId { partition, id: receipt.id }, fate }),
+            None => Err(unreadable()),
         }
     }
 

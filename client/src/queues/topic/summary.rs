@@ -111,30 +111,38 @@ impl Summaries {
     /// have a default subscription.
     fn add_subscriptions(&mut self, page: &Page, pages: &mut Pages) -> Result<(), Error> {
         for row in page.rows::<SubscriptionState<'_>>()? {
-            // The rows of default subscriptions have the names of their topics' partitions, and are
-            // counted already.
-            let Some(address) = Address::parse(row.state.name) else {
-                let topic = partition::topic(row.state.name, row.state.partition);
-                if self.by_name.contains_key(topic) {
-                    self.with_default.insert(topic.to_vec());
+            let QueueState { name, partition, .. } = row.state;
+            match Address::parse(name) {
+                Some(address) => {
+                    // A listing can return a row twice, but the row must count once.
+                    let is_new = pages.is_new(name);
+                    if is_new {
+                        self.add_named_subscription(address, &nameless(row.state));
+                    }
                 }
-                continue;
-            };
-            let is_new = pages.is_new(row.state.name);
-            if !is_new {
-                continue;
-            }
-
-            let state = nameless(row.state);
-            let Some(summary) = self.of(address.topic, &state) else { continue };
-            summary.add_subscription(&state);
-
-            // Count each subscription once, at its first partition.
-            if address.partition == 0 {
-                summary.subscriptions += 1;
+                // The row of a default subscription has the name of its topic's partition, which is
+                // not a subscription's address. Its messages were counted with the topic.
+                None => {
+                    let topic = partition::topic(name, partition);
+                    if self.by_name.contains_key(topic) {
+                        self.with_default.insert(topic.to_vec());
+                    }
+                }
             }
         }
         Ok(())
+    }
+
+    /// Adds one partition of a named subscription to its topic's summary. Does nothing if the topic
+    /// has no summary, and `names_max` leaves no room for one.
+    fn add_named_subscription(&mut self, address: Address<'_>, state: &QueueState<'static>) {
+        let Some(summary) = self.of(address.topic, state) else { return };
+        summary.add_subscription(state);
+
+        // Count each subscription once, at its first partition.
+        if address.partition == 0 {
+            summary.subscriptions += 1;
+        }
     }
 
     async fn read(&mut self, listing: &Pages) -> Result<(), Error> {

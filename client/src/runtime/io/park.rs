@@ -213,24 +213,25 @@ impl Parker {
         while !self.signal.is_set() && now < deadline {
             shared.flush();
 
-            // Busy-poll the sockets until `spin_until`, and then sleep on them.
-            let has_events = if now < spin_until {
-                reader.wait(Some(Duration::ZERO))
+            if now < spin_until {
+                // Busy-poll the sockets, and let other threads run while nothing arrives.
+                let has_events = reader.wait(Some(Duration::ZERO));
+                if has_events {
+                    shared.read_for_caller(reader);
+                } else {
+                    std::thread::yield_now();
+                    self.spin.on_yield(now, Moment::now());
+                }
             } else {
-                // The signal is checked again after `sleep_on`, because an earlier wake-up does not
-                // interrupt the wait.
+                // Sleep on the sockets. Only a wake-up after `sleep_on` interrupts the wait, so
+                // check the signal again for one that came before.
                 self.signal.sleep_on(Some(shared));
                 let has_events =
                     if self.signal.is_set() { false } else { reader.wait(time_until(deadline)) };
                 self.signal.sleep_on(None);
-                has_events
-            };
-
-            if has_events {
-                shared.read_for_caller(reader);
-            } else if now < spin_until {
-                std::thread::yield_now();
-                self.spin.on_yield(now, Moment::now());
+                if has_events {
+                    shared.read_for_caller(reader);
+                }
             }
             now = Moment::now();
         }

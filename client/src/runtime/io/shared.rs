@@ -265,7 +265,8 @@ impl Shared {
     /// `reader` is released before the callers are woken, because a woken caller may preempt this
     /// thread and want to read the sockets itself.
     pub(super) fn read(self: &Arc<Shared>, reader: impl Deref<Target = Reader>) {
-        let (mut reads, spare_done) = SPARE.try_with(Cell::take).unwrap_or_default();
+        // Reuse this thread's two empty lists, for the socket reads and for the completed calls.
+        let (mut reads, completions) = SPARE.try_with(Cell::take).unwrap_or_default();
 
         // Take the ready connections' buffers under the mutex, and read the sockets without it.
         let mut inner = self.lock();
@@ -283,11 +284,13 @@ impl Shared {
 
         // Handle the frames. Publish the layout before any caller sees a reply that depends on it.
         let ((), mut todo) = self.change(|inner, now| {
-            inner.on_reads(now, &mut reads, spare_done);
+            inner.on_reads(now, &mut reads, completions);
             self.publish(inner.core.layout());
         });
         drop(reader);
         self.perform(&mut todo);
+
+        // Keep both lists for the next read. That fails only if the thread is exiting.
         let _exiting = SPARE.try_with(|spare| spare.set((reads, todo.done)));
     }
 

@@ -30,6 +30,15 @@ use wire::{Call, Code};
 
 const CHANGE: &str = "change subscription of topic";
 
+/// The purpose of a call to [`Topic::set_subscription`].
+#[derive(Clone, Copy)]
+enum Intent {
+    /// Creates the subscription if it is missing. `partitions` is the topic's partition count.
+    Declare { partitions: u32 },
+    /// Changes only the policy of a subscription, which must exist.
+    ChangePolicy,
+}
+
 impl Topic {
     /// Creates a subscription, which gets its own copy of every later message, and returns its
     /// handle. If the subscription exists, it gets the settings that `options` names and keeps the
@@ -66,7 +75,7 @@ impl Topic {
             };
 
             let from_retained = options.from_retained;
-            subscription.clone().set_subscription(options, Some(partitions)).await?;
+            subscription.clone().set_subscription(options, Intent::Declare { partitions }).await?;
             if from_retained {
                 subscription.await_loaded().await?;
             }
@@ -121,54 +130,67 @@ impl Topic {
         self.steps(|topic| async move {
             topic.validate_subscription()?;
             let options = SubscriptionOptions::new().policy(change);
-            topic.clone().set_subscription(options, None).await?;
+            topic.clone().set_subscription(options, Intent::ChangePolicy).await?;
             Ok(topic.read().await?.policy)
         })
     }
 
-    /// Applies `options` to the subscription. If it is missing and the topic's `partitions` are
-    /// given, creates it.
+    /// Applies `options` to the subscription, and waits until all partitions have the change.
     async fn set_subscription(
         self,
         options: SubscriptionOptions,
-        partitions: Option<u32>,
+        intent: Intent,
     ) -> Result<(), Error> {
         let filter = options.encoded_filter();
 
         // Read, change and write the settings, and start over if another client has written first.
         for _ in 0..POLICY_CHANGES_MAX {
             let page = self.show_subscription(0).await?;
-            let found = page.rows::<SubscriptionState<'_>>()?.pop();
-            let before = match (found, partitions) {
-                (Some(it), _) => it.subscription,
-                (None, None) => return Err(self.refused(CHANGE, 0, Code::SubscriptionUnknown)),
-                (None, Some(partitions)) => {
+            let stored = page.rows::<SubscriptionState<'_>>()?.pop();
+            let before = match (stored, intent) {
+                (Some(stored), _) => stored.subscription,
+                (None, Intent::Declare { partitions }) => {
                     self.validate_partition_names(partitions).await?;
                     options.defaults()
                 }
+                (None, Intent::ChangePolicy) => {
+                    return Err(self.refused(CHANGE, 0, Code::SubscriptionUnknown));
+                }
             };
 
-            // Changing only the policy keeps the owner, which the server then checks.
-            let is_policy_change = partitions.is_none();
-            let is_temporary =
-                if is_policy_change { before.is_temporary } else { options.is_temporary };
+            let is_temporary = match intent {
+                Intent::Declare { .. } => options.is_temporary,
+                // A temporary subscription stays so. The server checks that the caller owns it.
+                Intent::ChangePolicy => before.is_temporary,
+            };
             let after = Subscription { is_temporary, ..options.apply(before, filter.as_deref()) };
             self.validate_change(&before, &after)?;
 
-            // Skip the write for a named subscription that is unchanged. A temporary one is always
-            // written, because its settings do not show which session owns it.
-            let version = found.map_or(0, |it| it.state.version);
-            let is_unchanged = found.is_some() && after == before && !is_temporary;
-            let changed = if is_unchanged && self.named_subscription().is_some() {
-                Ok(version)
-            } else {
-                self.change_subscription(0, SubscriptionAction::Set, version, &after).await
-            };
-            if !is_outdated(&changed) {
-                return self.await_change(changed?, &self).await;
+            let written = self.write_subscription(stored.as_ref(), &after).await;
+            if !is_outdated(&written) {
+                let version = written?;
+                return self.await_change(version, &self).await;
             }
         }
         Err(self.refused(CHANGE, 0, Code::TopicChanged))
+    }
+
+    /// Replaces the `stored` subscription in partition 0 with `settings`, or creates it if there is
+    /// none. Returns the version that the other partitions must reach.
+    async fn write_subscription(
+        &self,
+        stored: Option<&SubscriptionState<'_>>,
+        settings: &Subscription<'_>,
+    ) -> Result<u64, Error> {
+        let version = stored.map_or(0, |it| it.state.version);
+
+        // Skip the write for a named subscription that is unchanged. A temporary one is always
+        // written, because its settings do not show which session owns it.
+        let is_unchanged = stored.is_some_and(|it| it.subscription == *settings);
+        if is_unchanged && !settings.is_temporary && self.named_subscription().is_some() {
+            return Ok(version);
+        }
+        self.change_subscription(0, SubscriptionAction::Set, version, settings).await
     }
 
     fn validate_change(

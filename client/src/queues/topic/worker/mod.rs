@@ -244,16 +244,7 @@ impl Pool {
         let thread = Arc::new(move || {
             let take = || queued.lock().unwrap_or_else(PoisonError::into_inner).recv();
             while let Ok(job) = take() {
-                let result = catch_unwind(AssertUnwindSafe(|| handler(&job)));
-                let result = result.unwrap_or_else(|_| Err("the handler panicked".into()));
-
-                // Ack or nack the message, unless its delivery has already ended. Report the
-                // handler's error, or else that of the ack.
-                let verdict = if result.is_ok() { AckKind::Ack } else { AckKind::Backoff };
-                let ended = job.end_with(verdict).map_or(Ok(()), Pending::wait);
-                if let Err(why) = result.and(ended.map_err(|it| it.to_string())) {
-                    report(&job, &why);
-                }
+                run_job(&job, &handler, &report);
 
                 // The pool may be gone if this job has outlasted the grace period.
                 let _ = done.send(job);
@@ -322,9 +313,15 @@ impl Pool {
         self.running.retain(|job| !failed.iter().any(|it| Arc::ptr_eq(it, job)));
     }
 
-    /// Waits for the running jobs, but only for the grace period once `must_stop`. Gives the rest
-    /// back.
+    /// Waits for the running jobs, and gives back the messages of those that do not finish.
     fn finish(mut self, worker: &Worker, must_stop: impl Fn() -> bool) {
+        self.wait_for_jobs(worker, must_stop);
+        self.give_back_unfinished();
+        self.wait_for_last_replies(worker);
+    }
+
+    /// Waits until no job runs. Once `must_stop` returns true, it waits only for the grace period.
+    fn wait_for_jobs(&mut self, worker: &Worker, must_stop: impl Fn() -> bool) {
         let mut grace_begun: Option<Instant> = None;
         while !self.running.is_empty() && grace_begun.is_none_or(|at| at.elapsed() < worker.grace) {
             if grace_begun.is_none() && must_stop() {
@@ -332,21 +329,23 @@ impl Pool {
             }
             self.update(worker, CHECK_EVERY);
         }
+    }
 
-        // Give back the messages of the unfinished jobs. A job whose delivery has already ended
-        // stays in `running`, because its thread may still be waiting for the reply to its ack.
-        let mut at = 0;
-        while at < self.running.len() {
-            match self.running[at].end_with(AckKind::GiveBack) {
-                Some(call) => {
-                    self.last_calls.push(call);
-                    self.running.remove(at);
-                }
-                None => at += 1,
+    /// Gives back the messages of the running jobs, and removes those jobs from `running`.
+    fn give_back_unfinished(&mut self) {
+        for job in std::mem::take(&mut self.running) {
+            match job.end_with(AckKind::GiveBack) {
+                Some(call) => self.last_calls.push(call),
+                // The delivery has already ended. Keep the job, because its thread may still be
+                // waiting for the reply to its ack.
+                None => self.running.push(job),
             }
         }
+    }
 
-        // Wait briefly for the replies to those acks, and to the pool's own last calls.
+    /// Waits for the replies to the acks of the jobs that remain in `running`, and then to the
+    /// pool's own calls, for at most [`LAST_CALLS_WAIT`] in total.
+    fn wait_for_last_replies(&mut self, worker: &Worker) {
         let until = Instant::now() + LAST_CALLS_WAIT;
         while !self.running.is_empty() && Instant::now() < until {
             self.update(worker, CHECK_EVERY);
@@ -354,6 +353,22 @@ impl Pool {
         for call in &mut self.last_calls {
             let _ = wait_timeout(call, until.saturating_duration_since(Instant::now()));
         }
+    }
+}
+
+/// Runs `handler`, and then acks or nacks the job's message, unless its delivery has already ended.
+/// Reports the handler's error, or else that of the ack.
+fn run_job(job: &Job, handler: impl Fn(&Job) -> Result<(), String>, report: &Reporter) {
+    let caught = catch_unwind(AssertUnwindSafe(|| handler(job)));
+    let handled = caught.unwrap_or_else(|_| Err("the handler panicked".into()));
+
+    let verdict = if handled.is_ok() { AckKind::Ack } else { AckKind::Backoff };
+    let acked = job.end_with(verdict).map_or(Ok(()), Pending::wait);
+
+    if let Err(why) = handled {
+        report(job, &why);
+    } else if let Err(error) = acked {
+        report(job, &error.to_string());
     }
 }
 
