@@ -144,7 +144,7 @@ impl Engine {
         // Charge the request to the connection's flow-control credit, and refuse it if that is used
         // up. Heartbeats are exempt, so that a client that sends too much still keeps its session
         // and locks.
-        let (has_credit, tenant) = self.shared.conns.admit_for(caller, facts);
+        let (has_credit, tenant) = self.shared.conns.charge_credit(caller, facts);
         let is_exempt = || kind == Heartbeat::KIND && self.shared.conns.is_open(conn);
         if !has_credit && !is_exempt() {
             return self.shared.responder(effects).error(caller, Code::Busy, Hint::retry(1));

@@ -188,9 +188,9 @@ impl Shards {
             schedule.quiet = shard.quiet();
         }
 
-        // `quiet_until` leaves out Raft's timers, which the heartbeat state takes over.
+        // `wake_at_if_suspended` leaves out Raft's timers, which the heartbeat state takes over.
         let is_suspended = schedule.quiet.is_some();
-        schedule.due = if is_suspended { shard.quiet_until() } else { shard.wake_at() };
+        schedule.due = if is_suspended { shard.wake_at_if_suspended() } else { shard.wake_at() };
     }
 
     /// True if a shard's commit index rose in its last iteration.

@@ -37,7 +37,7 @@ impl Raft {
 
     /// True if an append that may repeat or contradict entries of this log must be ignored.
     #[cold]
-    pub(super) fn ignores_append(
+    pub(super) fn screen_append(
         &mut self,
         from: NodeId,
         m: &peer::Append<'_>,

@@ -27,7 +27,7 @@ impl Raft {
         let prev_term = Term(m.prev_term);
         let continues_log = prev == self.log.last_index() && prev_term == self.log.last_term();
         if !continues_log || self.conflict.is_some() {
-            let is_ignored = self.ignores_append(from, m, out);
+            let is_ignored = self.screen_append(from, m, out);
             if is_ignored {
                 return;
             }

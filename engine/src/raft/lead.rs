@@ -327,7 +327,7 @@ impl Raft {
 
     /// Returns the highest log index that is durable on a majority of voters.
     fn majority_matched(&self, leader: &Leader) -> Index {
-        let others = leader.followers.iter().filter(|f| f.counts());
+        let others = leader.followers.iter().filter(|f| f.is_voter());
 
         // As with followers, only the leader's durable entries count towards the majority. A leader
         // that is not a voter, for example after removing itself, is left out.
@@ -494,7 +494,7 @@ impl Raft {
     /// Steps down, and asks the most up-to-date voter to campaign immediately. That is safe,
     /// because stepping down ends the lease.
     pub(super) fn hand_over(&mut self, out: &mut Output) {
-        let voters = self.progress().iter().filter(|f| f.counts());
+        let voters = self.progress().iter().filter(|f| f.is_voter());
         let successor = voters.max_by_key(|f| f.matched).map(|f| f.node);
 
         self.become_follower(self.term, None);
@@ -513,7 +513,7 @@ impl Raft {
     /// replied recently and lag by at most `lag_max` bytes.
     pub fn successors(&self, now: Time, lag_max: u64) -> impl Iterator<Item = &Progress> {
         self.progress().iter().filter(move |follower| {
-            follower.counts()
+            follower.is_voter()
                 && !follower.is_barred
                 && follower.state == ProgressState::Replicate
                 && follower.is_heard(now, self.election_timeout_max)

@@ -163,7 +163,7 @@ impl Progress {
     }
 
     /// True for a voter, false for a learner.
-    pub(super) fn counts(&self) -> bool {
+    pub(super) fn is_voter(&self) -> bool {
         self.suffrage == Suffrage::Voter
     }
 

@@ -76,7 +76,7 @@ struct Echo {
     node: NodeId,
     incarnation: Incarnation,
     /// True for a voter. A learner's replies do not count towards the quorum.
-    counts: bool,
+    is_voter: bool,
     echoed: u64,
     heard_at: Option<Time>,
 }
@@ -168,14 +168,14 @@ impl QuietLeader {
 
         follower.echoed = follower.echoed.max(m.sent_at);
         follower.heard_at = Some(now);
-        if !follower.counts {
+        if !follower.is_voter {
             return true;
         }
 
         // Find the newest timestamp that a majority has echoed. With the leader's own vote, that
         // takes `needed` followers.
         let mut echoes = [0; VOTERS_MAX];
-        let voters = self.followers.iter().filter(|it| it.counts);
+        let voters = self.followers.iter().filter(|it| it.is_voter);
         for (echo, voter) in echoes.iter_mut().zip(voters) {
             *echo = voter.echoed;
         }
@@ -256,7 +256,7 @@ impl Raft {
         let followers = leader.followers.iter().map(|follower| Echo {
             node: follower.node,
             incarnation: follower.incarnation,
-            counts: follower.counts(),
+            is_voter: follower.is_voter(),
             echoed: follower.echoed.map_or(0, |at| at.0),
             heard_at: None,
         });

@@ -166,7 +166,7 @@ impl Raft {
         let leader_if_voter = self.is_voter().then_some(Some(Time::MAX));
         let Role::Leader(leader) = &mut self.role else { return };
 
-        let voters = leader.followers.iter().filter(|f| f.counts());
+        let voters = leader.followers.iter().filter(|f| f.is_voter());
         let echoes = voters.map(|f| f.echoed).chain(leader_if_voter);
         let confirmed = self.log.configuration().majority_reaches(echoes);
         leader.confirmed = leader.confirmed.max(confirmed);
@@ -174,7 +174,7 @@ impl Raft {
         // The lease relies on followers refusing votes for the whole stickiness period. So an echo
         // counts towards it only if the follower has the log entry that set this period.
         let stickiness_index = leader.agreed;
-        let voters = leader.followers.iter().filter(|f| f.counts());
+        let voters = leader.followers.iter().filter(|f| f.is_voter());
         let echoes = voters.map(|f| if f.matched >= stickiness_index { f.echoed } else { None });
         let leased = self.log.configuration().majority_reaches(echoes.chain(leader_if_voter));
         leader.leased = leader.leased.max(leased);

@@ -612,13 +612,13 @@ impl Shard {
 
     /// The time by which the shard needs its next tick.
     pub fn wake_at(&self) -> Time {
-        self.quiet_until().min(self.raft().deadline())
+        self.wake_at_if_suspended().min(self.raft().deadline())
     }
 
     /// Returns the time at which a quiescent shard next has work. Unlike [`Shard::wake_at`], it
     /// ignores Raft's timers.
     #[inline]
-    pub fn quiet_until(&self) -> Time {
+    pub fn wake_at_if_suspended(&self) -> Time {
         let replica = &self.replica;
         let mut at = replica.moves.wake_at(&replica.raft);
         if self.is_splitting() {

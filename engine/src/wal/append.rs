@@ -140,8 +140,8 @@ fn push(wal: &mut Wal, header: &RecordHeader, body: &[u8]) {
 /// Completes the pending batch, places it in a segment, and returns the write to carry out. Returns
 /// `None` if there is nothing to write, or the batch must wait for the previous write or for space.
 pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
-    // `wal.mark` requests an empty batch, which proves to recovery that the one before was synced.
-    let has_nothing_to_write = wal.records == 0 && !wal.mark;
+    // `wal.is_empty_batch_requested` requests an empty batch, which proves to recovery that the one before was synced.
+    let has_nothing_to_write = wal.records == 0 && !wal.is_empty_batch_requested;
     if wal.in_flight.is_some() || has_nothing_to_write {
         return None;
     }
@@ -156,7 +156,7 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
 
     let mut write = place(wal);
     // One empty batch in a row is enough, so `Wal::mark` requests no other after it.
-    wal.marked = was_empty;
+    wal.ends_with_empty_batch = was_empty;
 
     // Recovery must find this batch, unless it is empty and opens no segment.
     let opens_segment = write.offset == 0;
@@ -234,7 +234,7 @@ fn start_flight(wal: &mut Wal, segment: u64) {
     core::mem::swap(&mut wal.pending, &mut wal.flight);
 
     begin(wal);
-    wal.mark = false;
+    wal.is_empty_batch_requested = false;
     wal.reclaims = false;
     wal.records = 0;
     wal.sealed = wal.next;

@@ -257,6 +257,6 @@ impl Checksum {
 
 /// Whether a batch with a valid checksum starts at `offset`, even if it is misplaced or has a newer
 /// version.
-pub fn is_whole(segment: &[u8], offset: usize) -> bool {
+pub fn is_intact(segment: &[u8], offset: usize) -> bool {
     !matches!(read(segment, offset), Err(BatchError::Absent | BatchError::Torn))
 }

@@ -485,10 +485,10 @@ pub struct Wal {
     /// The number of records in the pending batch.
     records: u32,
     /// True if the pending batch must be written even if it is empty.
-    mark: bool,
+    is_empty_batch_requested: bool,
     /// True if the last sealed batch has no records, so that `Wal::mark` need not request another
     /// empty batch.
-    marked: bool,
+    ends_with_empty_batch: bool,
     /// The pending batch's number.
     next: Position,
     /// The number of the last batch that was sealed or, if none has been sealed yet, recovered.
@@ -705,8 +705,8 @@ impl Wal {
     /// Does nothing if the last batch is already empty, records are pending, no batch has been
     /// written, or only reserved space is left.
     pub fn mark(&mut self) {
-        let last = self.records == 0 && self.sealed > Position::ZERO && !self.marked;
-        self.mark |= last && self.has_room(0);
+        let last = self.records == 0 && self.sealed > Position::ZERO && !self.ends_with_empty_batch;
+        self.is_empty_batch_requested |= last && self.has_room(0);
     }
 
     /// Has the next batch, which may be empty, store a new high-water mark. Does nothing if the
@@ -714,7 +714,7 @@ impl Wal {
     pub fn raise_high_water_mark(&mut self) {
         if self.needed > self.high_water && self.has_room(0) {
             self.raises_high_water = true;
-            self.mark = true;
+            self.is_empty_batch_requested = true;
         }
     }
 

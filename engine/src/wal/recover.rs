@@ -103,8 +103,8 @@ pub(super) fn recover(
         reclaims: false,
         pending: AlignedVec::new(),
         records: 0,
-        mark: false,
-        marked: ends_with_empty_batch,
+        is_empty_batch_requested: false,
+        ends_with_empty_batch,
         next,
         sealed: replayed.last,
         synced: replayed.last,
@@ -248,7 +248,7 @@ fn find_torn(
                 continue;
             }
 
-            let is_intact = batch::is_whole(bytes, page);
+            let is_intact = batch::is_intact(bytes, page);
             if !is_intact {
                 torn.push(Torn { slot, offset: page as u64 });
             } else if replayed.misses(&header) {

@@ -94,7 +94,7 @@ impl Replayed {
                 continue;
             }
 
-            if self.lacks(&claim) && batch::is_whole(head.bytes, page) {
+            if self.lacks(&claim) && batch::is_intact(head.bytes, page) {
                 return Err(head.damaged(end, "a synced batch is unreadable"));
             }
 

@@ -127,7 +127,7 @@ impl Wal {
     /// retired segments.
     pub fn continue_retiring(&mut self) {
         if self.is_retiring() && self.has_internal_room(0) {
-            self.mark = true;
+            self.is_empty_batch_requested = true;
             self.freeing = true;
         }
     }

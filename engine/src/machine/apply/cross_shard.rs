@@ -204,7 +204,7 @@ impl Machine {
 
     /// True if a queue refuses new messages until a change of its topic has finished.
     pub fn is_queue_held(&self, name: &[u8]) -> bool {
-        self.queues.is_held(name)
+        self.queues.awaits_topic_change(name)
     }
 
     /// Records an accepted cross-shard message, for the simulator to inspect. The list is bounded

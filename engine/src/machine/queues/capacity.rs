@@ -180,7 +180,7 @@ impl Queues {
         let policy = row.map_or(&Policy::PLAIN, |row| row.policy());
 
         // A queue is held while a change of its topic is in progress, and accepts no message.
-        if row.is_some_and(|row| row.is_held) {
+        if row.is_some_and(|row| row.awaits_topic_change) {
             return Err(Code::Busy);
         }
 

@@ -42,7 +42,7 @@ impl Queues {
             let is_used = queue.memory > 0
                 || queue.sub_queues.is_some()
                 || queue.is_awaited()
-                || queue.is_held;
+                || queue.awaits_topic_change;
             assert!(is_used, "an unused queue has no row");
 
             // A queue records the ticket of its servable waiter, or 0, in its ordinary waitlist

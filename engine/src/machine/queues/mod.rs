@@ -212,7 +212,7 @@ struct Queue {
     quota: Option<usize>,
     /// True while the queue accepts no message or schedule, because a change of its topic is in
     /// progress.
-    is_held: bool,
+    awaits_topic_change: bool,
     /// The highest `Memo` number that is void. Memos up to this number belong to a deleted topic,
     /// and are ignored.
     voided: u64,
@@ -252,7 +252,7 @@ impl Queue {
             subscribers: None,
             sub_queues: None,
             quota: None,
-            is_held: false,
+            awaits_topic_change: false,
             voided: 0,
             memos: 0,
             totals: Totals::NONE,
@@ -402,7 +402,7 @@ impl Queues {
             QueueOp::Change(it) => self.change(registry, it, context),
             QueueOp::Configure(it) => self.configure(registry, it, context).map(done),
             QueueOp::Subscribe(it) => self.subscribe(registry, call.session, it, context).map(done),
-            QueueOp::Schedule(it) if self.is_held(it.name) => Err(Code::Busy),
+            QueueOp::Schedule(it) if self.awaits_topic_change(it.name) => Err(Code::Busy),
             QueueOp::Schedule(it) => self.schedule(registry, it).map(|()| done(0)),
             QueueOp::Mark(it) => self.mark(registry, it).map(|()| done(0)),
             QueueOp::Quota(it) => self.set_quota(registry, it).map(|()| done(0)),
@@ -557,7 +557,11 @@ impl Queues {
     #[inline]
     fn prune_queue(&mut self, queue: QueueId) {
         let row = &self.queues[queue];
-        if row.memory == 0 && row.sub_queues.is_none() && !row.is_awaited() && !row.is_held {
+        if row.memory == 0
+            && row.sub_queues.is_none()
+            && !row.is_awaited()
+            && !row.awaits_topic_change
+        {
             assert!(row.backlog.is_empty(), "a message takes memory");
 
             let probe = row.probe;

@@ -9,6 +9,7 @@
 //!             | the sum of outages, in ns, u64, from version 12 on
 //!             | the split (`split/codec.rs`) | the recent changes of keys, only for a child or a follower, from version 15 on
 //!             | the versions of removed cache entries (`cache/removals.rs`), from version 16 on
+//!             | the shard's allotment of the budgets, from version 18 on
 //!             | the number of rows, u32, for each of `SECTIONS` that the version has
 //!             | ended session ids, 16 each, up to version 3
 //! tail:     CRC-32C u32 of all before it

@@ -290,13 +290,13 @@ impl Conns {
     /// Requests that release something may also use reserved credit. Otherwise a client could
     /// deadlock, with all of its credit taken by acquires that wait for its own release.
     pub fn admit(&mut self, from: Caller, facts: Option<&Facts>) -> bool {
-        let (is_admitted, _) = self.admit_for(from, facts);
+        let (is_admitted, _) = self.charge_credit(from, facts);
         is_admitted
     }
 
     /// As [`Conns::admit`], and also returns the connection's tenant.
     #[inline]
-    pub fn admit_for(&mut self, from: Caller, facts: Option<&Facts>) -> (bool, TenantId) {
+    pub fn charge_credit(&mut self, from: Caller, facts: Option<&Facts>) -> (bool, TenantId) {
         let Some(conn) = self.get(from.conn) else { return (false, TenantId::ANONYMOUS) };
         let tenant = conn.tenant;
 

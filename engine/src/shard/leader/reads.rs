@@ -62,7 +62,7 @@ impl Leader {
         }
 
         // The buffer for prefetched keys is reused, so it is put back at the end.
-        let mut prefetched = core::mem::take(&mut replica.warm);
+        let mut prefetched = core::mem::take(&mut replica.prefetched);
         let is_barrier_passed = replica.passed();
 
         // Until an outage is counted, the state may show keys that expired during it. So only reads
@@ -82,7 +82,7 @@ impl Leader {
             let position_in_batch = position % PREFETCH_MAX;
             if position_in_batch == 0 {
                 let keys = self.base.reads.asks().map(|ask| ask.read().key());
-                replica.state.warm(keys, &mut prefetched);
+                replica.state.prefetch(keys, &mut prefetched);
             }
 
             // Scans are expensive, so those beyond the limit of one loop iteration must retry.
@@ -99,7 +99,7 @@ impl Leader {
             let probe = prefetched.probe(position_in_batch);
             self.serve_first(replica, step, probe, read.caller, read.deadline);
         }
-        replica.warm = prefetched;
+        replica.prefetched = prefetched;
     }
 
     /// Answers the oldest read from the applied state. The read may instead have to wait: for a

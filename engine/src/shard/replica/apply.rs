@@ -45,9 +45,12 @@ impl Replica {
             let last_collected = collect_calls(log, kinds, self.applied, commit, &mut calls);
             if last_collected > self.applied {
                 self.applied = last_collected;
-                return machine.apply_calls(&calls, &mut self.warm, wakes, |command, result| {
-                    each(Some(command), result)
-                });
+                return machine.apply_calls(
+                    &calls,
+                    &mut self.prefetched,
+                    wakes,
+                    |command, result| each(Some(command), result),
+                );
             }
         }
 

@@ -64,7 +64,7 @@ pub struct Replica {
     /// is never accessed.
     pub(super) due: Option<Elapsed>,
     /// Scratch space for the hash table positions of keys that were prefetched into the CPU cache.
-    pub(super) warm: Prefetched,
+    pub(super) prefetched: Prefetched,
     pub(super) pages: PageStore,
     pub(super) balance: Balance,
     pub(super) moves: Moves,
@@ -131,7 +131,7 @@ impl Replica {
             state,
             machine,
             applied,
-            warm: Prefetched::default(),
+            prefetched: Prefetched::default(),
             pages: PageStore::default(),
             balance,
             moves,

@@ -151,9 +151,9 @@ impl State {
     }
 
     /// Prefetches the entries of these keys into the CPU cache. The state does not change.
-    pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, warm: &mut Prefetched) {
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, prefetched: &mut Prefetched) {
         if let State::Data(machine) = self {
-            machine.prefetch(keys, warm);
+            machine.prefetch(keys, prefetched);
         }
     }
 

@@ -467,7 +467,7 @@ pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
     }
 
     if level.rules().topic_incarnations {
-        out.put_u8(queue.is_held.into());
+        out.put_u8(queue.awaits_topic_change.into());
         out.put_u64(queue.voided);
     }
     if level.rules().subscriptions {
@@ -659,7 +659,7 @@ impl Queues {
         }
         if from.version >= VERSION_OUTAGES {
             let row = self.queues.row_mut(queue);
-            row.is_held = from.row()?;
+            row.awaits_topic_change = from.row()?;
             row.voided = from.u64()?;
         }
         if from.version >= VERSION_SUBSCRIPTIONS {

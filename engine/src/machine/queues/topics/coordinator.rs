@@ -98,7 +98,7 @@ impl Queues {
         if policy.partitions > partitions_named(topic) {
             return Err(Code::PolicyUnfit);
         }
-        if self.is_held(topic) {
+        if self.awaits_topic_change(topic) {
             return Err(Code::Busy);
         }
         if existing.is_none() {

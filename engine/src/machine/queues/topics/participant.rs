@@ -240,7 +240,7 @@ impl Queues {
                 Err(Code::PolicyUnfit)
             }
             Some(found) if found.version >= request.version => Ok(found.version),
-            None if !row.is_held => Ok(0),
+            None if !row.awaits_topic_change => Ok(0),
             _ => Err(Code::Busy),
         }
     }
@@ -255,7 +255,7 @@ impl Queues {
     ) -> Result<u64, Code> {
         match self.participant(request.name, request.partition) {
             Some(queue) if self.partition(queue).is_newer_than(request.version) => Ok(0),
-            Some(queue) if self.queues[queue].is_held => Err(Code::Busy),
+            Some(queue) if self.queues[queue].awaits_topic_change => Err(Code::Busy),
             Some(queue) if self.is_in_use(queue) => Err(Code::TopicInUse),
             _ => Ok(0),
         }
@@ -263,14 +263,18 @@ impl Queues {
 
     /// True while a queue accepts no message or schedule, because a change of its topic is in
     /// progress.
-    pub(in crate::machine) fn is_held(&self, name: &[u8]) -> bool {
-        self.queues.find(name).is_some_and(|queue| self.queues[queue].is_held)
+    pub(in crate::machine) fn awaits_topic_change(&self, name: &[u8]) -> bool {
+        self.queues.find(name).is_some_and(|queue| self.queues[queue].awaits_topic_change)
     }
 
-    pub(in crate::machine::queues) fn set_held(&mut self, queue: QueueId, is_held: bool) {
-        if self.queues[queue].is_held != is_held {
+    pub(in crate::machine::queues) fn set_held(
+        &mut self,
+        queue: QueueId,
+        awaits_topic_change: bool,
+    ) {
+        if self.queues[queue].awaits_topic_change != awaits_topic_change {
             self.save_queue(queue);
-            self.queues.row_mut(queue).is_held = is_held;
+            self.queues.row_mut(queue).awaits_topic_change = awaits_topic_change;
         }
     }
 }

@@ -86,7 +86,7 @@ impl Queues {
         // The producer must retry during a change of the topic, and until this partition has
         // fetched its subscriptions for the first time.
         let has_fetched = row.subscriptions_version() > 0;
-        if row.is_held || !has_fetched {
+        if row.awaits_topic_change || !has_fetched {
             return Err(Code::Busy.into());
         }
 

@@ -224,7 +224,7 @@ impl Queues {
             Some(partition) => {
                 !partition.is_newer_than(version) && row.subscriptions_version() < version
             }
-            None => row.is_held,
+            None => row.awaits_topic_change,
         });
         if is_behind { Err(Code::Busy) } else { Ok(version) }
     }
