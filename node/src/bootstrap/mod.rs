@@ -121,18 +121,7 @@ pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
         exchanges: AtomicUsize::new(0),
     });
     let outcome = driver.serve(listener, stop);
-
-    let announcers = {
-        let mut state = driver.lock();
-        // Drop the bootstrap state, and with it the `DataDir`, so that an exchange thread that
-        // outlives this call cannot keep the data directory locked.
-        state.running = None;
-        std::mem::take(&mut state.announcers)
-    };
-    for announcer in announcers {
-        // Ignore the result, because a thread that panicked has already reported its panic.
-        let _ = announcer.join();
-    }
+    driver.shut_down();
     outcome
 }
 
@@ -149,6 +138,7 @@ struct State {
     /// to the data plane.
     running: Option<Running>,
     outcome: Option<Result<Manifest, JoinError>>,
+    /// The threads that send the bootstrap announcement to other nodes.
     announcers: Vec<JoinHandle<()>>,
 }
 
@@ -200,6 +190,22 @@ impl Driver {
                     driver.exchanges.fetch_sub(1, Ordering::AcqRel);
                 })?;
             }
+        }
+    }
+
+    /// Ends the bootstrap, and waits for the threads that are still sending announcements to other
+    /// nodes. Other exchange threads may keep running, but can no longer reach the state machine.
+    fn shut_down(&self) {
+        let mut state = self.lock();
+        // Drop the bootstrap state, and with it the `DataDir`, so that an exchange thread that
+        // outlives `join_cluster` cannot keep the data directory locked.
+        state.running = None;
+        let announcers = std::mem::take(&mut state.announcers);
+        drop(state);
+
+        for announcer in announcers {
+            // Ignore the result, because a thread that panicked has already reported its panic.
+            let _ = announcer.join();
         }
     }
 

@@ -24,7 +24,7 @@ pub use worker::front::{Front, FrontIo, MakeFront};
 use crate::fatal::{Fatal, Latch};
 use crate::host::allocator::GLOMMIO_BUFFER_BYTES;
 use crate::io::ring::backend::{self, Backend};
-use crate::mailbox::{CORE_MAILBOX_MAX, TIMINGS_MAX, ToCore, mailbox};
+use crate::mailbox::{CORE_MAILBOX_MAX, Post, TIMINGS_MAX, ToCore, mailbox};
 use crate::net::links::{AddressBook, Identity};
 use crate::storage::stamps;
 use common::{Common, thread_of};
@@ -68,10 +68,6 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
     assert!(plan.threads > 0, "a node has at least one thread");
     assert!(plan.threads <= plan.engines, "a thread without an engine has nothing to do");
     let backend = backend::current()?.backend;
-    let io_failed = |what: &str| {
-        let what = what.to_owned();
-        move |error| StartError::Io { what, error }
-    };
     let thread_count = plan.threads as usize;
     if let Some(cpus) = &plan.cpus {
         assert!(cpus.len() >= thread_count, "every thread has a CPU, or none has");
@@ -86,51 +82,23 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
         inboxes.push(inbox);
     }
 
-    let identity = Identity::of(&(plan.make_config)(0));
-    let addresses = AddressBook::new(&plan.peers, identity.addresses());
-    let addresses = addresses.map_err(io_failed("starting the resolver"))?;
+    let (common, stamper) = start_common(plan, posts)?;
 
-    let counters = (0..thread_count).map(|_| Arc::default()).collect();
-    let timings = ArrayQueue::new(TIMINGS_MAX);
-    let broken = Latch::default();
-    let (stamps, stamper) =
-        stamps::start(&plan.data_dir).map_err(io_failed("starting a thread"))?;
-    let across = (0..thread_count).map(|_| Default::default()).collect();
-    let footprints = (0..plan.engines).map(|_| Default::default()).collect();
-    let common = Common {
-        plan,
-        footprints,
-        addresses,
-        posts,
-        across,
-        counters,
-        timings,
-        stamps,
-        stopping: AtomicBool::new(false),
-        broken,
-        lost_files: OnceLock::new(),
-    };
-    let common = Arc::new(common);
-
+    // Each thread opens its engines, and reports the result. `await_reports` reads until every
+    // sender is dropped, including this one.
     let (ready, opened) = mpsc::channel();
-    let mut plane = DataPlane {
-        common: Arc::clone(&common),
-        threads: Vec::with_capacity(thread_count),
-        stamper,
-    };
+    let mut threads = Vec::with_capacity(thread_count);
     for (thread, inbox) in inboxes.into_iter().enumerate() {
         let common = Arc::clone(&common);
-        let make_front = make_front.clone();
-        let setup = WorkerSetup { thread, inbox, common, make_front };
-        let report = ready.clone();
-        let builder = thread::Builder::new().name(format!("tercet-core-{thread}"));
-        match builder.spawn(move || run_thread(backend, setup, report)) {
-            Ok(handle) => plane.threads.push(handle),
+        let setup = WorkerSetup { thread, inbox, common, make_front: make_front.clone() };
+        match spawn_thread(backend, setup, ready.clone()) {
+            Ok(handle) => threads.push(handle),
             Err(error) => _ = ready.send(Err(StartError::Executor(error.to_string()))),
         }
     }
     drop(ready);
 
+    let plane = DataPlane { common, threads, stamper };
     if let Err(error) = await_reports(&opened, thread_count) {
         plane.stop();
         // Ignore the threads' exit results, because the startup error is the one to report.
@@ -138,6 +106,50 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
         return Err(error);
     }
     Ok(plane)
+}
+
+/// Builds the state that the data threads share, and starts its two background threads: the
+/// resolver of peer addresses, and the writer of the `stamp` files. Also returns the writer's
+/// handle.
+fn start_common(
+    plan: Plan,
+    posts: Vec<Post<ToCore>>,
+) -> Result<(Arc<Common>, JoinHandle<()>), StartError> {
+    let identity = Identity::of(&(plan.make_config)(0));
+    let addresses = AddressBook::new(&plan.peers, identity.addresses());
+    let addresses = addresses.map_err(io_failed("starting the resolver"))?;
+    let (stamps, stamper) =
+        stamps::start(&plan.data_dir).map_err(io_failed("starting a thread"))?;
+
+    let common = Common {
+        addresses,
+        posts,
+        across: (0..plan.threads).map(|_| Default::default()).collect(),
+        counters: (0..plan.threads).map(|_| Arc::default()).collect(),
+        footprints: (0..plan.engines).map(|_| Default::default()).collect(),
+        timings: ArrayQueue::new(TIMINGS_MAX),
+        stamps,
+        stopping: AtomicBool::new(false),
+        broken: Latch::default(),
+        lost_files: OnceLock::new(),
+        plan,
+    };
+    Ok((Arc::new(common), stamper))
+}
+
+/// Returns a function that converts an I/O error to a [`StartError`] that names the failed step.
+fn io_failed(what: &'static str) -> impl FnOnce(std::io::Error) -> StartError {
+    move |error| StartError::Io { what: what.to_owned(), error }
+}
+
+/// Starts a data thread, which reports on `ready` whether its engines opened.
+fn spawn_thread(
+    backend: Backend,
+    setup: WorkerSetup,
+    ready: Ready,
+) -> std::io::Result<JoinHandle<Result<(), Fatal>>> {
+    let builder = thread::Builder::new().name(format!("tercet-core-{}", setup.thread));
+    builder.spawn(move || run_thread(backend, setup, ready))
 }
 
 /// Waits until every thread has reported whether its engines opened, and returns the first error.

@@ -3,13 +3,13 @@
 use super::hosted::Hosted;
 use super::{Broken, Worker};
 use crate::data_plane::common::thread_of;
-use crate::data_plane::counters::spans_of;
+use crate::data_plane::counters::{Counters, spans_of};
 use crate::fatal::Fatal;
 use crate::host::clock;
 use crate::io::token::{Op, token};
 use crate::mailbox::{TIMINGS_MAX, ToCore};
 use crate::net::links::Link;
-use crate::net::{Backpressure, Role};
+use crate::net::{Backpressure, Net, Role};
 use engine::effects::EngineUpdate;
 use engine::engine::Input;
 use engine::ids::NodeId;
@@ -26,6 +26,27 @@ use wire::limits::PEER_FRAME_BYTES_MAX;
 fn slice_after(iteration: std::time::Duration) -> Slice {
     let times = (iteration.as_micros() / 300).clamp(1, 16) as usize;
     Slice { rows: times * Slice::SHORT.rows, bytes: times * Slice::SHORT.bytes }
+}
+
+/// Queues `frames` on a link's connection. Counts them as dropped if there is no link, the link is
+/// down, or its output buffer is full.
+#[inline]
+fn queue_or_drop(
+    net: &mut Net,
+    counters: &Counters,
+    now: Time,
+    link: Option<&Link>,
+    frames: &mut Vec<u8>,
+) {
+    let is_queued = match link.and_then(Link::conn) {
+        Some(conn) if net.is(conn) => {
+            net.queue(now, conn.index, frames, PEER_OUTBOX_BYTES_MAX).is_ok()
+        }
+        _ => false,
+    };
+    if !is_queued {
+        counters.peer_bytes_dropped.add(frames.len() as u64);
+    }
 }
 
 impl Worker {
@@ -73,21 +94,23 @@ impl Worker {
     pub(super) fn work(&mut self, now: Time) {
         let counters = &self.counters;
         let unwritten = counters.snapshot_bytes_sent.get() - counters.snapshot_bytes_written.get();
-        self.halted = false;
+        let is_disk_behind = unwritten > SNAPSHOT_UNWRITTEN_BYTES_MAX;
+        if is_disk_behind {
+            self.is_work_paused = self.engines.iter().any(|hosted| hosted.engine.has_work());
+            return;
+        }
+        self.is_work_paused = false;
 
-        // All engines get the same slice. It is computed only once an engine has work.
-        let mut slice = None;
+        // All engines get the same slice, which grows with the time that this iteration has taken
+        // since its start at `now`. The clock is read for it only once an engine has work.
+        let mut shared_slice = None;
         for hosted in &mut self.engines {
             if !hosted.engine.has_work() {
                 continue;
             }
-            if unwritten > SNAPSHOT_UNWRITTEN_BYTES_MAX {
-                self.halted = true;
-                return;
-            }
 
             let began = clock::thread_cpu();
-            let slice = *slice.get_or_insert_with(|| slice_after(clock::now().since(now)));
+            let slice = *shared_slice.get_or_insert_with(|| slice_after(clock::now().since(now)));
             hosted.engine.work(now, slice, &mut hosted.effects);
 
             let spent = clock::thread_cpu().saturating_sub(began);
@@ -114,37 +137,23 @@ impl Worker {
     /// down or its output buffer is full.
     fn queue_peers(&mut self, now: Time, at: usize) {
         let Worker { net, links, counters, routed, .. } = self;
-        let mut queue = |link: Option<&Link>, bytes: &mut Vec<u8>| {
-            let queued = match link.and_then(Link::conn) {
-                Some(conn) if net.is(conn) => {
-                    net.queue(now, conn.index, bytes, PEER_OUTBOX_BYTES_MAX).is_ok()
-                }
-                _ => false,
-            };
-            if !queued {
-                counters.peer_bytes_dropped.add(bytes.len() as u64);
-            }
-        };
-
         self.engines[at].effects.peers.drain(|node, bytes| {
-            let first = links.to(at, NodeId(node)).next();
-            let pairing = match first {
-                Some(link) if !link.pairing.is_single() => link.pairing,
-                // There is at most one link to this peer.
-                _ => {
-                    queue(first, bytes);
-                    return;
+            let peer = NodeId(node);
+            match links.to(at, peer).next() {
+                // This engine is linked to several of the peer's engines. Sort the frames into one
+                // buffer per peer engine, and queue each buffer on the link to that engine.
+                Some(&Link { pairing, .. }) if !pairing.is_single() => {
+                    routed.resize_with(routed.len().max(pairing.peer_engines() as usize), Vec::new);
+                    pairing.route(bytes, |engine, frame| {
+                        routed[engine as usize].extend_from_slice(frame)
+                    });
+                    for link in links.to(at, peer) {
+                        let frames = &mut routed[link.peer_engine as usize];
+                        queue_or_drop(net, counters, now, Some(link), frames);
+                        frames.clear();
+                    }
                 }
-            };
-
-            // This engine is linked to several of the peer's engines, so split the frames among
-            // them.
-            routed.resize_with(routed.len().max(pairing.peer_engines() as usize), Vec::new);
-            pairing.route(bytes, |engine, frame| routed[engine as usize].extend_from_slice(frame));
-            for link in links.to(at, NodeId(node)) {
-                let bytes = &mut routed[link.peer_engine as usize];
-                queue(Some(link), bytes);
-                bytes.clear();
+                only_link => queue_or_drop(net, counters, now, only_link, bytes),
             }
         });
     }

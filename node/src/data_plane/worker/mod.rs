@@ -102,7 +102,7 @@ pub(super) struct Worker {
     /// True if work is left over, so the next iteration must start without sleeping.
     again: bool,
     /// True while background work is paused, because snapshots are waiting for the disk.
-    halted: bool,
+    is_work_paused: bool,
     /// The number of frames received in this iteration.
     frames: u64,
     /// A reused buffer for the connections to close.
@@ -168,7 +168,7 @@ impl Worker {
             accepted: VecDeque::new(),
             rung: false,
             again: false,
-            halted: false,
+            is_work_paused: false,
             frames: 0,
             indices: Vec::new(),
             overdue: Vec::new(),
@@ -203,7 +203,8 @@ impl Worker {
         }
     }
 
-    /// Runs one iteration of the event loop. Returns the arguments for the next [`Ring::wait`].
+    /// Runs one iteration of the event loop. Returns the arguments for the next [`Ring::wait`]: how
+    /// to wait, the number of sends that should complete on submission, and the timeout.
     fn turn(&mut self) -> Result<(Park, u32, Duration), Broken> {
         let mut completions = std::mem::take(&mut self.completions);
         completions.clear();
@@ -218,26 +219,32 @@ impl Worker {
         let completion_count = completions.len();
         self.completions = completions;
 
+        // Handle the inputs that are not completions. Another thread rings the mailbox's doorbell
+        // when it has left a message or set a flag.
         if self.rung {
             self.drain_mailbox(now)?;
         }
         self.take_accepted(now).map_err(|error| self.ring_failed(error))?;
         self.advance_handshakes(now)?;
         self.tick(now)?;
-        self.sweep(now)?;
+        self.close_overdue_connections(now)?;
         self.dial(now).map_err(|error| self.ring_failed(error))?;
 
+        // End the engines' batch of inputs. The front runs before that to add its requests to the
+        // batch, and after it to handle the replies.
         self.run_front(now, |front, io| front.before_engines(io))?;
         self.end_turn(now)?;
         self.run_front(now, |front, io| front.after_engines(io))?;
 
+        // Send the queued output to the control plane, the other data threads and the sockets.
         self.control.flush(&self.counters);
         self.broadcast_members();
         let inline_sends = self.net.flush(now, &mut self.ring);
         let inline_sends = inline_sends.map_err(|error| self.ring_failed(error))?;
 
         self.work(now);
-        self.count(completion_count);
+        self.update_counters(completion_count);
+
         // After an iteration with completions, poll briefly for more before sleeping.
         let park = if completion_count == 0 { Park::Block } else { Park::Watch };
         Ok((park, inline_sends, self.sleep_max(now)))
@@ -391,7 +398,7 @@ impl Worker {
         let wake_at = engines.chain(front).chain(others).min().unwrap_or(Time::MAX);
 
         let unsent_members = self.unsent_members.iter().any(Option::is_some);
-        let waits = self.control.is_waiting() || self.halted || unsent_members;
+        let waits = self.control.is_waiting() || self.is_work_paused || unsent_members;
         let most = if waits { BACKLOG_RETRY } else { SLEEP_MAX };
         wake_at.since(now).min(most)
     }
@@ -407,31 +414,41 @@ impl Worker {
     /// server's watchdog ends a stop that hangs.
     fn close_wals(&mut self) -> Result<(), Broken> {
         for (at, hosted) in self.engines.iter_mut().enumerate() {
-            // A busy WAL starts to close below, once its write has completed.
+            // A WAL with a write in flight starts to close when that write completes.
             if hosted.wal.is_busy() {
                 continue;
             }
-            let started = hosted.close_wal(None, &mut self.ring, token(Op::Write, at as u64));
+            let just_synced = None;
+            let started =
+                hosted.close_wal(just_synced, &mut self.ring, token(Op::Write, at as u64));
             started.map_err(|fatal| (hosted.index, fatal))?;
         }
 
         while self.engines.iter().any(|hosted| hosted.wal.is_busy()) {
-            let waited = self.ring.wait(Park::Block, 0, SLEEP_MAX);
-            waited.map_err(|error| self.ring_failed(error))?;
-            self.completions.clear();
-            self.ring.drain(&mut self.completions);
-
-            for completion in &self.completions {
-                let (Op::Write, at) = read_token(completion.token) else { continue };
-                let hosted = &mut self.engines[at as usize];
-                let closing = hosted.on_closing_write(&mut self.ring, completion);
-                closing.map_err(|fatal| (hosted.index, fatal))?;
-            }
+            self.await_closing_writes()?;
         }
         Ok(())
     }
 
-    fn count(&mut self, completions: usize) {
+    /// Waits for the ring once, and takes the next step of closing each WAL whose write has
+    /// completed. All other completions are discarded.
+    fn await_closing_writes(&mut self) -> Result<(), Broken> {
+        let inline_sends = 0;
+        let waited = self.ring.wait(Park::Block, inline_sends, SLEEP_MAX);
+        waited.map_err(|error| self.ring_failed(error))?;
+        self.completions.clear();
+        self.ring.drain(&mut self.completions);
+
+        for completion in &self.completions {
+            let (Op::Write, at) = read_token(completion.token) else { continue };
+            let hosted = &mut self.engines[at as usize];
+            let closing = hosted.on_closing_write(&mut self.ring, completion);
+            closing.map_err(|fatal| (hosted.index, fatal))?;
+        }
+        Ok(())
+    }
+
+    fn update_counters(&mut self, completions: usize) {
         let stats = self.ring.stats();
         self.counters.turns.add(1);
         self.counters.completions.add(completions as u64);

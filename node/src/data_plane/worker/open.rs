@@ -9,7 +9,7 @@ use crate::storage::wal::{Wal, high_water};
 use crate::storage::{conflicts, pages, stamps};
 use engine::cluster::repair::Peers;
 use engine::effects::Effects;
-use engine::engine::{DamagedReplica, Disk, Engine, Input, OpenError};
+use engine::engine::{DamagedReplica, Disk, Engine, EngineConfig, Input, OpenError};
 use engine::ids::{GroupId, Incarnation, Index};
 use engine::wal::{Replay, SEGMENTS_MIN, Torn, WalConfig, WalError, batch};
 use memmap2::Mmap;
@@ -55,57 +55,78 @@ struct Segments {
 
 impl Opening<'_> {
     /// Opens the engine without repairing it.
-    ///
-    /// Also saves the high-water mark, which records how far the WAL is known to be durable. The
-    /// mark can safely include everything that recovery found, because the segments were synced
-    /// before they were read.
     fn open_as_is(&self) -> Result<Opened, StartError> {
         let Opening { plan, index, ref dir } = *self;
         let marks = high_water::load(&plan.data_dir, index)
             .map_err(self.failed("reading the WAL's high-water mark"))?;
+        self.check_wal_not_lost(&marks)?;
 
-        // An engine without a WAL is either new, or has lost its data and must not start.
-        let has_no_wal = segments::list(dir).map_or(true, |segments| segments.is_empty());
-        let repair_allows_new = plan.repair.as_ref().is_none_or(|repair| repair.may_be_new(index));
-        let is_wal_missing = has_no_wal && !(repair_allows_new && marks.allow_new());
-        if is_wal_missing {
-            return Err(StartError::Missing {
-                engine: index,
-                dir: dir.clone(),
-                peers: self.peers(),
-            });
-        }
-
+        // A new engine gets its first segment files here.
         segments::ensure_sparse(dir, plan.segment_bytes, plan.writer)
             .map_err(self.failed("creating WAL segments"))?;
         let Segments { maps, short } = self.map_segments(&marks)?;
 
         let mut effects = Effects::default();
         let mut engine = self.recover(&maps, &marks, &mut effects)?;
+        // The replay may have moved message bodies to page files, whose names are not durable yet.
         pages::sync(dir).map_err(self.failed("saving pages"))?;
         feed_start(&mut engine, dir, &mut effects);
-        for (group, leader) in conflicts::load(dir).map_err(self.failed("listing snapshots"))? {
-            engine.on(clock::now(), Input::Conflict { group, leader }, &mut effects);
-        }
+        self.feed_conflicts(&mut engine, &mut effects)?;
 
         self.log_losses(&engine, &maps);
         for replica in engine.damaged() {
             self.save_log(replica, &maps).map_err(self.failed("saving a damaged replica's log"))?;
         }
-        drop(maps);
 
+        drop(maps);
+        self.clean_up_segments(&short, engine.torn())?;
+        let wal = self.open_for_writing(&engine)?;
+        Ok(Opened { engine, effects, wal })
+    }
+
+    /// Succeeds if the engine has a WAL, or is new. Otherwise it has lost its data, and must not
+    /// start.
+    fn check_wal_not_lost(&self, marks: &high_water::Found) -> Result<(), StartError> {
+        let Opening { plan, index, ref dir } = *self;
+        let has_wal = segments::list(dir).is_ok_and(|segments| !segments.is_empty());
+        let repair_allows_new = plan.repair.as_ref().is_none_or(|repair| repair.may_be_new(index));
+        if has_wal || (repair_allows_new && marks.allow_new()) {
+            return Ok(());
+        }
+        Err(StartError::Missing { engine: index, dir: dir.clone(), peers: self.peers() })
+    }
+
+    /// Passes the engine the conflicts that earlier runs have recorded in marker files. In a
+    /// conflict, a replica has committed entries that its leader lacks.
+    fn feed_conflicts(&self, engine: &mut Engine, effects: &mut Effects) -> Result<(), StartError> {
+        let conflicts = conflicts::load(&self.dir).map_err(self.failed("listing snapshots"))?;
+        for (group, leader) in conflicts {
+            engine.on(clock::now(), Input::Conflict { group, leader }, effects);
+        }
+        Ok(())
+    }
+
+    /// Removes the `short` segment files, erases the `torn` writes, and evicts what recovery has
+    /// read from the page cache. The segments must no longer be mapped.
+    fn clean_up_segments(&self, short: &[PathBuf], torn: &[Torn]) -> Result<(), StartError> {
         // Recovery has succeeded without the short segments, so they were free.
         short.iter().try_for_each(fs::remove_file).map_err(self.failed("removing a segment"))?;
-        segments::erase(dir, engine.torn())
+        segments::erase(&self.dir, torn)
             .map_err(self.failed("erasing a torn write from the WAL"))?;
-        segments::evict(dir).map_err(self.failed("opening WAL segments"))?;
+        segments::evict(&self.dir).map_err(self.failed("opening WAL segments"))
+    }
 
+    /// Opens the recovered WAL for writing, and saves the high-water mark, which records how far
+    /// the WAL is known to be durable. The mark can safely include everything that recovery found,
+    /// because the segments were synced before they were read.
+    fn open_for_writing(&self, engine: &Engine) -> Result<Wal, StartError> {
+        let Opening { plan, index, ref dir } = *self;
         let mut wal = Wal::open(dir, plan.writer, plan.segment_bytes)
             .map_err(self.failed("opening WAL segments"))?;
         let mark_files = high_water::create(&plan.data_dir, index, engine.high_water_mark())
             .map_err(self.failed("writing the WAL's high-water mark"))?;
         wal.set_high_water_files(mark_files);
-        Ok(Opened { engine, effects, wal })
+        Ok(wal)
     }
 
     /// Maps the WAL's segments for recovery. Files that are too short are listed separately.
@@ -140,14 +161,15 @@ impl Opening<'_> {
         Ok(found)
     }
 
-    /// Replays the WAL, and loads the snapshots that it names.
+    /// Rebuilds the engine from its files. A damaged replica is tolerated only if the other nodes
+    /// form a majority without this one.
     fn recover(
         &self,
         maps: &[(u32, Mmap)],
         marks: &high_water::Found,
         effects: &mut Effects,
     ) -> Result<Engine, StartError> {
-        let Opening { plan, index, ref dir } = *self;
+        let Opening { plan, index, .. } = *self;
         let mut config = (plan.make_config)(index);
 
         // An engine that a repair has reset has forgotten its votes. Without an incarnation, it
@@ -156,16 +178,40 @@ impl Opening<'_> {
             config.incarnation = Incarnation::NONE;
         }
 
-        // The engine learns only that a snapshot did not load. If the file may be intact, keep the
-        // first such error, and refuse to start instead of treating it as damage.
-        let mut refusal = None;
-        let mut load_snapshot = |group: GroupId, at: Index, each: &mut dyn FnMut(&[u8])| {
-            (plan.load_snapshot)(index, group, at, each).unwrap_or_else(|error| {
-                tracing::error!("{error}");
-                refusal = refusal.take().or_else(|| self.unless_damage(group, at, error));
-                false
-            })
-        };
+        let engine = self.replay(config, maps, marks, effects)?;
+        match engine.damaged().first() {
+            Some(replica) if self.peers() != Peers::Majority => Err(self.damaged(replica.clone())),
+            _ => Ok(engine),
+        }
+    }
+
+    /// Replays the WAL, and loads the snapshots that it names.
+    ///
+    /// The engine learns only that a snapshot did not load, and not why. If the file may be intact,
+    /// it must not be treated as damaged, so the first such error overrides the engine's result.
+    fn replay(
+        &self,
+        config: EngineConfig,
+        maps: &[(u32, Mmap)],
+        marks: &high_water::Found,
+        effects: &mut Effects,
+    ) -> Result<Engine, StartError> {
+        let Opening { plan, index, ref dir } = *self;
+        let mut snapshot_error = None;
+        let mut load_snapshot =
+            |group: GroupId, at: Index, each: &mut dyn FnMut(&[u8])| match (plan.load_snapshot)(
+                index, group, at, each,
+            ) {
+                Ok(exists) => exists,
+                Err(error) => {
+                    tracing::error!("{error}");
+                    if snapshot_error.is_none() {
+                        snapshot_error = self.unless_damage(group, at, error);
+                    }
+                    false
+                }
+            };
+
         let disk = Disk {
             segments: &slices(maps),
             sparse: &segments::list_sparse(dir).map_err(self.failed("listing WAL segments"))?,
@@ -175,19 +221,12 @@ impl Opening<'_> {
             snapshot: &mut load_snapshot,
         };
         let opened = Engine::open(config, clock::now(), disk, effects);
-        if let Some(refusal) = refusal {
-            return Err(refusal);
-        }
 
-        let engine = opened.map_err(|error| match error {
-            OpenError::Wal(damage) if damage.is_damage() => self.damaged(damage),
-            error => StartError::Open { engine: index, error },
-        })?;
-
-        // A damaged replica is tolerated only if the other nodes form a majority without this one.
-        match engine.damaged().first() {
-            Some(replica) if self.peers() != Peers::Majority => Err(self.damaged(replica.clone())),
-            _ => Ok(engine),
+        match (snapshot_error, opened) {
+            (Some(error), _) => Err(error),
+            (None, Ok(engine)) => Ok(engine),
+            (None, Err(OpenError::Wal(damage))) if damage.is_damage() => Err(self.damaged(damage)),
+            (None, Err(error)) => Err(StartError::Open { engine: index, error }),
         }
     }
 

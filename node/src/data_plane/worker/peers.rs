@@ -19,6 +19,9 @@ use wire::Header;
 use wire::peer::{PeerHello, RollCall};
 
 const RESIZED: &str = "the peer has changed its number of engines";
+/// The reason that a link records when its peer is still bootstrapping. It is only compared with
+/// the link's previous reason, and is never logged.
+const BOOTSTRAPPING: &str = "unborn";
 
 impl Worker {
     /// Dials the links whose next attempt is due.
@@ -114,8 +117,10 @@ impl Worker {
         match (self.identity.check_hello(hello), dialed_link) {
             (Verdict::Welcome(_), Some(link)) => self.on_answer(now, index, link, hello, used),
             (Verdict::Welcome(_), None) => self.on_call(now, index, header, hello, used),
+            // The peer is a member, but is still bootstrapping and does not know that yet.
             (Verdict::Uninformed(node), _) => {
-                let is_news = log_link.is_none_or(|link| self.links.is_new_refusal(link, "unborn"));
+                let is_news =
+                    log_link.is_none_or(|link| self.links.is_new_refusal(link, BOOTSTRAPPING));
                 if is_news {
                     tracing::info!(%node, "telling a bootstrapping node that it is a member of this cluster");
                 }
@@ -123,11 +128,9 @@ impl Worker {
                 // The announcement follows this node's hello, which was already sent if this node
                 // dialled.
                 if dialed_link.is_none() {
-                    self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
+                    self.queue_hello_without_link(now, index);
                 }
-                self.queue_handshake(now, index, |identity, out| identity.write_announcement(out));
-                self.notify_closed(now, index);
-                self.net.close_gracefully(now, index);
+                self.announce_and_close(now, index);
                 Ok(())
             }
             (Verdict::Twin, Some(link)) => {
@@ -140,7 +143,7 @@ impl Worker {
             // The caller has this node's own id. Answer it without linking, so that it can tell
             // whether it is a copy.
             (Verdict::Twin, None) => {
-                self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
+                self.queue_hello_without_link(now, index);
                 self.net.close_gracefully(now, index);
                 Ok(())
             }
@@ -153,6 +156,14 @@ impl Worker {
                 Ok(())
             }
         }
+    }
+
+    /// Sends the announcement from which a bootstrapping node learns its cluster, and closes the
+    /// connection.
+    fn announce_and_close(&mut self, now: Time, index: u32) {
+        self.queue_handshake(now, index, |identity, out| identity.write_announcement(out));
+        self.notify_closed(now, index);
+        self.net.close_gracefully(now, index);
     }
 
     /// Handles a member's hello on a connection that this node dialled.
@@ -191,7 +202,7 @@ impl Worker {
             // The hello selects none of this node's engines, as when the peer assumes an outdated
             // engine count for this node. Reply with this node's hello, which has the current
             // count, and close. The peer then dials again.
-            self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
+            self.queue_hello_without_link(now, index);
             self.net.close_gracefully(now, index);
             return Ok(());
         };
@@ -226,12 +237,15 @@ impl Worker {
     }
 
     /// Makes connection `index` the link's current connection, and closes the link's previous
-    /// connection.
+    /// connection. An engine may have several links to one peer, and sees the peer as up only while
+    /// all of them are up.
     fn link_up(&mut self, now: Time, index: u32, link: usize) -> io::Result<()> {
         let Link { local, peer, engine, .. } = *self.links.get(link);
-        // If the engine sees the peer as up, this connection replaces a working one. Report the
-        // peer as down first, because frames on the old connection may be lost.
-        if self.links.are_all_up(link) {
+
+        // If the peer is already up, this connection replaces a working one. Report the peer as
+        // down first, because frames on the old connection may be lost.
+        let was_peer_up = self.links.are_all_up(link);
+        if was_peer_up {
             self.engines[local].on(now, Input::PeerDown { peer });
         }
 
@@ -243,7 +257,8 @@ impl Worker {
         }
         self.net.set_role(now, index, Role::Peer { link, local, peer });
 
-        if self.links.are_all_up(link) {
+        let is_peer_up = self.links.are_all_up(link);
+        if is_peer_up {
             let tls = self.security().map(|_| self.net.session(index).is_some());
             tracing::info!(node = %peer, engine, tls, "link up");
             self.engines[local].on(now, Input::PeerUp { peer });
@@ -334,6 +349,12 @@ impl Worker {
             let peer = self.links.get(link).peer;
             tracing::warn!(%peer, "no link: {text}");
         }
+    }
+
+    /// Queues this node's hello on a connection that will not become a link. A hello must name an
+    /// engine, so this one names engine 0, which every node has.
+    fn queue_hello_without_link(&mut self, now: Time, index: u32) {
+        self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
     }
 
     /// Queues the handshake frames that `write` produces.

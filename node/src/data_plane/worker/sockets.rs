@@ -62,6 +62,8 @@ impl Shortage {
     }
 }
 
+/// The credential of a `Reach` request that no `Hello` precedes.
+const NO_CREDENTIAL: &[u8] = b"";
 /// The maximum length of a client's name in the status, in bytes.
 const NAME_SHOWN_MAX: usize = 64;
 
@@ -95,6 +97,26 @@ enum Greeting {
     Refused(Code, String),
     /// The connection failed a security check.
     Denied(Refusal),
+}
+
+/// The reason why a connection's first frame could not be classified.
+enum GreetingError {
+    /// The connection failed a security check.
+    Denied(Refusal),
+    /// A frame cannot be parsed.
+    Malformed(WireError),
+}
+
+impl From<Refusal> for GreetingError {
+    fn from(refusal: Refusal) -> GreetingError {
+        GreetingError::Denied(refusal)
+    }
+}
+
+impl From<WireError> for GreetingError {
+    fn from(error: WireError) -> GreetingError {
+        GreetingError::Malformed(error)
+    }
 }
 
 impl Worker {
@@ -240,9 +262,7 @@ impl Worker {
 
         let (greeting, used) = match self.net.greeting(index, 0) {
             Ok(None) => return Ok(()),
-            Ok(Some(frame)) => {
-                (self.read_greeting(index, &frame).unwrap_or_else(Greeting::Denied), frame.used)
-            }
+            Ok(Some(frame)) => (self.read_greeting(index, &frame), frame.used),
             Err(error) => {
                 self.on_invalid_frame(now, index, error);
                 return Ok(());
@@ -316,75 +336,84 @@ impl Worker {
         false
     }
 
-    /// Classifies a connection's first frame. The body of a `PeerHello` or `RollCall` is parsed
-    /// only after `gate::admit_peer` has accepted the connection as a peer's.
-    fn read_greeting(&self, index: u32, frame: &Frame<'_>) -> Result<Greeting, Refusal> {
-        let dialed = matches!(self.net.role(index), Role::Dialed { .. });
-        let admit_peer = || gate::admit_peer(self.security(), self.net.remote(index));
-
-        // `?` returns a failed security check. `Err` in `greeting` is a frame that cannot be
-        // parsed.
+    /// Classifies a connection's first frame. A peer that this node has dialled answers with its
+    /// hello or an error. The other kinds of frame are accepted only on an incoming connection.
+    fn read_greeting(&self, index: u32, frame: &Frame<'_>) -> Greeting {
+        let is_incoming = !matches!(self.net.role(index), Role::Dialed { .. });
         let greeting = match frame.header.kind {
-            Hello::KIND if !dialed => match Hello::view(frame.body) {
-                // This hello only carries the credential for a `Reach`, which is the next frame.
-                Ok(hello) if hello.name == gate::QUESTION_NAME && self.security().is_some() => {
-                    match self.net.greeting(index, frame.used) {
-                        Ok(Some(reach)) => Ok(self.read_reach(index, &reach, hello.credentials)?),
-                        Ok(None) => Ok(Greeting::Incomplete),
-                        Err(error) => Err(error),
-                    }
-                }
-                Ok(hello) => Ok(self.validate_hello(index, &hello, frame.header.request)?),
-                Err(error) => Err(error),
-            },
-            PeerHello::KIND => {
-                let proved = admit_peer()?;
-                let hello = PeerHello::view(frame.body);
-                let check = if dialed { gate::check_node } else { gate::check_caller };
-                if let Ok(hello) = &hello {
-                    check(proved, hello.node)?;
-                }
-                hello.map(|hello| Greeting::Peer(frame.header, hello))
+            Hello::KIND if is_incoming => self.read_client_hello(index, frame),
+            PeerHello::KIND => self.read_peer_hello(index, frame),
+            RollCall::KIND if is_incoming => self.read_roll_call(index, frame),
+            Reach::KIND if is_incoming => self.read_reach(index, frame, NO_CREDENTIAL),
+            wire::message::Error::KIND if !is_incoming => read_peer_error(frame),
+            _ => {
+                let text = "the first frame of a connection must be a Hello";
+                Ok(Greeting::Refused(Code::BadMessage, text.to_owned()))
             }
-            RollCall::KIND if !dialed => {
-                let proved = admit_peer()?;
-                let call = RollCall::view(frame.body);
-                if let Ok(call) = &call {
-                    gate::check_node(proved, call.from)?;
-                }
-                call.map(Greeting::RollCall)
-            }
-            Reach::KIND if !dialed => Ok(self.read_reach(index, frame, b"")?),
-            wire::message::Error::KIND if dialed => wire::message::Error::view(frame.body)
-                .map(|error| Greeting::Unwanted(String::from_utf8_lossy(error.text).into_owned())),
-            _ => Ok(Greeting::Refused(
-                Code::BadMessage,
-                "the first frame of a connection must be a Hello".to_owned(),
-            )),
         };
 
-        Ok(greeting.unwrap_or_else(|error| Greeting::Refused(Code::BadMessage, error.to_string())))
+        greeting.unwrap_or_else(|error| match error {
+            GreetingError::Denied(refusal) => Greeting::Denied(refusal),
+            GreetingError::Malformed(why) => Greeting::Refused(Code::BadMessage, why.to_string()),
+        })
     }
 
+    /// Reads a `Hello`. It either opens a client's connection, or only carries the credential for a
+    /// `Reach` request in the next frame.
+    fn read_client_hello(&self, index: u32, frame: &Frame<'_>) -> Result<Greeting, GreetingError> {
+        let hello = Hello::view(frame.body)?;
+        let precedes_reach = hello.name == gate::QUESTION_NAME && self.security().is_some();
+        if !precedes_reach {
+            return Ok(self.validate_hello(index, &hello, frame.header.request)?);
+        }
+
+        let next_frame = self.net.greeting(index, frame.used)?;
+        match next_frame {
+            Some(reach) => self.read_reach(index, &reach, hello.credentials),
+            None => Ok(Greeting::Incomplete),
+        }
+    }
+
+    /// Reads a `PeerHello`, and checks its node id against the connection's certificate. The body
+    /// is parsed only after the connection is accepted as a peer's.
+    fn read_peer_hello(&self, index: u32, frame: &Frame<'_>) -> Result<Greeting, GreetingError> {
+        let certified_node = gate::admit_peer(self.security(), self.net.remote(index))?;
+        let hello = PeerHello::view(frame.body)?;
+        match self.net.role(index) {
+            // A peer that this node has dialled must give the id in its certificate.
+            Role::Dialed { .. } => gate::check_node(certified_node, hello.node)?,
+            // A caller may also omit its id, when it only wants to learn who listens here.
+            _ => gate::check_caller(certified_node, hello.node)?,
+        }
+        Ok(Greeting::Peer(frame.header, hello))
+    }
+
+    /// Reads a `RollCall`, and checks its sender against the connection's certificate. The body is
+    /// parsed only after the connection is accepted as a peer's.
+    fn read_roll_call(&self, index: u32, frame: &Frame<'_>) -> Result<Greeting, GreetingError> {
+        let certified_node = gate::admit_peer(self.security(), self.net.remote(index))?;
+        let call = RollCall::view(frame.body)?;
+        gate::check_node(certified_node, call.from)?;
+        Ok(Greeting::RollCall(call))
+    }
+
+    /// Reads a `Reach` request, if the caller may ask for a probe. `credential` comes from the
+    /// `Hello` before the request, and is empty if there was none.
     fn read_reach(
         &self,
         index: u32,
         frame: &Frame<'_>,
-        presented: &[u8],
-    ) -> Result<Greeting, Refusal> {
-        self.admit_reach(index, presented)?;
+        credential: &[u8],
+    ) -> Result<Greeting, GreetingError> {
+        self.admit_reach(index, credential)?;
         if frame.header.kind != Reach::KIND {
             let text = "a hello with the name `reach` must be followed by a Reach";
             return Ok(Greeting::Refused(Code::BadMessage, text.to_owned()));
         }
 
-        Ok(match Reach::view(frame.body) {
-            Ok(reach) => {
-                let address = String::from_utf8_lossy(reach.address).into_owned();
-                Greeting::Reach(Question { request: frame.header.request, address })
-            }
-            Err(error) => Greeting::Refused(Code::BadMessage, error.to_string()),
-        })
+        let reach = Reach::view(frame.body)?;
+        let address = String::from_utf8_lossy(reach.address).into_owned();
+        Ok(Greeting::Reach(Question { request: frame.header.request, address }))
     }
 
     /// Checks the protocol version, cluster id, engine number and credential in a client's hello.
@@ -497,7 +526,7 @@ impl Worker {
     }
 
     /// Closes the connections that `Net::sweep` reports as overdue.
-    pub(super) fn sweep(&mut self, now: Time) -> Result<(), Broken> {
+    pub(super) fn close_overdue_connections(&mut self, now: Time) -> Result<(), Broken> {
         let mut overdue = std::mem::take(&mut self.overdue);
         self.net.sweep(now, &mut overdue);
         for (conn, why) in overdue.drain(..) {
@@ -512,42 +541,50 @@ impl Worker {
 
     /// Counts or logs the reason why a sweep has reported a connection, and closes the connection.
     fn close_overdue(&mut self, now: Time, index: u32, why: Overdue) -> io::Result<()> {
-        // Arms that return close the connection gracefully. The others close it at once, below.
         match (why, self.net.role(index)) {
-            (Overdue::Silent, Role::Peer { peer, .. }) => {
-                self.counters.links_silent.add(1);
-                tracing::info!(node = %peer, "the peer link timed out; reconnecting");
-            }
             (Overdue::Idle, _) => {
                 self.counters.connections_idle.add(1);
                 self.notify_closed(now, index);
                 self.net.close_gracefully(now, index);
-                return Ok(());
             }
-            (Overdue::Unfinished | Overdue::FrameMemory, _) => {
+            (Overdue::Unfinished, _) => {
                 self.counters.connections_bad.add(1);
-                self.notify_closed(now, index);
-                let (code, text) = match why {
-                    Overdue::Unfinished => (Code::DeadlineExceeded, UNFINISHED),
-                    _ => (Code::Busy, CROWDING),
-                };
-                self.net.refuse(now, index, code, text);
-                return Ok(());
+                self.close_with_error(now, index, Code::DeadlineExceeded, UNFINISHED);
+            }
+            (Overdue::FrameMemory, _) => {
+                self.counters.connections_bad.add(1);
+                self.close_with_error(now, index, Code::Busy, CROWDING);
             }
             (Overdue::TrustWithdrawn, _) => {
-                self.notify_closed(now, index);
-                self.net.refuse(now, index, Code::CredentialRevoked, TRUST_WITHDRAWN);
-                return Ok(());
+                self.close_with_error(now, index, Code::CredentialRevoked, TRUST_WITHDRAWN);
+            }
+            (Overdue::Deadline, _) => {
+                self.note_slow_handshake(index);
+                self.close_now(now, index)?;
+            }
+            (Overdue::Stuck, _) => {
+                self.counters.connections_slow.add(1);
+                self.close_now(now, index)?;
+            }
+            (Overdue::Silent, Role::Peer { peer, .. }) => {
+                self.counters.links_silent.add(1);
+                tracing::info!(node = %peer, "the peer link timed out; reconnecting");
+                self.close_now(now, index)?;
             }
             (Overdue::CaRetired, Role::Peer { peer, .. }) => {
                 tracing::info!(node = %peer, "the peer link was authenticated by a retired CA; reconnecting");
+                self.close_now(now, index)?;
             }
-            (Overdue::Deadline, _) => self.note_slow_handshake(index),
-            (Overdue::Stuck, _) => self.counters.connections_slow.add(1),
-            _ => {}
+            (Overdue::Silent | Overdue::CaRetired, _) => self.close_now(now, index)?,
         }
+        Ok(())
+    }
 
-        self.close_now(now, index)
+    /// Notifies a connection's engine or link, sends an error reply, and closes the connection
+    /// gracefully.
+    fn close_with_error(&mut self, now: Time, index: u32, code: Code, text: &str) {
+        self.notify_closed(now, index);
+        self.net.refuse(now, index, code, text);
     }
 
     /// Notifies the engine when a client's output buffer, which was full, has room again after a
@@ -560,6 +597,12 @@ impl Worker {
             self.engines[local].on(now, Input::Drained { conn });
         }
     }
+}
+
+/// Reads the error with which a peer that this node dialled has refused the connection.
+fn read_peer_error(frame: &Frame<'_>) -> Result<Greeting, GreetingError> {
+    let error = wire::message::Error::view(frame.body)?;
+    Ok(Greeting::Unwanted(String::from_utf8_lossy(error.text).into_owned()))
 }
 
 /// Passes a received frame to the engine that serves the frame's connection.
