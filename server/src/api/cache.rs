@@ -359,6 +359,9 @@ impl Expect {
 /// 2. Pass it to `write`, which must check the preconditions and then write on condition that the
 ///    version is unchanged.
 /// 3. If the entry changed in between, start again, for at most `ATTEMPTS_MAX` attempts.
+///
+/// `write` returns `Err` if it refuses to write, which ends the loop. Otherwise it returns `Ok`
+/// with the shard's answer, which may itself be an error.
 async fn compare_and_write<T>(
     ctx: &RequestContext,
     key: &Name,
@@ -368,35 +371,39 @@ async fn compare_and_write<T>(
     // Refuse an `Idempotency-Key`: a retry would evaluate the preconditions against the result of
     // the first attempt.
     if ctx.fingerprint.is_some() {
-        // One exception: no entry satisfies both `If-Match` and `If-None-Match: *`. Such a request
-        // never writes, so a retry is harmless. Report the failed precondition instead of refusing
-        // the `Idempotency-Key`.
-        if let (Some(_), Some(Tags::Any)) = (&preconditions.if_match, &preconditions.if_none_match)
-        {
-            let why = "If-Match and If-None-Match: * cannot both be true. Send only one";
-            return Err(Problem::of(Code::VersionMismatch, why));
-        }
-
-        return Err(Problem::invalid(
-            "Idempotency-Key cannot be combined with these preconditions. Send one version in \
-             If-Match, or remove the key",
-        ));
+        return Err(idempotency_key_refusal(preconditions));
     }
 
     let cache = ctx.gateway.client().await?.cache();
     for _ in 0..ATTEMPTS_MAX {
         let version = cache.get(&key.0).await?.map(|entry| entry.version);
-
-        // `?` reports a failed precondition. `written` is the shard's answer to the write.
-        let written = write(&cache, version).await?;
-        let has_entry_changed = written.as_ref().is_err_and(|error| {
-            matches!(error.code(), Some(Code::VersionMismatch | Code::KeyUnknown))
-        });
-        if !has_entry_changed {
-            return Ok(written?);
+        let shard_answer = write(&cache, version).await?;
+        match shard_answer {
+            Ok(written) => return Ok(written),
+            // The entry was changed or deleted after the read, so try again.
+            Err(error)
+                if matches!(error.code(), Some(Code::VersionMismatch | Code::KeyUnknown)) => {}
+            Err(error) => return Err(error.into()),
         }
     }
     Err(contended(key))
+}
+
+/// Returns the error for a request that combines an `Idempotency-Key` with preconditions that a
+/// shard cannot check.
+fn idempotency_key_refusal(preconditions: &Preconditions) -> Problem {
+    match (&preconditions.if_match, &preconditions.if_none_match) {
+        // No entry satisfies both headers. The request would fail without the `Idempotency-Key`
+        // too, so report the failed precondition.
+        (Some(_), Some(Tags::Any)) => {
+            let why = "If-Match and If-None-Match: * cannot both be true. Send only one";
+            Problem::of(Code::VersionMismatch, why)
+        }
+        _ => Problem::invalid(
+            "Idempotency-Key cannot be combined with these preconditions. Send one version in \
+             If-Match, or remove the key",
+        ),
+    }
 }
 
 fn contended(key: &Name) -> Problem {
@@ -420,17 +427,21 @@ fn value_of(body: RawOr<NewValue>) -> Result<Vec<u8>, Problem> {
     Ok(value)
 }
 
-async fn put(ctx: RequestContext, it: Put, body: RawOr<NewValue>) -> Result<Written, Problem> {
-    let value = value_of(body)?;
-    let preconditions = Preconditions::parse(it.if_match.as_deref(), it.if_none_match.as_deref())?;
-    let guard = Guard::parse(it.lock.as_deref(), it.fence)?;
-
-    let prepare = |cache: &Cache, value: Vec<u8>, expect| {
-        let mut put = cache.put(&it.key.0, value);
-        if let Some(ttl) = it.ttl {
+impl Put {
+    /// Builds the write of `value`, without sending it. The shard applies it only if `guard`'s lock
+    /// is held and the entry is as `expect` says.
+    fn prepare(
+        &self,
+        cache: &Cache,
+        value: Vec<u8>,
+        guard: Option<&Guard>,
+        expect: Expect,
+    ) -> client::cache::Put {
+        let mut put = cache.put(&self.key.0, value);
+        if let Some(ttl) = self.ttl {
             put = put.ttl(ttl.0);
         }
-        if let Some(guard) = &guard {
+        if let Some(guard) = guard {
             put = put.under_fence(&guard.lock, guard.fence);
         }
         match expect {
@@ -438,15 +449,22 @@ async fn put(ctx: RequestContext, it: Put, body: RawOr<NewValue>) -> Result<Writ
             Expect::Absent => put.if_absent(),
             Expect::Version(version) => put.if_version(version),
         }
-    };
+    }
+}
+
+async fn put(ctx: RequestContext, it: Put, body: RawOr<NewValue>) -> Result<Written, Problem> {
+    let value = value_of(body)?;
+    let preconditions = Preconditions::parse(it.if_match.as_deref(), it.if_none_match.as_deref())?;
+    let guard = Guard::parse(it.lock.as_deref(), it.fence)?;
 
     let version = match Expect::of(&preconditions) {
         // The shard can check the preconditions itself.
         Some(expect) => {
             let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
-            let written = prepare(&cache, value, expect).await;
+            let written = it.prepare(&cache, value, guard.as_ref(), expect).await;
 
-            // A missing key fails `If-Match`, so the response is 412 instead of 404.
+            // A missing key fails `If-Match`. Checking the preconditions against a missing entry
+            // (`None`) produces that error, so the response is 412 instead of 404.
             if written.as_ref().is_err_and(|error| error.code() == Some(Code::KeyUnknown)) {
                 preconditions.check(None)?;
             }
@@ -457,7 +475,7 @@ async fn put(ctx: RequestContext, it: Put, body: RawOr<NewValue>) -> Result<Writ
             let write = async |cache: &Cache, version: Option<u64>| {
                 preconditions.check(version)?;
                 let expect = version.map_or(Expect::Absent, Expect::Version);
-                Ok(prepare(cache, value.clone(), expect).await)
+                Ok(it.prepare(cache, value.clone(), guard.as_ref(), expect).await)
             };
             compare_and_write(&ctx, &it.key, &preconditions, write).await?
         }

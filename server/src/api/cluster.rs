@@ -235,6 +235,8 @@ impl Reply for Backup {
     }
 }
 
+/// Streams a backup. A separate thread produces it, and passes it in pieces through a channel to
+/// the response's body. If the backup fails, its error is the channel's last item.
 async fn back_up(ctx: RequestContext, _: Plain, (): ()) -> Result<Backup, Problem> {
     let gateway = ctx.gateway;
     let addresses = gateway.addresses().await?;
@@ -258,16 +260,13 @@ async fn back_up(ctx: RequestContext, _: Plain, (): ()) -> Result<Backup, Proble
         transport.stream_backup(&addresses, &mut out, BACKUP_TIMEOUT)
     };
 
-    // Run the backup on its own thread. A failure becomes the channel's last item.
+    // Run the backup on its own thread, and await that thread in a background task.
     spawn(async move {
-        let problem = match gateway.blocking(stream_backup).await {
-            Ok(Ok(_)) => return,
-            Ok(Err(backup::Failure::Cluster(error))) => error.into(),
-            Ok(Err(other)) => Problem::of(Code::BackupGone, other.to_string()),
-            Err(problem) => problem,
-        };
-        // The send fails only if the caller has disconnected.
-        let _gone = error_sender.send(Err(problem)).await;
+        let outcome = gateway.blocking(stream_backup).await;
+        if let Some(problem) = backup_problem(outcome) {
+            // The send fails only if the caller has disconnected.
+            let _gone = error_sender.send(Err(problem)).await;
+        }
     });
 
     // Wait for the first piece, so that an early failure still gets an error status.
@@ -277,4 +276,15 @@ async fn back_up(ctx: RequestContext, _: Plain, (): ()) -> Result<Backup, Proble
     };
     let rest = pieces.map(|piece| piece.map_err(|why: Problem| io::Error::other(why.to_string())));
     Ok(Backup(Body::fallible(stream::once(Ok(first)).chain(rest))))
+}
+
+/// Returns the error to report for a backup, or `None` if the backup succeeded. `outcome` is `Err`
+/// if the backup's thread could not be started, and otherwise contains that thread's result.
+fn backup_problem<T>(outcome: Result<Result<T, backup::Failure>, Problem>) -> Option<Problem> {
+    match outcome {
+        Err(not_started) => Some(not_started),
+        Ok(Err(backup::Failure::Cluster(error))) => Some(error.into()),
+        Ok(Err(other)) => Some(Problem::of(Code::BackupGone, other.to_string())),
+        Ok(Ok(_)) => None,
+    }
 }

@@ -160,10 +160,11 @@ pub struct Undeclared {
 }
 
 impl Undeclared {
-    /// Parses the conditional headers named in `headers` from a request. Fails if the request is a
-    /// write and has any of them.
-    pub fn of(head: &Parts, headers: &[&str]) -> Result<Option<Undeclared>, Problem> {
-        let Some(first) = headers.iter().find(|it| head.headers.contains_key(**it)) else {
+    /// Parses those conditional headers of a request that its route has no parameter for, and whose
+    /// names are in `undeclared`. Returns `None` if the request has none of them. Fails if the
+    /// request is a write and has any of them.
+    pub fn of(head: &Parts, undeclared: &[&str]) -> Result<Option<Undeclared>, Problem> {
+        let Some(first) = undeclared.iter().find(|it| head.headers.contains_key(**it)) else {
             return Ok(None);
         };
         if !matches!(head.method, Method::GET | Method::HEAD) {
@@ -173,15 +174,8 @@ impl Undeclared {
             )));
         }
 
-        // Returns a header's values, joined with commas, unless the route evaluates it itself.
-        let text = |name: &str| {
-            if !headers.contains(&name) {
-                return None;
-            }
-            let values = head.headers.get_all(name).iter();
-            let values: Vec<_> = values.map(|it| String::from_utf8_lossy(it.as_bytes())).collect();
-            (!values.is_empty()).then(|| values.join(","))
-        };
+        // Ignore a header that the route declares, because the route's handler evaluates it.
+        let text = |name| if undeclared.contains(&name) { joined_values(head, name) } else { None };
 
         let fence = text(FENCE).map(|it| it.parse::<Decimal>()).transpose();
         let fence = fence.map_err(|why| Problem::malformed(format!("{FENCE}: {why}")))?;
@@ -212,6 +206,13 @@ impl Undeclared {
             _ => Ok(answer),
         }
     }
+}
+
+/// Returns the values of the header `name`, joined with commas, or `None` if the header is absent.
+fn joined_values(head: &Parts, name: &str) -> Option<String> {
+    let values = head.headers.get_all(name).iter();
+    let values: Vec<_> = values.map(|it| String::from_utf8_lossy(it.as_bytes())).collect();
+    (!values.is_empty()).then(|| values.join(","))
 }
 
 #[cfg(test)]

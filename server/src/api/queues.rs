@@ -274,15 +274,33 @@ impl Push {
 }
 
 async fn push(ctx: RequestContext, push: Push, body: RawOr<Drafts>) -> Result<Pushed, Problem> {
+    let drafts = decode_drafts(body)?;
+    check_push_limits(&drafts)?;
+
+    let messages = drafts.into_iter().map(|(payload, draft)| push.outgoing(payload, draft));
+    let topic = ctx.gateway.topic(&push.topic.0).await?;
+    let results = match ctx.fingerprint {
+        Some(key) => topic.send_all_once(key, messages).await?,
+        None => topic.send_all(messages).await?,
+    };
+    push_response(results)
+}
+
+/// Returns the messages in the body of a push, each as its decoded payload and its other fields. A
+/// raw body is the payload of a single message.
+fn decode_drafts(body: RawOr<Drafts>) -> Result<Vec<(Vec<u8>, Draft)>, Problem> {
     let decode = |mut draft: Draft| {
         let payload = Encoding::read(draft.encoding, std::mem::take(&mut draft.payload))?;
         Ok((payload, draft))
     };
-    let drafts = match body {
-        RawOr::Raw(payload) => vec![(payload, Draft::default())],
-        RawOr::Json(all) => all.messages.into_iter().map(decode).collect::<Result<_, Problem>>()?,
-    };
+    match body {
+        RawOr::Raw(payload) => Ok(vec![(payload, Draft::default())]),
+        RawOr::Json(all) => all.messages.into_iter().map(decode).collect(),
+    }
+}
 
+/// Fails if a push has no messages, too many messages, or too many bytes of payload.
+fn check_push_limits(drafts: &[(Vec<u8>, Draft)]) -> Result<(), Problem> {
     if !(1..=SEND_MESSAGES_MAX).contains(&drafts.len()) {
         return Err(Problem::malformed(format!("a push needs 1 to {SEND_MESSAGES_MAX} messages")));
     }
@@ -293,30 +311,29 @@ async fn push(ctx: RequestContext, push: Push, body: RawOr<Drafts>) -> Result<Pu
         );
         return Err(Problem::of(wire::Code::TooLarge, why));
     }
+    Ok(())
+}
 
-    let messages = drafts.into_iter().map(|(payload, draft)| push.outgoing(payload, draft));
-    let topic = ctx.gateway.topic(&push.topic.0).await?;
-    let results = match ctx.fingerprint {
-        Some(key) => topic.send_all_once(key, messages).await?,
-        None => topic.send_all(messages).await?,
+/// Combines the results of a push's messages. The push fails if any message failed. If others
+/// succeeded, the error lists all messages in `messages`, with `null` for each that failed.
+fn push_response(results: Vec<Result<topic::Sent, client::Error>>) -> Result<Pushed, Problem> {
+    let to_queued = |sent: &topic::Sent| Queued {
+        id: MessageId(sent.id),
+        duplicate: sent.fate != SendStatus::Queued,
     };
-
-    // Each message has its own result. A message that failed becomes `None`.
-    let queued = results.iter().map(|result| {
-        let sent = result.as_ref().ok()?;
-        Some(Queued { id: MessageId(sent.id), duplicate: sent.fate != SendStatus::Queued })
-    });
-    let queued: Vec<_> = queued.collect();
+    let queued: Vec<Option<Queued>> =
+        results.iter().map(|result| result.as_ref().ok().map(to_queued)).collect();
+    let is_any_queued = queued.iter().any(Option::is_some);
 
     // Prefer an error with an unknown outcome, because that message may have been queued.
     let failures = results.into_iter().filter_map(Result::err);
-    let Some(worst) = failures.max_by_key(client::Error::is_outcome_unknown) else {
-        return Ok(Pushed { messages: queued.into_iter().flatten().collect() });
-    };
+    let worst = failures.max_by_key(client::Error::is_outcome_unknown);
 
-    let problem = Problem::from(worst);
-    let is_partly_queued = queued.iter().any(Option::is_some);
-    Err(if is_partly_queued { problem.in_part().and("messages", json!(queued)) } else { problem })
+    match worst.map(Problem::from) {
+        None => Ok(Pushed { messages: queued.into_iter().flatten().collect() }),
+        Some(problem) if is_any_queued => Err(problem.in_part().and("messages", json!(queued))),
+        Some(problem) => Err(problem),
+    }
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -448,6 +465,25 @@ impl Reply for Popped {
     }
 }
 
+impl Pop {
+    /// Returns a handle to the topic or subscription to pop from. If the request names a session,
+    /// the messages received through the handle belong to that session.
+    async fn source(&self, ctx: &RequestContext) -> Result<topic::Topic, Problem> {
+        let Some(session) = self.session else {
+            return handle(ctx, &self.topic, &self.subscription).await;
+        };
+
+        // Call `owner` only for its check: it refuses a session that was not opened over HTTP.
+        session.owner()?;
+
+        let topic = session.topic(ctx, &self.topic.0).await?;
+        Ok(match &self.subscription {
+            Some(subscription) => topic.subscription(&subscription.0),
+            None => topic,
+        })
+    }
+}
+
 async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
     let is_raw = ctx.accepts(RAW);
     let messages_max = pop.max.map_or(1, |it| it.0 as usize);
@@ -462,18 +498,7 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
     }
     ctx.gateway.has_room_for_answers()?;
 
-    let topic = match pop.session {
-        None => handle(&ctx, &pop.topic, &pop.subscription).await?,
-        Some(session) => {
-            // `owner` refuses a session that was not opened over HTTP.
-            let topic = SessionId(session.owner()?).topic(&ctx, &pop.topic.0).await?;
-            match &pop.subscription {
-                Some(subscription) => topic.subscription(&subscription.0),
-                None => topic,
-            }
-        }
-    };
-
+    let topic = pop.source(&ctx).await?;
     let visibility = pop.visibility.map_or(ConsumerOptions::DEFAULT.visibility, |it| it.0);
     let options = ConsumerOptions { visibility, ..ConsumerOptions::DEFAULT };
     let popping = topic.pop_batch(options, messages_max, values::wait(pop.wait, pop.prefer));
@@ -496,7 +521,8 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
     };
     Ok(match received.first() {
         None => {
-            // This check only adds a warning, so its failure does not fail the pop.
+            // Warn the caller if the topic's default subscription was deleted. This check only adds
+            // a warning, so its failure does not fail the pop.
             let lacks_default = topic.lacks_default().await.unwrap_or(false);
             if lacks_default { Popped::NoDefault } else { Popped::Nothing }
         }

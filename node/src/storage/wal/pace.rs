@@ -33,35 +33,25 @@ pub enum Pace<'a> {
 
 impl Pace<'_> {
     /// Divides the range `0..bytes` into pieces, and calls `write` with the offset and length of
-    /// each.
+    /// each. A throttled pace uses smaller pieces, and sleeps after each of them.
     pub(super) fn fill(
         self,
         bytes: u64,
         mut write: impl FnMut(u64, usize) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut at = 0;
-        // The offset that filling should have reached, at 1.5 times the speed of the WAL.
-        let mut due = 0;
-        let mut last_wal_bytes = None;
-        let mut idle_pieces = 0;
+        let mut throttle = Throttle::default();
 
         while at < bytes {
-            let mut piece = PIECE_BYTES_MAX;
-            if let Pace::Throttled { written, is_urgent } = self {
-                let wal_bytes = written();
-                let grown = wal_bytes - last_wal_bytes.unwrap_or(wal_bytes);
-                last_wal_bytes = Some(wal_bytes);
-                due += grown + grown / 2;
-                idle_pieces = if grown == 0 { idle_pieces + 1 } else { 0 };
-
-                // An idle WAL that needs this segment next may be waiting for it, so the piece then
-                // keeps its full size.
-                let wal_may_be_waiting = idle_pieces > IDLE_AFTER_PIECES && is_urgent();
-                if !wal_may_be_waiting {
-                    let owed = due.saturating_sub(at).next_multiple_of(PAGE_BYTES as u64);
-                    piece = owed.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
+            let piece = match self {
+                Pace::AtOnce => PIECE_BYTES_MAX,
+                Pace::Throttled { written, is_urgent } => {
+                    throttle.on_wal_progress(written());
+                    // An idle WAL that needs this segment next may be waiting for it.
+                    let wal_may_be_waiting = throttle.is_wal_idle() && is_urgent();
+                    if wal_may_be_waiting { PIECE_BYTES_MAX } else { throttle.piece_bytes(at) }
                 }
-            }
+            };
 
             write(at, piece.min(bytes - at) as usize)?;
             at += piece;
@@ -72,6 +62,38 @@ impl Pace<'_> {
             }
         }
         Ok(())
+    }
+}
+
+/// The progress of the WAL during a throttled fill, which determines the size of each piece.
+#[derive(Default)]
+struct Throttle {
+    /// The offset that filling should have reached, at 1.5 times the speed of the WAL.
+    due: u64,
+    /// The bytes that the WAL had written before the latest piece.
+    last_wal_bytes: Option<u64>,
+    /// The number of consecutive pieces before which the WAL had written nothing new.
+    idle_pieces: u32,
+}
+
+impl Throttle {
+    /// Records that the WAL has written `wal_bytes` in total. Call this once before each piece.
+    fn on_wal_progress(&mut self, wal_bytes: u64) {
+        let grown = self.last_wal_bytes.map_or(0, |last| wal_bytes - last);
+        self.last_wal_bytes = Some(wal_bytes);
+        self.due += grown + grown / 2;
+        self.idle_pieces = if grown == 0 { self.idle_pieces + 1 } else { 0 };
+    }
+
+    fn is_wal_idle(&self) -> bool {
+        self.idle_pieces > IDLE_AFTER_PIECES
+    }
+
+    /// Returns the size of the piece at offset `at`: enough whole pages to catch up with `due`,
+    /// within the limits on a piece's size.
+    fn piece_bytes(&self, at: u64) -> u64 {
+        let behind = self.due.saturating_sub(at).next_multiple_of(PAGE_BYTES as u64);
+        behind.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX)
     }
 }
 

@@ -247,15 +247,18 @@ pub fn map(path: &Path, bytes: u64) -> Result<Mmap, ReadError> {
     // After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean. Read
     // the disk instead.
     drop_page_cache(&file);
-    let used = read_through(&file, bytes)?;
+    let zero_tail_start = read_through(&file, bytes)?;
 
     let length = usize::try_from(bytes).expect("a segment fits into memory");
     // SAFETY: the file belongs to this process alone (the data directory is locked), and nothing
     // writes to it while recovery reads.
     let map = unsafe { MmapOptions::new().len(length).map(&file)? };
     map.advise(Advice::Sequential)?;
+
+    // The zeros at the end of a sparse file may be a hole. On a full tmpfs, reading a hole through
+    // the mapping raises SIGBUS, so replace that part of the mapping with anonymous memory.
     if is_sparse(&file.metadata()?) {
-        detach_zeros(&map, used)?;
+        detach_zeros(&map, zero_tail_start)?;
     }
     Ok(map)
 }

@@ -13,7 +13,7 @@
 //! - Adding `fdatasync` to each direct write would cancel the direct writer's advantage.
 
 use super::{PAGE_BYTES, Wal, Writer, segments};
-use crate::io::ring::{Park, Ring, RingError, SMALL_SIZES};
+use crate::io::ring::{Completion, Park, Ring, RingError, SMALL_SIZES};
 use engine::ids::Position;
 use engine::wal::Write;
 use memmap2::MmapMut;
@@ -237,27 +237,40 @@ fn append(wal: &mut Wal, ring: &mut Ring, page: &MmapMut, number: u32) -> io::Re
         position: Position(u64::from(number) + 1),
         high_water_mark: None,
     };
-    // SAFETY: `page` stays borrowed and unchanged until the write completes below. Each early
-    // return from the loop first calls `cancel_all`, after which `page` may be freed.
-    unsafe { wal.start(ring, &write, page, 1) }.map_err(io::Error::other)?;
+    // Any token will do, because the ring has no other operation.
+    let token = 1;
 
+    // SAFETY: `page` stays borrowed and unchanged until the write has completed or `cancel_all` has
+    // returned. After either, `page` may be freed.
+    unsafe { wal.start(ring, &write, page, token) }.map_err(io::Error::other)?;
+    let result = match wait_for_completions(ring) {
+        Ok(completions) => completions[0].result,
+        Err(error) => {
+            ring.cancel_all(SYNC_MAX);
+            return Err(error);
+        }
+    };
+
+    let durable = wal.on_completion(ring, result).map_err(io::Error::other)?;
+    assert_eq!(durable, Some(write.position), "one write is under way at a time");
+    Ok(())
+}
+
+/// Waits until `ring` has at least one completion. Fails if it has none after `SYNC_MAX`.
+fn wait_for_completions(ring: &mut Ring) -> io::Result<Vec<Completion>> {
     let since = Instant::now();
     let mut completions = Vec::with_capacity(1);
     while completions.is_empty() {
         if since.elapsed() > SYNC_MAX {
-            ring.cancel_all(SYNC_MAX);
             return Err(io::Error::other("a sync took more than five seconds"));
         }
-        if let Err(error) = ring.wait(Park::Block, 0, SYNC_MAX) {
-            ring.cancel_all(SYNC_MAX);
-            return Err(error);
-        }
+
+        // The trial sends nothing on a socket.
+        let inline_sends = 0;
+        ring.wait(Park::Block, inline_sends, SYNC_MAX)?;
         ring.drain(&mut completions);
     }
-
-    let durable = wal.on_completion(ring, completions[0].result).map_err(io::Error::other)?;
-    assert_eq!(durable, Some(write.position), "one write is under way at a time");
-    Ok(())
+    Ok(completions)
 }
 
 #[cfg(test)]

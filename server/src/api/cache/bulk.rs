@@ -165,24 +165,33 @@ async fn delete_pages(
         listed += page.lines.len();
 
         for chunk in page.lines.chunks(DELETES_AT_ONCE) {
-            let send = |entry: &Listed| cache.delete(&entry.key).send();
-            let calls: Vec<_> = chunk.iter().map(send).collect();
-
-            // Await every call even after an error, so that `count` includes all deletions.
-            let mut errors = Vec::new();
-            for call in calls {
-                match call.await {
-                    Ok(deleted) => *count += u64::from(deleted.is_some()),
-                    Err(error) => errors.push(error),
-                }
-            }
-
-            // Prefer an error with an unknown outcome, because that deletion may have been applied.
-            if let Some(worst) = errors.into_iter().max_by_key(client::Error::is_outcome_unknown) {
-                return Err(worst);
-            }
+            delete_concurrently(cache, chunk, count).await?;
         }
     }
 
     Ok(rest.map(|list| Cursor(list.cursor())))
+}
+
+/// Sends the deletions of all `entries` at once, and increments `count` for each key that existed.
+async fn delete_concurrently(
+    cache: &Cache,
+    entries: &[Listed],
+    count: &mut u64,
+) -> Result<(), client::Error> {
+    let calls: Vec<_> = entries.iter().map(|entry| cache.delete(&entry.key).send()).collect();
+
+    // Await every call even after an error, so that `count` includes all deletions.
+    let mut errors = Vec::new();
+    for call in calls {
+        match call.await {
+            Ok(deleted) => *count += u64::from(deleted.is_some()),
+            Err(error) => errors.push(error),
+        }
+    }
+
+    // Prefer an error with an unknown outcome, because that deletion may have been applied.
+    match errors.into_iter().max_by_key(client::Error::is_outcome_unknown) {
+        Some(worst) => Err(worst),
+        None => Ok(()),
+    }
 }

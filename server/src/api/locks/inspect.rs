@@ -227,6 +227,8 @@ pub async fn refusal(
     session: Option<SessionId>,
     error: client::Error,
 ) -> Problem {
+    // The error may name the grant that blocked the acquire. Save its fencing token, because the
+    // conversion to a problem consumes the error.
     let blocking_fence = match error.detail() {
         Some(client::Detail::Holder { fence, .. }) => Some(*fence),
         _ => None,
@@ -236,7 +238,7 @@ pub async fn refusal(
         return problem;
     }
 
-    let inspect = async {
+    let read_lock = async {
         let lock = ctx.gateway.client().await.ok()?.locks().show(&name.0).await.ok()?;
         let token = own_token(ctx, name, session, &lock).await;
         Some((lock, token))
@@ -245,14 +247,19 @@ pub async fn refusal(
         sleep(HOLDER_WITHIN).await;
         None
     };
-    let Some((lock, token)) = future::or(inspect, timeout).await else { return problem };
+    let Some((lock, token)) = future::or(read_lock, timeout).await else { return problem };
 
     let problem = match token {
         Some(token) => problem.and("token", json!(token)),
         None => problem,
     };
+    with_blocker(problem, &lock, blocking_fence)
+}
 
-    // If the error names no grant, report the oldest one.
+/// Adds to `problem` what blocks `lock`: the `holder` of the grant with `blocking_fence`, or of the
+/// oldest grant if that is `None`. If there is no such grant, it adds the remaining minimum hold
+/// time as `closed_ms`, unless that time is zero.
+fn with_blocker(problem: Problem, lock: &LockInfo, blocking_fence: Option<u64>) -> Problem {
     let holder = match blocking_fence {
         Some(fence) => lock.held.iter().find(|grant| grant.number == fence),
         None => lock.held.first(),

@@ -133,29 +133,34 @@ pub async fn renew(ctx: &RequestContext, held: &Held) -> Result<(), Problem> {
     Ok(session.holds(&held.name.0, held.token.fence).await?)
 }
 
+/// Releases a lock, and then whatever else its acquire has left behind.
 pub async fn release(ctx: &RequestContext, held: &Held) -> Result<(), Problem> {
     let session = session_of(ctx, held).await?;
-    let release = || session.release(&held.name.0, held.token.fence);
-    release().await?;
+    session.release(&held.name.0, held.token.fence).await?;
 
     match held.token.holder {
         // The session was opened only for this lock.
         Holder::Lease => Ok(session.close().await?),
+        // The session is the caller's, and stays open.
         Holder::Session => Ok(()),
-        // Each retry of the acquire took the lock once more. Release until it is no longer held.
-        Holder::Keyed => {
-            for _ in 0..REPETITIONS_MAX {
-                match release().await.map_err(Problem::from) {
-                    Err(problem) if matches!(problem.code, Code::NotHolder | Code::StaleFence) => {
-                        return Ok(());
-                    }
-                    released => released?,
-                }
+        // The acquire had an `Idempotency-Key`, so it may have been retried.
+        Holder::Keyed => release_retried_acquires(&session, held).await,
+    }
+}
+
+/// Releases the lock repeatedly until `session` no longer holds it, because each retry of the
+/// acquire took the lock once more. Fails if all of `REPETITIONS_MAX` releases find it still held.
+async fn release_retried_acquires(session: &ProxiedSession, held: &Held) -> Result<(), Problem> {
+    for _ in 0..REPETITIONS_MAX {
+        match session.release(&held.name.0, held.token.fence).await.map_err(Problem::from) {
+            // One more acquire is undone, and others may remain.
+            Ok(()) => {}
+            // No acquire remains.
+            Err(problem) if matches!(problem.code, Code::NotHolder | Code::StaleFence) => {
+                return Ok(());
             }
-            Err(Problem::of(
-                Code::HeldAgain,
-                "retried acquires still hold the lock. Release it again",
-            ))
+            Err(problem) => return Err(problem),
         }
     }
+    Err(Problem::of(Code::HeldAgain, "retried acquires still hold the lock. Release it again"))
 }

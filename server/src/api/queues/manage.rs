@@ -421,40 +421,58 @@ async fn configure(
 
     let client = ctx.gateway.client().await?;
     let topic = client.topic(&it.topic.0).without_creating();
-    if let Some(Within(asked)) = change.partitions
-        && let Some(topic::Policy { partitions, .. }) = topic.policy().await?
-        && asked < partitions
-    {
-        let why = format!(
-            "partitions must be {partitions} to {PARTITIONS_MAX}, because a topic cannot shrink; got {asked}"
-        );
-        return Err(Problem::of(Code::PolicyUnfit, why));
+    if let Some(Within(partitions)) = change.partitions {
+        check_not_shrinking(&topic, partitions).await?;
     }
 
-    let change_existing = || topic.configure(move |policy| change.apply(policy));
-    let create = async |policy| match topic.create(policy).await {
-        // Another caller has just created the topic, so apply the change to that topic's policy
-        // instead.
-        Err(error) if error.code() == Some(Code::TopicChanged) => change_existing().await,
-        created => created.map(|()| policy),
-    };
-
-    let policy = match change_existing().await {
+    let configured = topic.configure(move |policy| change.apply(policy)).await;
+    let policy = match configured {
         // The name is unused. A new topic starts from the default policy of its namespace.
         Err(error) if error.code() == Some(Code::TopicUnknown) => {
             let mut policy =
                 client.topics().quota(wire::name::namespace(&it.topic.0)).await?.policy;
             change.apply(&mut policy);
-            create(policy).await?
+            create_or_change(&topic, policy, change).await?
         }
-        // A no-op policy change does not convert a plain queue to a topic, so create the topic
-        // explicitly.
-        Ok(policy) if policy == topic::Policy::PLAIN => create(policy).await?,
-        configured => configured?,
+        // The name may still be a plain queue, because a change that leaves its policy as it was
+        // does not convert it to a topic. Create the topic explicitly.
+        Ok(policy) if policy == topic::Policy::PLAIN => {
+            create_or_change(&topic, policy, change).await?
+        }
+        Ok(policy) => policy,
+        Err(error) => return Err(error.into()),
     };
 
     ctx.gateway.forget_topic(&it.topic.0);
     Ok(Policy::of(&policy))
+}
+
+/// Fails if the topic exists and has more than `asked` partitions.
+async fn check_not_shrinking(topic: &topic::Topic, asked: u32) -> Result<(), Problem> {
+    let Some(topic::Policy { partitions, .. }) = topic.policy().await? else { return Ok(()) };
+    if asked < partitions {
+        let why = format!(
+            "partitions must be {partitions} to {PARTITIONS_MAX}, because a topic cannot shrink; got {asked}"
+        );
+        return Err(Problem::of(Code::PolicyUnfit, why));
+    }
+    Ok(())
+}
+
+/// Creates the topic with the policy `initial`. If another caller has just created it with a
+/// different policy, this applies `change` to that policy instead. Returns the resulting policy.
+async fn create_or_change(
+    topic: &topic::Topic,
+    initial: topic::Policy,
+    change: Policy,
+) -> Result<topic::Policy, client::Error> {
+    match topic.create(initial).await {
+        Ok(()) => Ok(initial),
+        Err(error) if error.code() == Some(Code::TopicChanged) => {
+            topic.configure(move |policy| change.apply(policy)).await
+        }
+        Err(error) => Err(error),
+    }
 }
 
 async fn delete(ctx: RequestContext, it: Which, (): ()) -> Result<(), Problem> {

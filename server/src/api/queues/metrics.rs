@@ -47,36 +47,41 @@ impl Reply for TopicScrape {
     }
 }
 
+/// Collects the statistics of the topics and subscriptions in the shards that this node leads.
 async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape, Problem> {
     ctx.gateway.has_room_for_answers()?;
     let topics = ctx.gateway.client().await?.topics();
     let prefix = it.prefix.unwrap_or_default().0;
 
-    let gathered = (ctx.gateway.serving()?.gather)().await;
-    let groups = gathered.engines.iter().flat_map(|engine| &engine.groups);
-    let led = groups.filter(|it| it.serves());
-    let led_shards = led.filter_map(|led| Some((led.group, led.term, led.group.shard()?)));
+    // Find the shards that this node leads. `serves` is true for a confirmed leader, and `shard`
+    // is `None` for the meta shard's group.
+    let node_status = (ctx.gateway.serving()?.gather)().await;
+    let replicas = node_status.engines.iter().flat_map(|engine| &engine.groups);
+    let leaders = replicas.filter(|replica| replica.serves());
+    let led_shards =
+        leaders.filter_map(|leader| Some((leader.group, leader.term, leader.group.shard()?)));
 
-    // Each room is the number of partitions that the scrape may still report.
+    // Each budget is the number of partitions that the scrape may still report, over all shards.
     let mut found = Vec::new();
     let mut subscriptions = Vec::new();
-    let mut topic_room = SCRAPED_PARTITIONS_MAX;
-    let mut subscription_room = SCRAPED_SUBSCRIPTION_PARTITIONS_MAX;
+    let mut topic_budget = SCRAPED_PARTITIONS_MAX;
+    let mut subscription_budget = SCRAPED_SUBSCRIPTION_PARTITIONS_MAX;
     for (group, term, shard) in led_shards {
-        for stats in topics.list_some(prefix.clone(), vec![shard], topic_room).await? {
-            topic_room = topic_room.saturating_sub(stats.partitions.len());
+        for stats in topics.list_some(prefix.clone(), vec![shard], topic_budget).await? {
+            topic_budget = topic_budget.saturating_sub(stats.partitions.len());
             let name = Name::of(&stats.name).to_string();
             found.push(ScrapedTopic { name, group, term, total: stats.total });
         }
 
-        let listed = match topics.subscriptions_in(prefix.clone(), shard, subscription_room).await {
+        let listed = match topics.subscriptions_in(prefix.clone(), shard, subscription_budget).await
+        {
             // A cluster whose feature level is too low for subscriptions has none.
             Err(error) if error.code() == Some(wire::Code::LevelTooLow) => Vec::new(),
             listed => listed?,
         };
         for subscription in listed {
             let stats = subscription.stats;
-            subscription_room = subscription_room.saturating_sub(stats.partitions.len());
+            subscription_budget = subscription_budget.saturating_sub(stats.partitions.len());
             let topic = Name::of(&stats.name).to_string();
             subscriptions.push(ScrapedSubscription {
                 name: Name::of(&subscription.name).to_string(),
@@ -87,5 +92,6 @@ async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape,
         }
     }
 
-    Ok(TopicScrape { found, subscriptions, is_cut: topic_room == 0 || subscription_room == 0 })
+    let is_cut = topic_budget == 0 || subscription_budget == 0;
+    Ok(TopicScrape { found, subscriptions, is_cut })
 }
