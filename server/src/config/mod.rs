@@ -617,6 +617,7 @@ impl Config {
         let security = SecurityConfig::resolve(&s)?;
         let mut warnings = Vec::from_iter(security.ignored());
 
+        // The defaults below are sized for the node's memory budget, not for the host's memory.
         let memory = MemoryBudget::resolve(s.memory, host.memory_bytes, &mut warnings)?;
         let host = host.with_memory(memory.0);
         let cores = s.cores.unwrap_or_else(|| host.cores(s.engines));
@@ -633,14 +634,16 @@ impl Config {
         let default_shards =
             || engines.saturating_mul(SHARDS_PER_ENGINE.max(members)).min(SHARDS_MAX);
 
-        let ms = |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));
-        let log = filter::parse(s.log.as_deref().unwrap_or("info"), &mut warnings);
+        // If the log filter and an address are both invalid, the address's error is reported.
+        let parsed_log = filter::parse(s.log.as_deref().unwrap_or("info"), &mut warnings);
         let Addresses { listen, advertise, detected } =
             Addresses::resolve(&s, node, &peers, &mut warnings)?;
+        let log = parsed_log.map_err(|why| invalid("log", why))?;
 
         let wal = WalSpace::of(host.disk_bytes, engines);
         let segment_bytes = s.segment_size.map_or(wal.segment_bytes(), |b| b.0);
 
+        let ms = |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));
         let config = Config {
             node,
             peers,
@@ -680,7 +683,7 @@ impl Config {
             check_every: s.state_check_ms.map_or(engine::limits::CHECK_EVERY, engine::time::millis),
             level_max: s.level_max.map_or(Level::NEWEST, Level),
             reads: s.reads.unwrap_or_default().into(),
-            log: log.map_err(|why| invalid("log", why))?,
+            log,
             log_format: s.log_format.unwrap_or_default(),
             slow_after: s.slow_ms.map_or(SLOW_AFTER_DEFAULT, engine::time::millis),
             otlp: s.otlp,

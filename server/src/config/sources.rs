@@ -87,53 +87,63 @@ impl Config {
     /// [`ConfigError`], with a one-line message, if a file cannot be loaded or a setting is
     /// invalid.
     pub fn load(arguments: &Arguments) -> Result<Config, ConfigError> {
-        let (files, mut settings) = match &arguments.command {
-            Some(Command::Restore(it)) => ([&it.config, &it.defaults], it.settings.clone()),
-            Some(Command::Recover(it)) => ([&it.config, &it.defaults], it.settings.clone()),
-            _ => ([&arguments.config, &arguments.defaults], arguments.settings.clone()),
+        let (config_file, defaults_file, mut settings) = match &arguments.command {
+            Some(Command::Restore(it)) => (&it.config, &it.defaults, it.settings.clone()),
+            Some(Command::Recover(it)) => (&it.config, &it.defaults, it.settings.clone()),
+            _ => (&arguments.config, &arguments.defaults, arguments.settings.clone()),
         };
-        let [_, defaults] = files;
         let mut sources = arguments.sources.clone();
         let mut warnings = super::misspelt::warnings();
 
         // Each file supplies only the settings that are still unset.
-        for path in files.into_iter().flatten() {
+        for path in [config_file, defaults_file].into_iter().flatten() {
             let text = std::fs::read_to_string(path)
                 .map_err(|why| ConfigError::Unreadable { path: path.clone(), why })?;
             let mut from_file = read_file(path, &text, &mut sources)?;
 
-            // The container image's default for `advertise` suits only a node without network
-            // settings of its own.
-            let has_network = settings.peers.is_some() || settings.listen.is_some();
-            let is_image_default = Some(path) == defaults.as_ref()
-                && from_file.advertise.as_deref() == Some(IMAGE_ADVERTISE);
-            if is_image_default && has_network && settings.advertise.is_none() {
+            let is_defaults_file = Some(path) == defaults_file.as_ref();
+            if is_defaults_file && is_image_advertise_unsuitable(&settings, &from_file) {
                 from_file.advertise = None;
                 sources.remove("advertise");
             }
 
-            if settings.peers.as_ref().is_some_and(|peers| peers.is_empty())
-                && from_file.peers.as_ref().is_some_and(|peers| !peers.is_empty())
-            {
-                warnings.push(format!(
-                    "peers is set to an empty list, which overrides the peers in {}. With an empty data directory this node bootstraps a separate cluster",
-                    path.display()
-                ));
-            }
-
+            warnings.extend(empty_peers_warning(&settings, &from_file, path));
             settings = settings.over(from_file);
         }
 
-        let mut config = Config::resolve(settings).map_err(|error| match error {
-            ConfigError::Setting { key, why } => {
-                let source = sources.get(key).map_or("its default", String::as_str);
-                ConfigError::Setting { key, why: format!("{why} ({key} comes from {source})") }
-            }
-            other => other,
-        })?;
+        let mut config = Config::resolve(settings).map_err(|error| with_source(error, &sources))?;
         config.warnings.append(&mut warnings);
         Ok(config)
     }
+}
+
+/// Returns true if `defaults` would supply [`IMAGE_ADVERTISE`] to a node whose `given` settings
+/// include `peers` or `listen`. That address suits only a node without network settings.
+fn is_image_advertise_unsuitable(given: &Settings, defaults: &Settings) -> bool {
+    let would_apply =
+        given.advertise.is_none() && defaults.advertise.as_deref() == Some(IMAGE_ADVERTISE);
+    let has_network_settings = given.peers.is_some() || given.listen.is_some();
+    would_apply && has_network_settings
+}
+
+/// Returns a warning if an empty list of peers in `given` overrides the peers of the file at
+/// `path`.
+fn empty_peers_warning(given: &Settings, from_file: &Settings, path: &Path) -> Option<String> {
+    let is_given_empty = given.peers.as_ref().is_some_and(|peers| peers.is_empty());
+    let file_has_peers = from_file.peers.as_ref().is_some_and(|peers| !peers.is_empty());
+    (is_given_empty && file_has_peers).then(|| {
+        format!(
+            "peers is set to an empty list, which overrides the peers in {}. With an empty data directory this node bootstraps a separate cluster",
+            path.display()
+        )
+    })
+}
+
+/// Extends the error about an invalid setting to say where the setting's value came from.
+fn with_source(error: ConfigError, sources: &Sources) -> ConfigError {
+    let ConfigError::Setting { key, why } = error else { return error };
+    let source = sources.get(key).map_or("its default", String::as_str);
+    ConfigError::Setting { key, why: format!("{why} ({key} comes from {source})") }
 }
 
 /// Parses the text of a configuration file. Records each setting's file and line in `sources`,

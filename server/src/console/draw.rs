@@ -178,51 +178,84 @@ impl Picture {
 }
 
 impl Arrow {
-    /// Routes an arrow between two boxes, given by their top left corners. If the boxes are
-    /// adjacent in one column, a downward arrow runs right of their centre and an upward arrow left
-    /// of it, so that the two do not overlap.
+    /// Builds an arrow, labelled with the name of `lock`, between two boxes that are given by their
+    /// top left corners.
     fn between(from: (i64, i64), to: (i64, i64), lock: &[u8]) -> Arrow {
-        let (from_left, from_top) = from;
-        let (to_left, to_top) = to;
         let label = show::short(&show::name(lock), CHARS_MAX);
 
-        // Builds a vertical line, and the position of its label beside it.
-        let straight = |x: i64, y: i64, to_y: i64, beside: i64| {
-            (format!("M{x} {y}V{to_y}"), x + beside, (y + to_y) / 2)
-        };
+        // A label is centred on its position. To stand beside a line, it moves by half its width,
+        // plus one character.
+        let label_offset = (label.chars().count() as i64 + 2) * CHAR_WIDTH / 2;
 
-        // Builds a Bézier curve and its midpoint from four x coordinates: the start, two control
-        // points and the end.
-        let curve = |[x, pull, to_pull, to_x]: [i64; 4]| {
-            let y = from_top + BOX_HEIGHT / 2;
-            let to_y = to_top + BOX_HEIGHT / 2;
-            let path = format!("M{x} {y}C{pull} {y} {to_pull} {to_y} {to_x} {to_y}");
+        let Route { path, label_x: x, label_y: y } = Route::between(from, to, label_offset);
+        Arrow { path, x, y, label, to: Page::Lock(lock.to_vec()), is_caught: false }
+    }
+}
 
-            // At its midpoint, a cubic Bézier curve weights its four points 1:3:3:1.
-            let middle_x = (x + 3 * pull + 3 * to_pull + to_x) / 8;
-            (path, middle_x, (y + to_y) / 2)
-        };
+/// An arrow's SVG path, and the centre of its label.
+struct Route {
+    path: String,
+    label_x: i64,
+    label_y: i64,
+}
 
-        // A label is centred on its position, so move it by half its width, plus one character.
-        let beside = (label.chars().count() as i64 + 2) * CHAR_WIDTH / 2;
-
-        let middle = from_left + BOX_WIDTH / 2;
-        let right = from_left + BOX_WIDTH;
+impl Route {
+    /// Routes an arrow between two boxes, given by their top left corners. The label of a vertical
+    /// arrow is `label_offset` pixels to its side.
+    fn between(from: (i64, i64), to: (i64, i64), label_offset: i64) -> Route {
+        let (from_left, from_top) = from;
+        let (to_left, to_top) = to;
+        let from_centre = from_left + BOX_WIDTH / 2;
+        let from_right = from_left + BOX_WIDTH;
         let to_right = to_left + BOX_WIDTH;
+
+        // A curve starts and ends halfway down the side of a box.
+        let curve_ys = [from_top + BOX_HEIGHT / 2, to_top + BOX_HEIGHT / 2];
+
         let rightwards = to_left - from_left;
         let rows_down = (to_top - from_top) / ROW_STEP;
-
-        let (path, x, y) = match (rightwards, rows_down) {
+        match (rightwards, rows_down) {
             // The target is in a column to the right.
-            (1.., _) => curve([right, (right + to_left) / 2, (right + to_left) / 2, to_left]),
-            // The target is directly below, or directly above.
-            (0, 1) => straight(middle + MARGIN, from_top + BOX_HEIGHT, to_top, beside),
-            (0, -1) => straight(middle - MARGIN, from_top, to_top + BOX_HEIGHT, -beside),
+            (1.., _) => {
+                let halfway = (from_right + to_left) / 2;
+                Route::curve([from_right, halfway, halfway, to_left], curve_ys)
+            }
+            // The target is directly below. The arrow runs right of the centre.
+            (0, 1) => {
+                Route::vertical(from_centre + MARGIN, [from_top + BOX_HEIGHT, to_top], label_offset)
+            }
+            // The target is directly above. The arrow runs left of the centre, so that it does not
+            // overlap a downward one.
+            (0, -1) => Route::vertical(
+                from_centre - MARGIN,
+                [from_top, to_top + BOX_HEIGHT],
+                -label_offset,
+            ),
             // The target is elsewhere in the same column, so curve around the boxes in between.
-            (0, _) => curve([right, right + BEND, right + BEND, right]),
+            (0, _) => {
+                let outside = from_right + BEND;
+                Route::curve([from_right, outside, outside, from_right], curve_ys)
+            }
             // The target is in a column to the left.
-            _ => curve([from_left, from_left - BEND, to_right + BEND, to_right]),
-        };
-        Arrow { path, x, y, label, to: Page::Lock(lock.to_vec()), is_caught: false }
+            _ => Route::curve([from_left, from_left - BEND, to_right + BEND, to_right], curve_ys),
+        }
+    }
+
+    /// Builds a vertical line, with its label `label_offset` pixels to the right of its midpoint.
+    fn vertical(x: i64, [start_y, end_y]: [i64; 2], label_offset: i64) -> Route {
+        let path = format!("M{x} {start_y}V{end_y}");
+        Route { path, label_x: x + label_offset, label_y: (start_y + end_y) / 2 }
+    }
+
+    /// Builds a cubic Bézier curve that starts and ends horizontally, with its label at its
+    /// midpoint. `xs` has the x coordinates of the start, the two control points and the end.
+    fn curve(xs: [i64; 4], [start_y, end_y]: [i64; 2]) -> Route {
+        let [start_x, first_x, second_x, end_x] = xs;
+        let path =
+            format!("M{start_x} {start_y}C{first_x} {start_y} {second_x} {end_y} {end_x} {end_y}");
+
+        // At its midpoint, a cubic Bézier curve weights its four points 1:3:3:1.
+        let label_x = (start_x + 3 * first_x + 3 * second_x + end_x) / 8;
+        Route { path, label_x, label_y: (start_y + end_y) / 2 }
     }
 }

@@ -28,12 +28,20 @@ pub struct History {
     hash: RandomState,
 }
 
-/// The depths of the deepest queues at one time, by the hashes of their names.
+/// The depths of the deepest queues and subscriptions at one time.
 struct Depths {
     at: Instant,
-    by_name: BTreeMap<u64, Depth>,
-    /// True if every other queue was empty.
-    is_whole: bool,
+    /// The keys come from [`History::key`].
+    by_key: BTreeMap<u64, Depth>,
+    /// True if every queue that has no entry in `by_key` was empty.
+    has_all_non_empty_queues: bool,
+}
+
+/// The queues and subscriptions that the cluster reported, each list with the deepest first.
+#[derive(Default)]
+struct Listed {
+    queues: Vec<Summary>,
+    subscriptions: Vec<(u64, Depth)>,
 }
 
 impl History {
@@ -84,10 +92,11 @@ impl History {
         subscription: Option<&[u8]>,
     ) -> VecDeque<(Instant, Depth)> {
         let key = self.key(name, subscription);
-        let whole_key = self.key(name, None);
+        let queue_key = self.key(name, None);
         let depth = |record: &Depths| {
-            let was_empty = record.is_whole && !record.by_name.contains_key(&whole_key);
-            let depth = record.by_name.get(&key).copied().or(was_empty.then_some([0; 2]))?;
+            let was_empty =
+                record.has_all_non_empty_queues && !record.by_key.contains_key(&queue_key);
+            let depth = record.by_key.get(&key).copied().or(was_empty.then_some([0; 2]))?;
             Some((record.at, depth))
         };
         self.depths.borrow().iter().filter_map(depth).collect()
@@ -123,27 +132,47 @@ impl History {
             return None;
         }
 
-        // List the queues, deepest first, unless the counters show that all are empty.
-        let mut queues = Vec::new();
-        let mut by_name = BTreeMap::new();
-        if overview.led("messages_ready") + overview.led("messages_in_flight") > 0 {
-            let client = gateway.client().await.ok()?;
-            queues = client.topics().summaries_in("", shards, NAMES_LISTED_MAX).await.ok()?;
-            queues.sort_by_key(|it| Reverse(it.total.ready + it.total.in_flight));
-            by_name.extend(self.of_subscriptions(&client, &queues).await);
-        }
-        let is_listing_cut = queues.len() >= NAMES_LISTED_MAX;
+        // If the counters show that all queues are empty, there is nothing to list.
+        let has_messages = overview.led("messages_ready") + overview.led("messages_in_flight") > 0;
+        let listed =
+            if has_messages { self.list(gateway, shards).await? } else { Listed::default() };
+        let record = self.to_record(listed);
 
-        // Empty queues need no entry: in a whole record, a queue without one was empty.
-        let depth = |it: &Summary| [it.total.ready, it.total.in_flight];
-        queues.retain(|it| depth(it) != [0, 0]);
-        let deepest = queues.iter().take(DEPTHS_RECORDED_MAX);
-        by_name.extend(deepest.map(|it| (self.key(&it.name, None), depth(it))));
-        let is_whole = !is_listing_cut && queues.len() <= DEPTHS_RECORDED_MAX;
-
-        let mut depths = self.depths.borrow_mut();
-        depths.retain(|it| it.at.elapsed() <= HISTORY_MAX);
-        depths.push_back(Depths { at: Instant::now(), by_name, is_whole });
+        let mut records = self.depths.borrow_mut();
+        records.retain(|it| it.at.elapsed() <= HISTORY_MAX);
+        records.push_back(record);
         Some(())
+    }
+
+    /// Lists up to [`NAMES_LISTED_MAX`] queues of `shards`, and the subscriptions of the deepest
+    /// topics among them. Returns `None` if the queues cannot be listed.
+    async fn list(&self, gateway: &Gateway, shards: Vec<u32>) -> Option<Listed> {
+        let client = gateway.client().await.ok()?;
+        let any_prefix = "";
+        let mut queues =
+            client.topics().summaries_in(any_prefix, shards, NAMES_LISTED_MAX).await.ok()?;
+        queues.sort_by_key(|it| Reverse(it.total.ready + it.total.in_flight));
+
+        let subscriptions = self.of_subscriptions(&client, &queues).await;
+        Some(Listed { queues, subscriptions })
+    }
+
+    /// Builds a record of the listed subscriptions, and of the deepest queues that are not empty.
+    fn to_record(&self, listed: Listed) -> Depths {
+        let Listed { queues, subscriptions } = listed;
+        let depth = |queue: &Summary| [queue.total.ready, queue.total.in_flight];
+        let non_empty = || queues.iter().filter(|it| depth(it) != [0, 0]);
+
+        let mut by_key = BTreeMap::new();
+        by_key.extend(subscriptions);
+        for queue in non_empty().take(DEPTHS_RECORDED_MAX) {
+            by_key.insert(self.key(&queue.name, None), depth(queue));
+        }
+
+        // Either limit can leave out a queue that is not empty.
+        let are_all_listed = queues.len() < NAMES_LISTED_MAX;
+        let are_all_recorded = non_empty().count() <= DEPTHS_RECORDED_MAX;
+        let has_all_non_empty_queues = are_all_listed && are_all_recorded;
+        Depths { at: Instant::now(), by_key, has_all_non_empty_queues }
     }
 }

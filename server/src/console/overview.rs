@@ -121,7 +121,8 @@ impl Poller {
     /// Polls all nodes and returns a new overview. Every call but the first waits for
     /// [`OVERVIEW_EVERY`] beforehand.
     pub async fn take(&mut self) -> Overview {
-        if self.before.is_some() {
+        let has_polled = self.before.is_some();
+        if has_polled {
             sleep(OVERVIEW_EVERY).await;
         }
 
@@ -131,17 +132,8 @@ impl Poller {
         let distributions = Distributions::of(&gathered);
         let (view, growth, nodes) = self.probe(topology(&self.facts, &gathered)).await;
 
-        // Keep the previous histograms if an engine did not answer. A partial sum would cause a
-        // spike when it answers again.
-        let has_all_engines = gathered.engines.len() == self.facts.engines as usize;
-        let distributions = match self.history.back() {
-            Some(previous) if !has_all_engines => previous.distributions.clone(),
-            _ => distributions,
-        };
         let counts = nodes.iter().map(|(node, details)| (*node, details.counts)).collect();
-        thin(&mut self.history, at, |sample| sample.at);
-        self.history.push_back(Rc::new(Sample { at, distributions, counts }));
-
+        self.record_sample(Sample { at, distributions, counts }, gathered.engines.len());
         self.record_changes(at, &view);
 
         let health = Health::of(&view, &growth, &nodes);
@@ -161,6 +153,20 @@ impl Poller {
             health,
             event,
         }
+    }
+
+    /// Thins out the older samples, and adds `sample` to the history. Its histograms come from
+    /// `engines_answered` of this node's engines.
+    fn record_sample(&mut self, mut sample: Sample, engines_answered: usize) {
+        // Keep the previous histograms if an engine did not answer. A partial sum would cause a
+        // spike when it answers again.
+        let has_all_engines = engines_answered == self.facts.engines as usize;
+        if !has_all_engines && let Some(previous) = self.history.back() {
+            sample.distributions = previous.distributions.clone();
+        }
+
+        thin(&mut self.history, sample.at, |it| it.at);
+        self.history.push_back(Rc::new(sample));
     }
 
     /// Adds the differences between the previous poll's view and `view` to the recent changes.

@@ -9,7 +9,7 @@ use node::host::{allocator, environment};
 use node::io::executor;
 use node::mailbox::ToCore;
 use node::storage::wal::segments;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The interval at which resident memory and free disk space are read.
@@ -24,30 +24,17 @@ const DISK_ATTEMPTS_MAX: usize = 3;
 /// Sends measurements to all data threads. Returns once the data plane has been dropped.
 pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudget) {
     let memory = environment::memory_max().min(memory.0);
-    let unlimited = Measurement::UNLIMITED;
-    let read_disk_free = || environment::disk_free_bytes(&data_dir).unwrap_or(unlimited.disk_free);
-    let read_disk_own = || segments::allocated_bytes(&data_dir, &["wal", "snapshots"]);
 
-    let mut last = unlimited;
+    // The first measurement is due at once, and replaces this placeholder.
+    let mut last = Measurement::UNLIMITED;
     let mut due = Instant::now();
-    while let Some(threads) = cores.0.upgrade().map(|plane| plane.threads() as u32) {
-        // Poll two figures, and take a full measurement early if either has changed much.
+    while let Some(threads) = data_thread_count(&cores) {
         let resident = environment::resident_bytes();
-        let has_changed = resident.abs_diff(last.resident) > last.memory_free / CHANGE_PART
-            || read_disk_free().abs_diff(last.disk_free) > last.disk_free / CHANGE_PART;
-
-        if has_changed || Instant::now() >= due {
+        if has_changed_much(&last, resident, &data_dir) || Instant::now() >= due {
+            // Above half of the budget, this makes the allocator trade speed for memory.
             allocator::conserve(resident, memory);
 
-            let (disk_own, disk_free) = measure_disk(read_disk_own, read_disk_free);
-            last = Measurement {
-                memory,
-                resident,
-                memory_free: environment::memory_free_bytes(memory),
-                disk: environment::disk_bytes(&data_dir).min(unlimited.disk),
-                disk_own,
-                disk_free,
-            };
+            last = take_measurement(&data_dir, memory, resident);
             due = Instant::now() + MEASURE_EVERY;
 
             // The first `threads` engines run on different threads, so this reaches each thread
@@ -59,6 +46,34 @@ pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudge
 
         executor::sleep(POLL_EVERY).await;
     }
+}
+
+/// Returns the number of data threads, or `None` once the data plane has been dropped.
+fn data_thread_count(cores: &Cores) -> Option<u32> {
+    cores.0.upgrade().map(|plane| plane.threads() as u32)
+}
+
+/// Returns true if the resident memory or the free disk space has changed since `last` by more than
+/// `1 / CHANGE_PART` of what was free then.
+fn has_changed_much(last: &Measurement, resident: u64, data_dir: &Path) -> bool {
+    resident.abs_diff(last.resident) > last.memory_free / CHANGE_PART
+        || read_disk_free(data_dir).abs_diff(last.disk_free) > last.disk_free / CHANGE_PART
+}
+
+/// Measures the disk and the free memory of a node that uses `resident` of its `memory` bytes.
+fn take_measurement(data_dir: &Path, memory: u64, resident: u64) -> Measurement {
+    let scan_files = || segments::allocated_bytes(data_dir, &["wal", "snapshots"]);
+    let (disk_own, disk_free) = measure_disk(scan_files, || read_disk_free(data_dir));
+    let memory_free = environment::memory_free_bytes(memory);
+
+    // A file system that reports no size yields `u64::MAX`, and counts as unlimited.
+    let disk = environment::disk_bytes(data_dir).min(Measurement::UNLIMITED.disk);
+    Measurement { memory, resident, memory_free, disk, disk_own, disk_free }
+}
+
+/// Returns the free bytes of the file system. One that does not report them counts as unlimited.
+fn read_disk_free(data_dir: &Path) -> u64 {
+    environment::disk_free_bytes(data_dir).unwrap_or(Measurement::UNLIMITED.disk_free)
 }
 
 /// Returns the space that the node's files take, and the free space at the same moment.

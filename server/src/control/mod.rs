@@ -204,6 +204,7 @@ async fn reload(guard: Arc<Guard>) {
 /// Starts the control plane's threads and tasks, and handles the data threads' messages until the
 /// node has resigned or failed. Then stops the data plane, and waits for the threads.
 async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
+    // Roll calls go to the peers to which this node has no link.
     let tls = site.guard.tls().cloned();
     let mut roll = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers, tls);
 
@@ -213,6 +214,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let cores = Cores(plane);
     let state = Rc::new(State::new(facts, cores.clone(), nodes, Arc::clone(&site.guard)));
 
+    // Start the threads that do blocking file I/O.
     let Manifest { writer, segment_bytes, .. } = manifest;
     let writers = Writers { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
     let segments = writers
@@ -226,6 +228,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let snapshots = SnapshotWriters::start(dir.path(), &cores)
         .map_err(|e| Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}")))?;
 
+    // Give the HTTP handlers access to the running node.
     let facts = Arc::clone(&state.facts);
     let gather = start_gathering(&state);
     site.serving.get_or_init(|| Serving { facts, gather, gateway_threads, principals_max });
@@ -250,17 +253,8 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         on_members: &setup.on_members,
     };
     while state.shutdown.get() != Shutdown::Done && state.fatal.borrow().is_none() {
-        // Resign only once, although the request to stop stays set.
         if stop.is_asked() {
-            let before = state.shutdown.replace(Shutdown::Resigning);
-            if before == Shutdown::Running {
-                http::spawn(resign(
-                    Rc::clone(&state),
-                    Arc::clone(site),
-                    stop.clone(),
-                    resign_within,
-                ));
-            }
+            start_resigning(&state, site, &stop, resign_within);
         }
 
         while let Some(message) = inbox.take() {
@@ -271,6 +265,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         wait_for_message(&state, &mut bell).await;
     }
 
+    // The watchdog limits the time of the shutdown, so it starts before any of the waits below.
     start_watchdog();
     cores.stop();
     finish_timings.await;
@@ -417,6 +412,15 @@ enum Shutdown {
     Running,
     Resigning,
     Done,
+}
+
+/// Starts the task [`resign`], unless it has been started already. The request to stop stays set,
+/// so this is called repeatedly.
+fn start_resigning(state: &Rc<State>, site: &Arc<Site>, stop: &Stop, within: Duration) {
+    let before = state.shutdown.replace(Shutdown::Resigning);
+    if before == Shutdown::Running {
+        http::spawn(resign(Rc::clone(state), Arc::clone(site), stop.clone(), within));
+    }
 }
 
 /// Transfers the leadership of every shard. The node stops once that is done and HTTP requests have
@@ -605,19 +609,7 @@ impl State {
             return false;
         }
 
-        let row = |node: &Node| match node.standing {
-            Standing::In => format!("{}@{}", node.node, node.address),
-            Standing::Drained => format!("{}@{} (drained)", node.node, node.address),
-        };
-        let rows: Vec<String> = newer.nodes().map(row).collect();
-
-        // A change of only the policy or the Redis layout is not logged as one of the nodes.
-        let has_other_change = newer.policy().version != current.policy().version
-            || newer.resp_layout() != current.resp_layout();
-        let is_only_other_change = has_other_change && newer.nodes().eq(current.nodes());
-        if !is_only_other_change {
-            info!(epoch = newer.epoch(), "the cluster's nodes are {}", rows.join(", "));
-        }
+        log_nodes(&current, &newer);
 
         // The first policy is set by `await_policy`.
         if !self.guard.awaits_policy() {
@@ -651,6 +643,21 @@ impl State {
         }
     }
 
+    /// Returns the number of replicas that are missing or catching up, which make a starting node
+    /// unready. Once the node has had all its replicas, this records the fact and always returns 0,
+    /// so that moving another replica here does not fail the readiness probe.
+    fn replicas_lacking_at_startup(&self, engines: &[EngineStatus]) -> usize {
+        let catching_up =
+            |engine: &EngineStatus| engine.groups.iter().filter(|it| !it.has_caught_up).count();
+        let lacking = engines.iter().map(|engine| engine.lacking.max(catching_up(engine))).sum();
+
+        let have_all_answered = engines.len() == self.facts.engines as usize;
+        if lacking == 0 && have_all_answered {
+            self.had_all_replicas.set(true);
+        }
+        if self.had_all_replicas.get() { 0 } else { lacking }
+    }
+
     /// Collects the node's state from the engines, the counters and the control plane.
     async fn gathered(&self) -> Gathered {
         let mut engines = self.queries.ask(&self.cores, self.facts.engines).await;
@@ -660,15 +667,7 @@ impl State {
             engine.groups.retain(|group| !group.is_forming);
         }
 
-        // `lacking` counts the replicas that are missing or catching up, and makes the node
-        // unready. That is wanted only during startup. Once the node has had all its replicas, 0 is
-        // reported, so that moving another replica here does not fail the readiness probe.
-        let catching_up =
-            |engine: &EngineStatus| engine.groups.iter().filter(|it| !it.has_caught_up).count();
-        let lacking = engines.iter().map(|engine| engine.lacking.max(catching_up(engine))).sum();
-        if lacking == 0 && engines.len() == self.facts.engines as usize {
-            self.had_all_replicas.set(true);
-        }
+        let lacking = self.replicas_lacking_at_startup(&engines);
 
         let counters = self.cores.counters();
         let dropped_by_data_threads: u64 = counters.iter().map(|it| it.spans_dropped.get()).sum();
@@ -682,7 +681,7 @@ impl State {
         let is_stopping = fatal.is_some() || self.shutdown.get() != Shutdown::Running;
         Gathered {
             damaged_files,
-            lacking: if self.had_all_replicas.get() { 0 } else { lacking },
+            lacking,
             engines,
             counters,
             notes: NoteCounts { segments_made, spans_exported, spans_dropped, ..self.notes.get() },
@@ -704,6 +703,23 @@ fn report(state: &Rc<State>, engine: u32) {
         state.send_to_engine(engine, ToCore::Report { engine, json }).await;
     };
     executor::spawn(task).detach();
+}
+
+/// Logs the cluster's nodes when the meta shard's state advances from `current` to `newer`. A
+/// change of the policy or the Redis layout is not logged if it leaves the nodes as they were.
+fn log_nodes(current: &Meta, newer: &Meta) {
+    let has_new_policy_or_layout = newer.policy().version != current.policy().version
+        || newer.resp_layout() != current.resp_layout();
+    if has_new_policy_or_layout && newer.nodes().eq(current.nodes()) {
+        return;
+    }
+
+    let row = |node: &Node| match node.standing {
+        Standing::In => format!("{}@{}", node.node, node.address),
+        Standing::Drained => format!("{}@{} (drained)", node.node, node.address),
+    };
+    let rows: Vec<String> = newer.nodes().map(row).collect();
+    info!(epoch = newer.epoch(), "the cluster's nodes are {}", rows.join(", "));
 }
 
 /// Returns a function with which any thread can fetch the node's state, and starts the task that

@@ -172,8 +172,21 @@ async fn broken(cx: &Sources<'_>) -> Card {
 
 /// Renders the wait-for graph as a diagram of clients and as a table of waits.
 fn waits(graph: &Graph) -> Vec<Card> {
-    // Merging each client's transactions can reveal cycles that the cluster does not break.
+    // A party of `graph` is one transaction of a client. Merging each client's transactions can
+    // reveal further cycles, which the cluster does not break.
     let client_graph = graph.clone().by_client();
+
+    let table = waits_table(graph, &client_graph);
+    match clients_diagram(&client_graph) {
+        Some(diagram) => vec![diagram, table],
+        None => vec![table],
+    }
+}
+
+/// Renders a row for each wait in `graph`. A wait is marked as a deadlock if it is in a cycle of
+/// `graph`, and as "in a cycle" if only `client_graph` has the cycle.
+fn waits_table(graph: &Graph, client_graph: &Graph) -> Card {
+    // In `client_graph`, every party has transaction 0.
     let as_client = |party: &Party| Party { transaction: 0, ..party.clone() };
 
     let row = |(waiter, holder, lock): (&Party, &Party, &[u8])| {
@@ -190,18 +203,21 @@ fn waits(graph: &Graph) -> Vec<Card> {
         vec![Cell::name(lock, Page::Lock), client(waiter), client(holder), state, since]
     };
 
-    let table = Card::table(
+    Card::table(
         WAITS,
         &["Lock", "Waiter", "Holder", "State", "Waiting for"],
         graph.waits().map(row),
     )
     .missing(graph.is_cut.then(|| format!("Only {WAITS_MAX} waits are included.")))
     .or_empty("No client is waiting for a held lock.")
-    .command("lock graph");
+    .command("lock graph")
+}
 
+/// Renders the diagram of which client waits for which. Returns `None` if the graph is empty.
+fn clients_diagram(client_graph: &Graph) -> Option<Card> {
     let picture = match client_graph.parties().len() {
-        0 => return vec![table],
-        1..=DRAWN_MAX => Card::new("Clients", Content::Picture(Picture::of(&client_graph))),
+        0 => return None,
+        1..=DRAWN_MAX => Card::new("Clients", Content::Picture(Picture::of(client_graph))),
         all => Card::failed("Clients", format!("{all} clients are too many to draw.")),
     };
     let note = match client_graph.circles.len() {
@@ -210,5 +226,5 @@ fn waits(graph: &Graph) -> Vec<Card> {
             "{caught} clients wait for each other. This lasts until a wait times out, unless they use transactions or another thread releases a lock."
         ),
     };
-    vec![picture.note(note), table]
+    Some(picture.note(note))
 }

@@ -79,7 +79,6 @@ pub async fn sheet(
     rates: &mut Rates,
     depths: &mut Depths,
 ) -> Sheet {
-    let name = of.name;
     let kind = if of.subscription.is_some() { "Subscription" } else { "Queue" };
     let mut sheet = Sheet { kind: Some(kind), ..Sheet::default() };
 
@@ -94,24 +93,27 @@ pub async fn sheet(
         true => cx.ask(async |client| of.handle(&client).subscriptions().await).await,
         false => Ok(Vec::new()),
     };
-    let summary = Summary::of(&stats, subscribed.as_deref().unwrap_or_default());
+
+    // If the subscriptions cannot be read, their card shows the error, and the rest omits them.
+    let known_subscriptions = subscribed.as_deref().unwrap_or_default();
+    let summary = Summary::of(&stats, known_subscriptions);
     let total = &summary.total;
 
-    let [pushed, acked] = rates.of(cx, std::slice::from_ref(&summary)).remove(0);
+    let push_and_ack_rates = rates.of_one(cx, &summary);
     let dead = messages(cx, of, &stats, SubQueue::Dead);
     let live = messages(cx, of, &stats, SubQueue::Live);
     let ((dead, live), consumers) = zip(zip(dead, live), consumers(cx, of, &stats)).await;
 
     sheet.lead = lead(of, &summary);
-    sheet.tiles = tiles(total, [pushed, acked]);
-    sheet.actions = scoped_actions(of, &summary, subscribed.as_deref().unwrap_or_default());
+    sheet.tiles = tiles(total, push_and_ack_rates);
+    sheet.actions = scoped_actions(of, &summary, known_subscriptions);
 
     let command = |verb| format!("queue {verb} {}", of.arguments());
     sheet.cards = vec![
         depths.card(total),
         consumers.command(command("stats")).half(),
-        dead.missing(elsewhere(&summary, |it| it.dead)).command(command("dlq")),
-        live.missing(elsewhere(&summary, live_count)).command(command("peek")),
+        dead.missing(named_subscriptions_note(&summary, |it| it.dead)).command(command("dlq")),
+        live.missing(named_subscriptions_note(&summary, live_count)).command(command("peek")),
         partitions(&stats).command(command("stats")),
         policy(total),
     ];
@@ -119,7 +121,7 @@ pub async fn sheet(
         // The card of subscriptions comes first only if the topic has named ones.
         let place = if summary.subscriptions > 0 { 0 } else { sheet.cards.len() };
         sheet.cards.insert(place, subscriptions(of, subscribed).command(command("subscriptions")));
-        sheet.cards.push(schedules(cx, name).await.command(command("schedule ls")));
+        sheet.cards.push(schedules(cx, of.name).await.command(command("schedule ls")));
     }
     sheet
 }
@@ -138,7 +140,10 @@ async fn without_stats(cx: &Sources<'_>, of: Shown<'_>, why: String) -> Vec<Card
 
 /// Says how many of the counted messages a list leaves out, because it has those of the default
 /// subscription.
-fn elsewhere(summary: &Summary, count: fn(&QueueState<'_>) -> u64) -> Option<String> {
+fn named_subscriptions_note(
+    summary: &Summary,
+    count: fn(&QueueState<'_>) -> u64,
+) -> Option<String> {
     let others = count(&summary.total) - count(&summary.own);
     let text =
         || format!("Named subscriptions have {}. Their pages show them.", show::count(others));
@@ -262,63 +267,101 @@ fn subscriptions(topic: Shown<'_>, subscribed: Result<Vec<SubscriptionStats>, St
 /// Renders the first messages of a sub-queue from every non-empty partition, without consuming
 /// them.
 async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: SubQueue) -> Card {
-    let is_dead = sub_queue == SubQueue::Dead;
-    let (title, if_empty) = match is_dead {
+    let (title, if_empty) = match sub_queue == SubQueue::Dead {
         true => (
             "Dead letters",
             "There are none. A message is dead-lettered when it is rejected, expires or fails too often.",
         ),
         false => ("Messages", "There are none."),
     };
-    let count =
-        |partition: &QueueState<'_>| if is_dead { partition.dead } else { live_count(partition) };
 
-    // Divide the rows evenly among the non-empty partitions, with at least one for each.
-    let non_empty = stats.partitions.iter().filter(|it| count(it) > 0).count();
-    let rows_each = (MESSAGE_ROWS / non_empty.max(1)).max(1);
-    let rows_wanted: usize =
-        stats.partitions.iter().map(|it| rows_each.min(count(it) as usize)).sum();
+    let plan = PeekPlan::new(stats, sub_queue);
 
-    // Each read returns messages of one partition. A reply with large messages has fewer than were
-    // asked for, so allow an extra read for each row.
-    let reads_max = non_empty + MESSAGE_ROWS;
-
-    // The query returns false if it stops at the size limit. If it fails, the rows so far are kept.
+    // If the query fails, the rows so far are kept.
     let mut rows = Vec::new();
-    let query = cx.ask(async |client| {
-        let mut reader = of.handle(&client).peek(Selection::of(sub_queue));
-        let mut rows_by_partition = BTreeMap::<u32, usize>::new();
-        let mut payload_bytes = 0;
-        for _ in 0..reads_max {
-            if rows.len() >= rows_wanted {
-                break;
-            }
-            if payload_bytes >= MESSAGES_BYTES_MAX {
-                return Ok(false);
-            }
-
-            let batch = reader.next(rows_each as u32).await?;
-            let Some(first) = batch.first() else { break };
-            payload_bytes += batch.iter().map(|it| it.payload.len()).sum::<usize>();
-
-            // Show only as many messages as the partition has rows left.
-            let rows_used = rows_by_partition.entry(first.id.partition).or_default();
-            let added = batch.len().min(rows_each - *rows_used);
-            *rows_used += added;
-            rows.extend(batch[..added].iter().map(|message| message_row(of, sub_queue, message)));
-        }
-        Ok(true)
-    });
+    let query = cx.ask(async |client| peek_rows(&client, of, &plan, &mut rows).await);
     let missing = match query.await {
-        Ok(true) => None,
-        Ok(false) => Some(String::from("The messages are large, so some are omitted.")),
+        Ok(PeekEnd::Finished) => None,
+        Ok(PeekEnd::AtSizeLimit) => {
+            Some(String::from("The messages are large, so some are omitted."))
+        }
         Err(why) => Some(why),
     };
 
+    let rows_each = plan.rows_per_partition;
     Card::whole_table(title, &["Payload", "State", "Id", "Failures", "Age"], rows)
         .missing(missing)
         .or_empty(if_empty)
         .note(format!("Up to {rows_each} from each partition. An id opens the whole message."))
+}
+
+/// The number of messages to show from a sub-queue, and of requests to spend on them.
+struct PeekPlan {
+    sub_queue: SubQueue,
+    rows_per_partition: usize,
+    /// The number of rows that all partitions together can fill, according to their statistics.
+    rows_expected: usize,
+    reads_max: usize,
+}
+
+impl PeekPlan {
+    /// Divides [`MESSAGE_ROWS`] evenly among the non-empty partitions, with at least one for each.
+    fn new(stats: &Stats, sub_queue: SubQueue) -> PeekPlan {
+        let message_count = |partition: &QueueState<'_>| {
+            if sub_queue == SubQueue::Dead { partition.dead } else { live_count(partition) }
+        };
+        let non_empty = stats.partitions.iter().filter(|it| message_count(it) > 0).count();
+        let rows_per_partition = (MESSAGE_ROWS / non_empty.max(1)).max(1);
+        let rows_expected = stats
+            .partitions
+            .iter()
+            .map(|it| rows_per_partition.min(message_count(it) as usize))
+            .sum();
+
+        // Each read returns messages of one partition. A reply with large messages has fewer than
+        // were asked for, so allow an extra read for each row.
+        let reads_max = non_empty + MESSAGE_ROWS;
+        PeekPlan { sub_queue, rows_per_partition, rows_expected, reads_max }
+    }
+}
+
+/// The reason why [`peek_rows`] stopped.
+enum PeekEnd {
+    /// It has the expected rows, or has run out of messages or of reads.
+    Finished,
+    /// The payloads that it read reached [`MESSAGES_BYTES_MAX`].
+    AtSizeLimit,
+}
+
+/// Reads messages according to `plan`, and appends a row to `rows` for each one that is shown.
+async fn peek_rows(
+    client: &client::Client,
+    of: Shown<'_>,
+    plan: &PeekPlan,
+    rows: &mut Vec<Vec<Cell>>,
+) -> Result<PeekEnd, client::Error> {
+    let mut reader = of.handle(client).peek(Selection::of(plan.sub_queue));
+    let mut rows_by_partition = BTreeMap::<u32, usize>::new();
+    let mut payload_bytes = 0;
+    for _ in 0..plan.reads_max {
+        if rows.len() >= plan.rows_expected {
+            break;
+        }
+        if payload_bytes >= MESSAGES_BYTES_MAX {
+            return Ok(PeekEnd::AtSizeLimit);
+        }
+
+        let batch = reader.next(plan.rows_per_partition as u32).await?;
+        let Some(first) = batch.first() else { break };
+        payload_bytes += batch.iter().map(|it| it.payload.len()).sum::<usize>();
+
+        // A batch comes from one partition, which earlier batches may have given rows already.
+        let rows_used = rows_by_partition.entry(first.id.partition).or_default();
+        let added = batch.len().min(plan.rows_per_partition - *rows_used);
+        *rows_used += added;
+        rows.extend(batch[..added].iter().map(|message| message_row(of, plan.sub_queue, message)));
+    }
+    Ok(PeekEnd::Finished)
 }
 
 fn message_row(of: Shown<'_>, sub_queue: SubQueue, message: &NewMessage) -> Vec<Cell> {

@@ -80,6 +80,11 @@ impl Rates {
         };
         all.iter().map(both).collect()
     }
+
+    /// Like [`Rates::of`], for a page that shows a single topic.
+    pub fn of_one(&mut self, cx: &Sources<'_>, summary: &Summary) -> [String; 2] {
+        self.of(cx, std::slice::from_ref(summary)).remove(0)
+    }
 }
 
 pub async fn list(cx: &Sources<'_>, listing: &Listing, rates: &mut Rates) -> Sheet {
