@@ -15,20 +15,9 @@ pub fn explain(
     verb: Verb,
     name: &[u8],
 ) -> Result<(bool, Shown), Failure> {
+    // A permission for another verb or name may imply the action, so decide by that verb and name.
     let (deciding_verb, deciding_name) = deciding(policy, principal, verb, name);
-    let (id, why) = match principal {
-        ADMIN => (PrincipalId::ADMIN, String::from("the built-in administrator may do everything")),
-        ANONYMOUS => (
-            PrincipalId::ANONYMOUS,
-            String::from(
-                "a client without a credential may do everything except read or change the policy, but a node that requires security refuses it",
-            ),
-        ),
-        _ => {
-            let found = edit::find(policy, principal)?;
-            (found.id, reason(policy, found, deciding_verb, &deciding_name))
-        }
-    };
+    let (id, why) = id_and_reason(policy, principal, deciding_verb, &deciding_name)?;
     let allowed = policy.rights(id).allows(deciding_verb, &deciding_name);
 
     // The answer repeats the verb and the name of the question, not the deciding ones.
@@ -50,6 +39,30 @@ pub fn explain(
         "why": why,
     });
     Ok((allowed, (document, text)))
+}
+
+/// Returns the ID of `principal`, and the reason why it may or may not do `verb` on `name`. Fails
+/// if the principal is neither built in nor in the policy.
+fn id_and_reason(
+    policy: &Policy,
+    principal: &str,
+    verb: Verb,
+    name: &[u8],
+) -> Result<(PrincipalId, String), Failure> {
+    match principal {
+        ADMIN => {
+            let why = "the built-in administrator may do everything";
+            Ok((PrincipalId::ADMIN, why.into()))
+        }
+        ANONYMOUS => {
+            let why = "a client without a credential may do everything except read or change the policy, but a node that requires security refuses it";
+            Ok((PrincipalId::ANONYMOUS, why.into()))
+        }
+        _ => {
+            let found = edit::find(policy, principal)?;
+            Ok((found.id, reason(policy, found, verb, name)))
+        }
+    }
 }
 
 /// Returns the verb and the name by which a node would allow the action, or the given ones if it

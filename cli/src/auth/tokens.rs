@@ -51,13 +51,38 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
     };
 
     let secret = tls::new_token();
-    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let expires_unix_ms = match lifetime {
-        Some(lifetime) => show::unix_ms().saturating_add(millis(lifetime)),
-        None => NEVER_EXPIRES,
-    };
-    let token = Token { hash: hash(&secret), expires_unix_ms };
+    let token = Token { hash: hash(&secret), expires_unix_ms: expiry_unix_ms(lifetime) };
+    let policy_version = add_to_policy(common, principal, token)?;
+    let lagging_nodes = await_policy(common, policy_version);
 
+    let (mut document, _) = show::token(principal, &token);
+    let connection = connection.with_token(secret.clone()).reveal();
+    document["token"] = json!(secret);
+    document["connection_string"] = json!(connection);
+
+    let printed = output.result(&document, &connection).and_then(|()| output.sync());
+    if let Err(failure) = printed {
+        return Err(revoke_unprinted(common, &token, &failure));
+    }
+
+    let id = token.hash;
+    let expiry = show::expiry(&token);
+    output.note(&format!("token {id} of {principal} {expiry}. It cannot be shown again"))?;
+    for node in lagging_nodes {
+        output.note(&format!("node {node} does not know the token yet. Check `tercet status`"))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the expiry time of a token that is created now.
+fn expiry_unix_ms(lifetime: Option<Duration>) -> u64 {
+    let Some(lifetime) = lifetime else { return NEVER_EXPIRES };
+    let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
+    show::unix_ms().saturating_add(lifetime_ms)
+}
+
+/// Adds `token` to the tokens of `principal`. Returns the version of the changed policy.
+fn add_to_policy(common: &Common, principal: &str, token: Token) -> Result<u64, Failure> {
     let written = change(common, |policy| {
         let tokens = &mut edit::find_mut(policy, principal)?.tokens;
         // Do not add the token twice: an earlier attempt may have been applied although its reply
@@ -69,31 +94,18 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
     })?;
 
     // `written` still has the version that was read, and the cluster stores it as the next one.
-    let lagging = await_policy(common, written.version + 1);
+    Ok(written.version + 1)
+}
 
-    let (mut document, _) = show::token(principal, &token);
-    let connection = connection.with_token(secret.clone()).reveal();
-    document["token"] = json!(secret);
-    document["connection_string"] = json!(connection);
-
-    // The secret is stored nowhere else, so a token that could not be printed is revoked.
-    let printed = output.result(&document, &connection).and_then(|()| output.sync());
-    if let Err(failure) = printed {
-        let id = token.hash.to_string();
-        let advice = match revoke(common, &id) {
-            Ok(_) => String::from("The token was revoked"),
-            Err(_) => format!("Revoke the token with: tercet auth token revoke {id}"),
-        };
-        return Err(Failure::Other(failure.status(), format!("{failure}. {advice}")));
-    }
-
-    let id = token.hash;
-    let expiry = show::expiry(&token);
-    output.note(&format!("token {id} of {principal} {expiry}. It cannot be shown again"))?;
-    for node in lagging {
-        output.note(&format!("node {node} does not know the token yet. Check `tercet status`"))?;
-    }
-    Ok(ExitCode::SUCCESS)
+/// Tries to revoke a new token that could not be printed, because its secret is stored nowhere
+/// else. Returns the printing `failure`, with a sentence on the revocation appended.
+fn revoke_unprinted(common: &Common, token: &Token, failure: &Failure) -> Failure {
+    let id = token.hash.to_string();
+    let advice = match revoke(common, &id) {
+        Ok(_) => String::from("The token was revoked"),
+        Err(_) => format!("Revoke the token with: tercet auth token revoke {id}"),
+    };
+    Failure::Other(failure.status(), format!("{failure}. {advice}"))
 }
 
 /// Waits until every responding node enforces this version of the policy. Returns the IDs of the

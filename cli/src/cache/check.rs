@@ -100,6 +100,14 @@ impl From<Error> for Stop {
     }
 }
 
+/// The reads of a test key that start right after its write.
+struct Reads {
+    leader: Pending<Option<Entry>>,
+    replicas: [Pending<Vec<Option<Entry>>>; REPLICA_READS],
+    /// The copy that each near cache had, in the order of [`Readers::near`].
+    near_copies: Vec<Option<Entry>>,
+}
+
 struct Readers {
     cache: Cache,
     near: Vec<NearCache>,
@@ -118,35 +126,52 @@ impl Readers {
         let version = self.cache.put(&key, value.clone()).ttl(self.ttl).wait()?;
         let written_at = Instant::now();
 
-        // Send all reads before awaiting any, because a value may be stale only briefly.
-        let copies: Vec<_> = self.near.iter().map(|near| near.get_cached(&key)).collect();
-        let replica_reads = self.read_replicas(&key, version);
-        let leader_read = self.cache.get(&key);
-
+        // Start all reads before anything else, because a value may be stale only briefly.
+        let reads = self.start_reads(&key, version);
         checker.on_written(Entry { version, value: value.into() });
         round.write_max = round.write_max.max(written_at - begun);
 
-        let mut on_read = |who: &str, entry| {
-            round.reads += 1;
-            checker.on_read(who, entry)
-        };
-        let name = |near: &NearCache| format!("near cache {:016x}", near.id());
-        for (near, copy) in self.near.iter().zip(copies) {
-            // A near cache without a copy has served nothing that could be stale.
-            if copy.is_some() {
-                on_read(&format!("the copy in {}", name(near)), copy)?;
-            }
-        }
-        on_read("the leader", leader_read.wait()?)?;
-        for read in replica_reads {
-            on_read("a replica", read.wait()?.pop().flatten())?;
-        }
-
+        self.check_reads(reads, checker, round)?;
         self.measure_lag(&key, version, written_at, &mut round.lag_max)?;
 
-        // These reads also fill the near caches for the next round.
+        // Read through each near cache. That also fills it with a copy for the next round.
         for near in &self.near {
-            on_read(&name(near), near.get(&key)?)?;
+            check_read(checker, round, &near_cache_name(near), near.get(&key)?)?;
+        }
+        Ok(())
+    }
+
+    /// Looks `key` up in each near cache, and sends reads to the replicas and the leader without
+    /// waiting for them. `version` is that of the write that the reads must show.
+    fn start_reads(&self, key: &str, version: u64) -> Reads {
+        Reads {
+            near_copies: self.near.iter().map(|near| near.get_cached(key)).collect(),
+            replicas: self.read_replicas(key, version),
+            leader: self.cache.get(key),
+        }
+    }
+
+    /// Waits for each of `reads`, and checks it against the last write.
+    fn check_reads(
+        &self,
+        reads: Reads,
+        checker: &mut KeyChecker,
+        round: &mut Round,
+    ) -> Result<(), Stop> {
+        for (near, copy) in self.near.iter().zip(reads.near_copies) {
+            // A near cache without a copy has served nothing that could be stale.
+            if copy.is_some() {
+                let who = format!("the copy in {}", near_cache_name(near));
+                check_read(checker, round, &who, copy)?;
+            }
+        }
+
+        check_read(checker, round, "the leader", reads.leader.wait()?)?;
+
+        for read in reads.replicas {
+            // The result has an element for each key, and this read asked for one key.
+            let entry = read.wait()?.pop().flatten();
+            check_read(checker, round, "a replica", entry)?;
         }
         Ok(())
     }
@@ -186,6 +211,21 @@ impl Readers {
         }
         Ok(())
     }
+}
+
+/// Counts a read in `round`, and checks the `entry` that `who` returned against the last write.
+fn check_read(
+    checker: &mut KeyChecker,
+    round: &mut Round,
+    who: &str,
+    entry: Option<Entry>,
+) -> Result<(), Stop> {
+    round.reads += 1;
+    checker.on_read(who, entry)
+}
+
+fn near_cache_name(near: &NearCache) -> String {
+    format!("near cache {:016x}", near.id())
 }
 
 /// Checks the reads of one test key against its last acknowledged write.

@@ -77,18 +77,13 @@ pub fn json_name(sharing: NearCacheMode) -> &'static str {
 
 /// Formats a namespace's policy, as JSON and as text. The text omits the settings that are off.
 fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
-    let [.., never] = EVICTIONS;
-    let eviction = match on_full {
-        OnFull::Evict => EVICTIONS[usize::from(policy.eviction.number())],
-        OnFull::Refuse => never,
-    };
     let document = json!({
         "namespace": name(namespace),
         "sharing": json_name(policy.sharing),
         "ttl_ms": policy.ttl_ms,
         "jitter_ms": policy.jitter_ms,
         "budget_bytes": policy.bytes_max,
-        "eviction": eviction,
+        "eviction": eviction_name(policy, on_full),
     });
 
     let sharing = match policy.sharing {
@@ -102,15 +97,34 @@ fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
         }
     }
 
-    if policy.bytes_max > 0 {
-        let eviction = if on_full == OnFull::Refuse { "no eviction" } else { eviction };
-        text += &format!(", {eviction} within {} bytes per shard", policy.bytes_max);
-    } else if on_full == OnFull::Refuse {
-        text += ", no eviction";
-    } else if wire::cache::redis::is_database(namespace) {
-        // Unlike other namespaces, a Redis database does not evict by default.
+    if let Some(eviction) = describe_eviction(namespace, policy, on_full) {
         text += &format!(", {eviction}");
     }
 
     (document, text)
+}
+
+/// Returns the name of a namespace's eviction setting, as the command line spells it.
+fn eviction_name(policy: Policy, on_full: OnFull) -> &'static str {
+    let [.., no_eviction] = EVICTIONS;
+    match on_full {
+        OnFull::Evict => EVICTIONS[usize::from(policy.eviction.number())],
+        OnFull::Refuse => no_eviction,
+    }
+}
+
+/// Describes a namespace's eviction and budget. Returns `None` for an ordinary namespace that
+/// evicts and has no budget, which is the default.
+fn describe_eviction(namespace: &[u8], policy: Policy, on_full: OnFull) -> Option<String> {
+    let eviction = match on_full {
+        OnFull::Evict => eviction_name(policy, on_full),
+        OnFull::Refuse => "no eviction",
+    };
+    if policy.bytes_max > 0 {
+        return Some(format!("{eviction} within {} bytes per shard", policy.bytes_max));
+    }
+
+    // Unlike other namespaces, a Redis database does not evict by default.
+    let is_default = on_full == OnFull::Evict && !wire::cache::redis::is_database(namespace);
+    (!is_default).then(|| eviction.to_owned())
 }

@@ -42,23 +42,32 @@ impl Encrypted<'_> {
     /// Writes the backup to `path`. A pipe or device is written directly. A regular file is
     /// replaced only once the backup is complete.
     pub fn take(&self, path: &Path, progress: &mut dyn FnMut(u64)) -> Result<Summary, Failure> {
-        let failed = |why| failed(path, &why);
         let is_special_file = path.metadata().is_ok_and(|it| !it.is_file());
         if is_special_file {
-            let mut out = open_in_place(path, self.timeout).map_err(failed)?;
-            return self.write(&mut out, progress);
+            let mut out = open_in_place(path, self.timeout).map_err(|why| failed(path, &why))?;
+            self.write(&mut out, progress)
+        } else {
+            self.replace_file(path, progress)
         }
+    }
 
+    /// Writes the backup to a temporary file, which then replaces the file at `path`. Makes up to
+    /// [`TRIES_MAX`] attempts, each with a new temporary file.
+    fn replace_file(&self, path: &Path, progress: &mut dyn FnMut(u64)) -> Result<Summary, Failure> {
+        let failed = |why| failed(path, &why);
         let mut tries = 1;
         loop {
             let mut staged = Staged::new(&files::followed(path), PRIVATE).map_err(failed)?;
             match self.attempt(&mut staged, progress) {
-                Ok(summary) => return staged.replace().map(|()| summary).map_err(failed),
-                // An OS error means that writing the file failed, so give up. Any other stream
-                // error means that a shard must be read again, so the next arm restarts the backup.
+                Ok(summary) => {
+                    staged.replace().map_err(failed)?;
+                    return Ok(summary);
+                }
+                // An OS error means that writing the file failed, so give up.
                 Err(backup::Failure::Stream(why)) if why.raw_os_error().is_some() => {
                     return Err(failed(why));
                 }
+                // After any other stream error a shard must be read again, so restart the backup.
                 Err(backup::Failure::Stream(_)) if tries < TRIES_MAX => tries += 1,
                 Err(failure) => return Err(failure.into()),
             }

@@ -5,6 +5,7 @@ use super::{Candidate, POLL_EVERY, Tool, plan};
 use crate::output::{Failure, exit};
 use client::admin::{Planned, Topology};
 use client::survey::statuses;
+use serde_json::Value;
 use std::time::{Duration, Instant};
 use wire::cluster::State;
 use wire::topology::{NODE_ID_SPAN, ids_collide};
@@ -90,25 +91,38 @@ impl Tool<'_> {
     ) -> Result<(), Failure> {
         let statuses = statuses(&self.transport.probe_all(&members.nodes));
         for (node, status) in members.nodes.iter().zip(statuses) {
-            let peers = status.as_ref().and_then(|status| status["config"]["peers"].as_str());
-            let lists_only_itself = peers.is_some_and(|peers| !peers.contains(','));
-            if node.id == joiner || !lists_only_itself {
+            if node.id == joiner || !status.as_ref().is_some_and(lists_only_itself) {
                 continue;
             }
 
-            // List the member itself, the new node, and as many other members as fit.
-            let others = members.nodes.iter().filter(|it| it.id != node.id && it.id != joiner);
-            let mut rows = vec![(node.id, node.address.as_str()), (joiner, address)];
-            rows.extend(others.map(|it| (it.id, it.address.as_str())).take(PEERS_MAX - rows.len()));
-            rows.sort_unstable();
-
-            let rows: Vec<String> = rows.iter().map(|(id, at)| format!("{id}={at}")).collect();
+            let peers = recommended_peers(members, (node.id, &node.address), (joiner, address));
             self.output.note(&format!(
-                "node {} has no other node in its --peers, so after losing its disk it would try to bootstrap a second cluster. Add this to its configuration; no restart is needed: --peers '{}'",
-                node.id,
-                rows.join(",")
+                "node {} has no other node in its --peers, so after losing its disk it would try to bootstrap a second cluster. Add this to its configuration; no restart is needed: --peers '{peers}'",
+                node.id
             ))?;
         }
         Ok(())
     }
+}
+
+/// True if a node's status reports a `--peers` value that names no other node. The value's entries
+/// are separated by commas.
+fn lists_only_itself(status: &Value) -> bool {
+    status["config"]["peers"].as_str().is_some_and(|peers| !peers.contains(','))
+}
+
+/// Returns a `--peers` value for `member`: the member itself, the new node `joiner`, and as many
+/// other members as fit. `member` and `joiner` are each an ID and an address.
+fn recommended_peers(members: &Topology, member: (u32, &str), joiner: (u32, &str)) -> String {
+    let (member_id, _) = member;
+    let (joiner_id, _) = joiner;
+    let others = members.nodes.iter().filter(|it| it.id != member_id && it.id != joiner_id);
+
+    let mut peers = vec![member, joiner];
+    let room = PEERS_MAX - peers.len();
+    peers.extend(others.map(|it| (it.id, it.address.as_str())).take(room));
+    peers.sort_unstable();
+
+    let entries: Vec<String> = peers.iter().map(|(id, at)| format!("{id}={at}")).collect();
+    entries.join(",")
 }

@@ -32,6 +32,8 @@ use client::text::format_ranges;
 use client::{Code, Error, Transport};
 use rotation::Rotation;
 use serde_json::{Value, json};
+use std::num::NonZeroUsize;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -84,24 +86,31 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
         Cluster::Backup { path, keep, every, timeout, encrypt_to, .. } => {
             let recipients = encryption::recipients(encrypt_to)?;
             let job = backup::Job { common, recipients, timeout: *timeout };
-            match keep {
-                None if backup::is_standard_output(path) => return job.print(path, output),
-                None => job.take(path, output)?,
-                // With `--keep`, the path is a directory of backups.
-                Some(keep) => {
-                    let rotation = Rotation::open(path, *keep)?;
-                    let take = || rotation.take(&job, output);
-                    match every {
-                        Some(period) => return rotation.repeat(*period, take, output),
-                        None => take()?,
-                    }
-                }
-            }
+            return back_up(&job, path, *keep, *every, output);
         }
     };
 
-    output.result(&done.document, &done.text)?;
-    Ok(ExitCode::SUCCESS)
+    done.print(output)
+}
+
+/// Runs `tercet cluster backup`. With `keep`, `path` is a directory that retains that many backups,
+/// and `every` repeats the backup forever.
+fn back_up(
+    job: &backup::Job<'_>,
+    path: &Path,
+    keep: Option<NonZeroUsize>,
+    every: Option<Duration>,
+    output: &Output,
+) -> Done {
+    match (keep, every) {
+        (None, _) if backup::is_standard_output(path) => job.print(path, output),
+        (None, _) => job.take(path, output)?.print(output),
+        (Some(keep), None) => Rotation::open(path, keep)?.take(job, output)?.print(output),
+        (Some(keep), Some(period)) => {
+            let rotation = Rotation::open(path, keep)?;
+            rotation.repeat(period, || rotation.take(job, output), output)
+        }
+    }
 }
 
 /// The time to wait for a requested change to complete.
@@ -121,6 +130,14 @@ impl Wait {
 struct Outcome {
     document: Value,
     text: String,
+}
+
+impl Outcome {
+    /// Prints the result, and returns the exit status for success.
+    fn print(&self, output: &Output) -> Done {
+        output.result(&self.document, &self.text)?;
+        Ok(ExitCode::SUCCESS)
+    }
 }
 
 struct Tool<'a> {
@@ -202,11 +219,9 @@ impl Tool<'_> {
 
         // An existing member keeps its registered address.
         let id = candidate.node;
-        let mut address = address;
-        if candidate.belongs
-            && let Some(member) = topology.nodes.iter().find(|node| node.id == id)
-        {
-            address = &member.address;
+        let member = topology.nodes.iter().find(|node| candidate.belongs && node.id == id);
+        let address = member.map_or(address, |member| member.address.as_str());
+        if member.is_some() {
             self.output.note(&format!(
                 "node {id} is already a member of this cluster, at {address}. Use move-node to change its address"
             ))?;
@@ -220,7 +235,9 @@ impl Tool<'_> {
         let overload_warning = self.warn_of_overloads()?.pop();
         let warning = idle_warning.or(overload_warning);
 
-        let mut outcome = self.await_node(id, address, &candidate, &[], wait)?;
+        // Unlike a replacement, an added node need not become a voter in any particular group.
+        let required_groups = &[];
+        let mut outcome = self.await_node(id, address, &candidate, required_groups, wait)?;
         outcome.document["warning"] = json!(warning);
         Ok(outcome)
     }
@@ -292,13 +309,13 @@ impl Tool<'_> {
         };
 
         let expected_incarnation = hex(&candidate.incarnation);
-        let quiet = |view: &View| {
+        let stable_for = |view: &View| {
             let has_replicas = !view.groups_of(id).is_empty();
             let is_placement_reported = view.is_exact();
             if has_replicas || is_placement_reported { QUIET_FOR } else { QUIET_FOR_EMPTY }
         };
         let what = format!("node {id} was added");
-        let (view, growth) = self.watch(&what, timeout, quiet, |view, _| {
+        let (view, growth) = self.watch(&what, timeout, stable_for, |view, _| {
             has_joined(view, id, address, &expected_incarnation, groups)
         })?;
 
@@ -372,8 +389,8 @@ impl Tool<'_> {
         })
     }
 
-    /// Polls the cluster until `is_done` has returned `Ok` continuously for the duration that
-    /// `quiet` returns.
+    /// Polls the cluster until `is_done` has returned `Ok` in every poll for the duration that
+    /// `stable_for` returns. Returns the survey of the last poll.
     ///
     /// An `Err` from `is_done` describes the remaining work, and is printed whenever it changes.
     /// `what` begins the timeout error, and says what has already been done, such as "node 4 was
@@ -382,7 +399,7 @@ impl Tool<'_> {
         &mut self,
         what: &str,
         timeout: Duration,
-        quiet: impl Fn(&View) -> Duration,
+        stable_for: impl Fn(&View) -> Duration,
         is_done: impl Fn(&View, &Growth) -> Result<(), String>,
     ) -> Result<(View, Growth), Failure> {
         let begun = Instant::now();
@@ -393,7 +410,7 @@ impl Tool<'_> {
             match self.poll(&is_done) {
                 Ok((view, growth)) => {
                     let since = *done_since.get_or_insert(polled_at);
-                    if polled_at - since >= quiet(&view) {
+                    if polled_at - since >= stable_for(&view) {
                         return Ok((view, growth));
                     }
                 }
@@ -407,16 +424,22 @@ impl Tool<'_> {
             }
 
             if begun.elapsed() >= timeout {
-                let last =
+                let pending =
                     if done_since.is_some() { "a final stability check" } else { &last_printed };
-                let text = format!(
-                    "{what}, but the operation is not finished after {timeout:?}; pending: {last}. Check `tercet cluster status`, and {} to continue",
-                    self.resume
-                );
-                return Err(Failure::Other(exit::UNFINISHED, text));
+                return Err(self.unfinished(what, timeout, pending));
             }
             std::thread::sleep(POLL_EVERY);
         }
+    }
+
+    /// Returns the error for a wait that has timed out. `what` says what has already been done, and
+    /// `pending` what has not.
+    fn unfinished(&self, what: &str, timeout: Duration, pending: &str) -> Failure {
+        let text = format!(
+            "{what}, but the operation is not finished after {timeout:?}; pending: {pending}. Check `tercet cluster status`, and {} to continue",
+            self.resume
+        );
+        Failure::Other(exit::UNFINISHED, text)
     }
 
     /// Surveys the cluster once, and returns the survey if `is_done` accepts it. The error
@@ -433,8 +456,8 @@ impl Tool<'_> {
     }
 }
 
-/// The `quiet` argument of [`Tool::watch`] for a change that is complete as soon as one poll shows
-/// it.
+/// The `stable_for` argument of [`Tool::watch`] for a change that is complete as soon as one poll
+/// shows it.
 fn no_quiet_time(_: &View) -> Duration {
     Duration::ZERO
 }
@@ -505,7 +528,7 @@ fn candidate(
     view: &View,
 ) -> Result<Candidate, Failure> {
     let fail = |text: String| Err(Failure::Other(exit::FAILED, text));
-    let silent = |error| {
+    let no_answer = |error| {
         let text = format!(
             "the joining node does not answer at {}. Start it first, and check the address",
             survey::describe_error(&error)
@@ -517,7 +540,7 @@ fn candidate(
     let can_grow = view.level.is_some_and(|level| level >= plan::GROWTH_LEVEL.into());
     let required_engines =
         if can_grow { None } else { topology.nodes.first().map(|first| first.engines) };
-    let present = await_present(transport, address, required_engines).map_err(silent)?;
+    let present = await_present(transport, address, required_engines).map_err(no_answer)?;
     let node = present.node;
 
     if let Some(other) = present.cluster.filter(|cluster| *cluster != topology.cluster) {
@@ -528,21 +551,22 @@ fn candidate(
         ));
     }
 
-    let engines = required_engines.unwrap_or(present.engines);
-    if present.engines != engines {
-        let has = present.engines;
+    let engines = present.engines;
+    if let Some(required) = required_engines
+        && engines != required
+    {
         return fail(format!(
-            "node {node} at {address} has {has} engines, but the nodes of this cluster have {engines}, and below feature level 17 they must be equal. Start it without --engines and with a running node of the cluster in --peers, or with --engines {engines}"
+            "node {node} at {address} has {engines} engines, but the nodes of this cluster have {required}, and below feature level 17 they must be equal. Start it without --engines and with a running node of the cluster in --peers, or with --engines {required}"
         ));
     }
 
     // A node that already belongs to a cluster reports its incarnation only in its status.
     let incarnation = match present.incarnation {
-        Some(incarnation) => incarnation,
-        None => match reported_incarnation(transport, address)? {
-            Some(incarnation) => incarnation,
-            None => return fail(format!("{address} did not report its status. Try again")),
-        },
+        Some(incarnation) => Some(incarnation),
+        None => reported_incarnation(transport, address)?,
+    };
+    let Some(incarnation) = incarnation else {
+        return fail(format!("{address} did not report its status. Try again"));
     };
 
     let belongs = present.cluster.is_some();

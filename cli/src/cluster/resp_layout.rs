@@ -6,61 +6,80 @@ use crate::args::growth::RespLayout as Command;
 use crate::output::{Failure, exit};
 use client::survey::{Growth, RespLayout, View};
 use serde_json::json;
+use wire::cache::redis::KeyLayout;
 use wire::cluster::Change;
 use wire::text::Readable;
 
 impl Tool<'_> {
+    /// Shows the layout of the Redis databases, after converting them if `command` names another.
     pub(super) fn resp_layout(&mut self, command: &Command) -> Result<Outcome, Failure> {
-        let failed = |text: String| Failure::Other(exit::FAILED, text);
         let (view, growth) = self.survey()?;
-        let before = growth.resp_layout.ok_or_else(|| {
-            failed("the nodes' release has only the spread layout. Upgrade them".into())
-        })?;
+        let Some(before) = growth.resp_layout else {
+            let text = "the nodes' release has only the spread layout. Upgrade them";
+            return Err(Failure::Other(exit::FAILED, text.into()));
+        };
+        let Some(target) = command.layout else { return Ok(outcome(&before)) };
 
-        let Some(wanted) = command.layout else { return Ok(outcome(&before)) };
-        if before.serving == Some(wanted) && before.wanted == wanted {
-            return Ok(outcome(&before));
-        }
-
-        // If this layout was requested earlier, only follow that conversion.
-        let mut version_min = before.version;
-        if wanted != before.wanted {
-            check_meta_majority(&view)?;
-            let question = "Redis commands fail until all keys are renamed. Convert now?";
-            let is_confirmed = command.yes || self.output.confirm(question)?;
-            if !is_confirmed {
-                return Err(failed("nothing was done".into()));
+        let is_requested = before.wanted == target;
+        let is_served = before.serving == Some(target);
+        let after = match (is_requested, is_served) {
+            (true, true) => before,
+            // An earlier command has requested the conversion, so only follow it.
+            (true, false) => self.await_conversion(command, target, before.version)?,
+            (false, _) => {
+                check_meta_majority(&view)?;
+                self.request_conversion(command, target)?;
+                // The request has raised the version of the cluster's settings.
+                self.await_conversion(command, target, before.version + 1)?
             }
+        };
+        Ok(outcome(&after))
+    }
 
-            let change = [Change::RespLayout(wanted)];
-            self.explained(self.transport.cluster_configure(&self.servers, &change))?;
-
-            // The request raises the version of the settings. An older report does not show it.
-            version_min += 1;
+    /// Asks the cluster to convert the databases to `target`, unless the user declines.
+    fn request_conversion(&mut self, command: &Command, target: KeyLayout) -> Result<(), Failure> {
+        let question = "Redis commands fail until all keys are renamed. Convert now?";
+        let is_confirmed = command.yes || self.output.confirm(question)?;
+        if !is_confirmed {
+            return Err(Failure::Other(exit::FAILED, "nothing was done".into()));
         }
 
-        let what = format!("the conversion to the {wanted} layout was requested");
+        let change = [Change::RespLayout(target)];
+        self.explained(self.transport.cluster_configure(&self.servers, &change))
+    }
+
+    /// Waits until no conversion is in progress, or with `--no-wait` only until the nodes know of
+    /// the request, and returns their report. Ignores reports whose version is below `version_min`,
+    /// because they predate the request. Fails if the request was refused or withdrawn.
+    fn await_conversion(
+        &mut self,
+        command: &Command,
+        target: KeyLayout,
+        version_min: u64,
+    ) -> Result<RespLayout, Failure> {
+        let what = format!("the conversion to the {target} layout was requested");
         let is_done = |_: &View, growth: &Growth| {
             let report = growth.resp_layout.as_ref().filter(|it| it.version >= version_min);
             match report {
                 Some(report) if command.no_wait || report.serving == Some(report.wanted) => Ok(()),
-                _ => Err(format!("converting the Redis databases to the {wanted} layout")),
+                _ => Err(format!("converting the Redis databases to the {target} layout")),
             }
         };
         let (_, growth) = self.watch(&what, command.timeout, no_quiet_time, is_done)?;
 
-        // The wait also ends if the request was refused or withdrawn.
-        let after = growth.resp_layout.expect("the wait ends with a report");
-        if after.wanted != wanted {
-            let why = after.refusal.as_deref().unwrap_or("another command withdrew the request");
-            return Err(failed(format!(
-                "the Redis databases keep the {} layout: {}",
-                after.wanted,
-                why.readable()
-            )));
+        let report = growth.resp_layout.expect("the wait ends with a report");
+        if report.wanted != target {
+            return Err(not_converted(&report));
         }
-        Ok(outcome(&after))
+        Ok(report)
     }
+}
+
+/// Returns the error for a request that the cluster refused or another command withdrew.
+fn not_converted(report: &RespLayout) -> Failure {
+    let why = report.refusal.as_deref().unwrap_or("another command withdrew the request");
+    let text = format!("the Redis databases keep the {} layout: {}", report.wanted, why.readable());
+    Failure::Other(exit::FAILED, text)
 }
 
 fn outcome(state: &RespLayout) -> Outcome {

@@ -108,31 +108,40 @@ impl<'a> Rotation<'a> {
     /// Returns the files to delete now that the backup `new` is complete: the oldest backups beyond
     /// `keep`, and abandoned temporary files. Only names that start with `prefix` are considered.
     fn surplus(&self, prefix: &str, new: &str) -> Result<Vec<PathBuf>, Failure> {
-        let mut names = self.names()?;
+        let names = self.deletable_names(prefix, new)?;
 
-        // Keep the backups that started after this one, or two concurrent runs could delete each
-        // other's backups.
-        let meanwhile = new.to_string()..=name_now(prefix);
-        names.retain(|name| {
-            let plain = plain_name(name);
-            name.starts_with(prefix) && plain != new && !meanwhile.contains(&plain.to_owned())
-        });
-        names.sort_unstable();
-
-        // All backups of this series have names as long as `new`. A temporary file has such a name
-        // with a suffix.
-        let backups =
-            names.iter().filter(|name| is_complete(name) && plain_name(name).len() == new.len());
-        let abandoned = names.iter().filter(|name| {
-            let is_partial =
-                name.get(..new.len()).is_some_and(is_complete) && name.ends_with(".tmp");
-            is_partial && self.age(name).is_some_and(|age| age > ABANDONED_AFTER)
-        });
+        // All backups of this series have names as long as `new`, apart from the `.age` extension.
+        let is_backup = |name: &str| is_complete(name) && plain_name(name).len() == new.len();
+        let newest_first = names.iter().filter(|name| is_backup(name)).rev();
 
         // The new backup is not in `names`, and counts as one of those to keep.
-        let newest_first = backups.rev();
-        let surplus = newest_first.skip(self.keep.get() - 1).chain(abandoned);
-        Ok(surplus.map(|name| self.dir.join(name)).collect())
+        let old_backups = newest_first.skip(self.keep.get() - 1);
+        let abandoned = names.iter().filter(|name| self.is_abandoned(name, new.len()));
+        Ok(old_backups.chain(abandoned).map(|name| self.dir.join(name)).collect())
+    }
+
+    /// Lists the files that start with `prefix`, oldest first. Omits the backup `new` and those
+    /// that have started since, or two concurrent runs could delete each other's backups.
+    fn deletable_names(&self, prefix: &str, new: &str) -> Result<Vec<String>, Failure> {
+        let mut names = self.names()?;
+
+        // Names sort by time, so this range of names is the time from the start of `new` until now.
+        // It is empty if the clock went backwards, so `new` is also compared on its own.
+        let since_new = new.to_string()..=name_now(prefix);
+        names.retain(|name| {
+            let plain = plain_name(name);
+            name.starts_with(prefix) && plain != new && !since_new.contains(&plain.to_owned())
+        });
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    /// True if `name` is a backup's temporary file that has been idle for over [`ABANDONED_AFTER`].
+    /// Such a name is that of a backup, which has `backup_name_bytes`, followed by a suffix.
+    fn is_abandoned(&self, name: &str, backup_name_bytes: usize) -> bool {
+        let starts_as_backup = name.get(..backup_name_bytes).is_some_and(is_complete);
+        let is_temporary = starts_as_backup && name.ends_with(".tmp");
+        is_temporary && self.age(name).is_some_and(|age| age > ABANDONED_AFTER)
     }
 
     fn names(&self) -> Result<Vec<String>, Failure> {

@@ -6,9 +6,10 @@ use crate::args::Common;
 use crate::args::growth::Split;
 use crate::output::{Failure, exit};
 use client::admin::Planned;
-use client::survey::{OldClient, View};
+use client::survey::{Growth, OldClient, View};
 use serde_json::{Value, json};
 use wire::cache::redis::{self, KeyLayout};
+use wire::cluster::State;
 use wire::text::Readable;
 
 impl Tool<'_> {
@@ -17,33 +18,24 @@ impl Tool<'_> {
         let (view, growth) = self.survey()?;
         let state = self.state()?;
         let before = state.layout.count();
-        let old_clients = growth.old_clients;
-        let is_splitting = before < state.target_shards;
-
-        // Without --shards, continue the split in progress, or else double the number of shards.
-        let default_target = if is_splitting { state.target_shards } else { 2 * before };
-        let target = command.shards.unwrap_or(default_target);
+        let target = command.shards.unwrap_or(default_target(&state));
 
         if command.dry_run {
             return self.dry_run(Planned::Split(target));
         }
         if command.pause || command.resume {
-            if !is_splitting {
-                return Err(Failure::Other(exit::FAILED, "no split is in progress".into()));
-            }
-            self.explained(self.transport.cluster_pause_split(&self.servers, command.pause))?;
+            self.pause_or_resume(command, &state)?;
         }
 
         // More shards affect Redis commands only if the databases are spread over the shards.
-        let is_spread = growth.resp_layout.is_none_or(|it| it.serving != Some(KeyLayout::Single));
-        let adds_shards = target > state.target_shards;
-        let warning = if adds_shards && is_spread { redis_warning(common) } else { None };
+        let affects_redis = target > state.target_shards && is_redis_spread(&growth);
+        let warning = if affects_redis { redis_warning(common) } else { None };
 
         // Request the split, unless the cluster already has this target.
         if target != state.target_shards {
             check_meta_majority(&view)?;
-            if !command.ignore_old_clients && !is_splitting {
-                check_no_old_clients(&old_clients)?;
+            if !command.ignore_old_clients && !is_splitting(&state) {
+                check_no_old_clients(&growth.old_clients)?;
             }
             if let Some(warning) = &warning {
                 self.confirm_despite(warning, command)?;
@@ -51,38 +43,24 @@ impl Tool<'_> {
             self.explained(self.transport.cluster_split(&self.servers, target))?;
         }
 
-        let outcome = |shards: u32, is_settled: bool, text: String| {
-            let old_clients: Vec<Value> = old_clients.iter().map(document_of).collect();
-            let document = json!({
-                "before": before,
-                "shards": shards,
-                "target": target,
-                "settled": is_settled,
-                "old_clients": old_clients,
-                "warning": warning,
-            });
-            Outcome { document, text }
-        };
+        let (shards, text) = self.announce_and_follow(command, before, target)?;
+        let document = json!({
+            "before": before,
+            "shards": shards,
+            "target": target,
+            "settled": shards >= target,
+            "old_clients": growth.old_clients.iter().map(document_of).collect::<Vec<_>>(),
+            "warning": warning,
+        });
+        Ok(Outcome { document, text })
+    }
 
-        // Include --shards in the advice for resuming. Without it, repeating the command after this
-        // split has finished would begin another split.
-        self.resume = format!("run `tercet cluster split --shards {target}`");
-        if before < target {
-            let text = match command.pause {
-                true => "the split pauses once its current shard is done".into(),
-                false => format!(
-                    "splitting from {before} to {target} shards. This continues in the background; {} to follow it",
-                    self.resume
-                ),
-            };
-            if command.no_wait {
-                return Ok(outcome(before, false, text));
-            }
-            self.output.note(&text)?;
+    /// Carries out `--pause` or `--resume`. Fails if no split is in progress.
+    fn pause_or_resume(&mut self, command: &Split, state: &State) -> Result<(), Failure> {
+        if !is_splitting(state) {
+            return Err(Failure::Other(exit::FAILED, "no split is in progress".into()));
         }
-
-        let (shards, text) = self.follow_split(command, before, target)?;
-        Ok(outcome(shards, shards >= target, text))
+        self.explained(self.transport.cluster_pause_split(&self.servers, command.pause))
     }
 
     /// Prints a warning, and fails if the user then declines the split.
@@ -97,6 +75,37 @@ impl Tool<'_> {
         Ok(())
     }
 
+    /// Announces the split from `before` to `target` shards, and follows it unless `--no-wait` is
+    /// given. Returns the number of shards, and the text to print.
+    fn announce_and_follow(
+        &mut self,
+        command: &Split,
+        before: u32,
+        target: u32,
+    ) -> Result<(u32, String), Failure> {
+        // Include --shards in the advice for resuming. Without it, repeating the command after this
+        // split has finished would begin another split.
+        self.resume = format!("run `tercet cluster split --shards {target}`");
+
+        // With no shard left to split, there is nothing to announce, and `--no-wait` has no effect.
+        if before >= target {
+            return self.follow_split(command, before, target);
+        }
+
+        let announcement = match command.pause {
+            true => "the split pauses once its current shard is done".into(),
+            false => format!(
+                "splitting from {before} to {target} shards. This continues in the background; {} to follow it",
+                self.resume
+            ),
+        };
+        if command.no_wait {
+            return Ok((before, announcement));
+        }
+        self.output.note(&announcement)?;
+        self.follow_split(command, before, target)
+    }
+
     /// Waits until the split has finished or is paused. Returns the number of shards, and the text
     /// to print.
     fn follow_split(
@@ -106,37 +115,52 @@ impl Tool<'_> {
         target: u32,
     ) -> Result<(u32, String), Failure> {
         let what = format!("the split to {target} shards has begun");
-        let (view, growth) = self.watch(
-            &what,
-            command.timeout,
-            |_| QUIET_FOR,
-            |view, growth| match &growth.split {
-                Some(split) if split.is_paused => Ok(()),
-                Some(split) => Err(table::progress(view, split)),
-                None if shard_count(view) < target => {
-                    Err("the nodes do not know of the split yet".into())
-                }
-                None => all_healthy(view),
-            },
-        )?;
+        let is_done = |view: &View, growth: &Growth| is_finished_or_paused(view, growth, target);
+        let (view, growth) = self.watch(&what, command.timeout, |_| QUIET_FOR, is_done)?;
 
         if before < target && !growth.old_clients.is_empty() {
             self.output
                 .note(&format!("restart these clients now: {}", describe(&growth.old_clients)))?;
         }
 
-        // A split that is still reported is paused. That is a success only with --pause.
         let shards = shard_count(&view);
-        match growth.split.map(|split| table::progress(&view, &split)) {
-            Some(text) if command.pause => Ok((shards, text)),
-            Some(text) => Err(Failure::Other(exit::UNFINISHED, text)),
-            None => Ok((
-                shards,
-                format!(
+        match &growth.split {
+            None => {
+                let text = format!(
                     "the cluster has {shards} shards. `tercet cluster plan` shows what to do next"
-                ),
-            )),
+                );
+                Ok((shards, text))
+            }
+            // A split that remains after the wait is paused. That is a success only with --pause.
+            Some(paused) if command.pause => Ok((shards, table::progress(&view, paused))),
+            Some(paused) => Err(Failure::Other(exit::UNFINISHED, table::progress(&view, paused))),
         }
+    }
+}
+
+fn is_splitting(state: &State) -> bool {
+    state.layout.count() < state.target_shards
+}
+
+/// Returns the target without `--shards`: that of the split in progress, or else twice the number
+/// of shards.
+fn default_target(state: &State) -> u32 {
+    if is_splitting(state) { state.target_shards } else { 2 * state.layout.count() }
+}
+
+/// True unless the nodes report that they serve the Redis databases in the single layout.
+fn is_redis_spread(growth: &Growth) -> bool {
+    growth.resp_layout.as_ref().is_none_or(|it| it.serving != Some(KeyLayout::Single))
+}
+
+/// Succeeds if the split is paused, or if it has reached `target` shards and all of them are
+/// healthy. The error describes the remaining work.
+fn is_finished_or_paused(view: &View, growth: &Growth, target: u32) -> Result<(), String> {
+    match &growth.split {
+        Some(split) if split.is_paused => Ok(()),
+        Some(split) => Err(table::progress(view, split)),
+        None if shard_count(view) < target => Err("the nodes do not know of the split yet".into()),
+        None => all_healthy(view),
     }
 }
 

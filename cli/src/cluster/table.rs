@@ -165,18 +165,20 @@ pub fn progress(view: &View, split: &Split) -> String {
     let is_down = |id: &u32| view.node(*id).is_none_or(|node| node.error.is_some());
     let down: Vec<u32> = split.waits_for.iter().copied().filter(is_down).collect();
 
-    // A shard is still in the phase `serving` while its replicas copy its state.
     let step = match split.phase.as_deref() {
+        // The operator has paused the split, so this shard has not begun.
         _ if split.is_paused => {
             String::from("is next. Continue with `tercet cluster split --resume`")
         }
         None => String::from("has no reachable leader"),
+        // A shard is still in the phase `serving` while its replicas copy its state.
         Some("serving") if !down.is_empty() => {
             format!("waits for nodes {}, which do not answer", format_ranges(&down))
         }
         Some("serving") if !split.waits_for.is_empty() => {
             format!("is being copied on nodes {}", format_ranges(&split.waits_for))
         }
+        // Here the split continues, and it is the shard that is paused: it serves no requests.
         Some("frozen" | "clearing") => String::from("is paused"),
         Some("sweeping") => String::from("is dropping the entries that moved"),
         Some(_) => String::from("is being split"),

@@ -46,28 +46,36 @@ fn nodes(common: &Common, nodes: &Nodes) -> Result<bool, Failure> {
         dir.generate(&common.servers, GROUP)?;
     }
 
-    let read = |path: &Path| fs::read_to_string(path).map_err(|why| failed(path, &why));
     let mut settings = read(&nodes.defaults)?;
-    let ca = nodes.scraper_dir.join("ca.pem");
-    let servers = if secure {
+    if secure {
         // Quote the path with `json!`, because a JSON string is also a valid TOML string.
         settings += &format!("\nnode-secret = {}\n", json!(dir.secret.to_string_lossy()));
-        files::replace(&ca, &read(&dir.ca)?, PUBLIC)?;
-        read(&dir.admin)?
-    } else {
-        // An earlier run with security may have left a CA for Prometheus.
-        let removed = fs::remove_file(&ca);
-        if let Err(why) = removed
-            && why.kind() != ErrorKind::NotFound
-        {
-            return Err(failed(&ca, &why));
-        }
-        common.servers.join(",")
-    };
+    }
 
+    // Give Prometheus the CA, or remove the one that an earlier run with security may have left.
+    let scraper_ca = nodes.scraper_dir.join("ca.pem");
+    if secure {
+        files::replace(&scraper_ca, &read(&dir.ca)?, PUBLIC)?;
+    } else {
+        remove_if_present(&scraper_ca)?;
+    }
+
+    // The `tercet` command gets the administrator's connection string, or only the addresses.
+    let servers = if secure { read(&dir.admin)? } else { common.servers.join(",") };
     files::replace(&path.join("servers"), &servers, GROUP)?;
     files::replace(&path.join("defaults.toml"), &settings, PUBLIC)?;
     Ok(secure)
+}
+
+fn read(path: &Path) -> Result<String, Failure> {
+    fs::read_to_string(path).map_err(|why| failed(path, &why))
+}
+
+fn remove_if_present(path: &Path) -> Result<(), Failure> {
+    match fs::remove_file(path) {
+        Err(why) if why.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(|why| failed(path, &why)),
+    }
 }
 
 fn has_data(nodes: &Nodes) -> Result<bool, Failure> {

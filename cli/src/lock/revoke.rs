@@ -23,45 +23,60 @@ pub fn revoke(common: &Common, args: &Revoke, output: &Output) -> Done {
     let Revoke { name: lock, fence, reason } = args;
     let client = common.connect()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
-
-    let is_selected = |party: &&Party| fence.is_none_or(|fence| party.number == fence);
-    let mut taken = Vec::new();
-    for party in seen.held.iter().filter(is_selected) {
-        let is_revoked = revoke_grant(&client, lock, party.number, reason)?;
-        if is_revoked {
-            taken.push(party);
-        }
-    }
+    let revoked = revoke_selected(&client, args, &seen.held)?;
 
     // A minimum hold time can keep the lock closed although it has no holder.
     let is_closed = !seen.closed.is_zero();
     let reopened = if is_closed { reopen(&client, lock, *fence, reason)? } else { false };
     client.close();
 
-    let left = seen.holders as usize - taken.len();
+    let holders_left = seen.holders as usize - revoked.len();
     let document = json!({
         "lock": name(lock.as_bytes()),
-        "taken": taken.iter().map(|party| inspect::document(party)).collect::<Vec<_>>(),
-        "left": left,
+        "taken": revoked.iter().map(|party| inspect::document(party)).collect::<Vec<_>>(),
+        "left": holders_left,
         "reopened": reopened,
     });
 
-    let mut text = headline(lock, &seen, &taken, reopened);
-    for party in &taken {
+    let mut text = headline(lock, &seen, &revoked, reopened);
+    for party in &revoked {
         let _ = write!(text, "\n  {}", inspect::holder(party, output));
     }
-    if left > 0 {
-        let _ = write!(text, "\n{left} other holder(s) may still hold it");
+    if holders_left > 0 {
+        let _ = write!(text, "\n{holders_left} other holder(s) may still hold it");
     }
 
     output.result(&document, &text)?;
-    Ok(ExitCode::from(if taken.is_empty() && !reopened { exit::NOT_THERE } else { 0 }))
+    let has_changed = !revoked.is_empty() || reopened;
+    Ok(if has_changed { ExitCode::SUCCESS } else { ExitCode::from(exit::NOT_THERE) })
+}
+
+/// Revokes the grants of all `holders`, or only the one that `--fence` selects. Returns the holders
+/// whose grants were revoked.
+fn revoke_selected<'a>(
+    client: &Client,
+    args: &Revoke,
+    holders: &'a [Party],
+) -> Result<Vec<&'a Party>, Error> {
+    let mut revoked = Vec::new();
+    for holder in holders {
+        let fence = holder.number;
+        if args.fence.is_some_and(|selected| selected != fence) {
+            continue;
+        }
+
+        let is_revoked = revoke_grant(client, &args.name, fence, &args.reason)?;
+        if is_revoked {
+            revoked.push(holder);
+        }
+    }
+    Ok(revoked)
 }
 
 /// Returns the first line of the text output. `seen` is the lock's state before the command.
-fn headline(lock: &OsStr, seen: &LockInfo, taken: &[&Party], reopened: bool) -> String {
+fn headline(lock: &OsStr, seen: &LockInfo, revoked: &[&Party], reopened: bool) -> String {
     let shown = lock.as_bytes().readable();
-    match taken {
+    match revoked {
         [] if reopened => format!("{shown} is reopened, {} early", format_duration(seen.closed)),
         [] if !seen.closed.is_zero() => format!(
             "{shown} is closed by a minimum hold time for another {}, and was not reopened. Reopening needs \

@@ -20,7 +20,7 @@ use crate::signals::{CLOSE_MAX, ENDING, end_by, not_ignored};
 use crate::supervisor::{Ended, FORWARDED, Moment, Order, Outcome, Report, Supervisor, Terms};
 use client::{Client, Code, Error, LockGuard};
 use rustix::process::{getpid, getsid};
-use serde_json::json;
+use serde_json::{Value, json};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
@@ -30,7 +30,7 @@ use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -123,6 +123,13 @@ enum Event {
     Lost,
 }
 
+/// The way in which the wait for the lock has ended.
+enum WaitEnd {
+    Granted(LockGuard),
+    Failed(Error),
+    Signal(i32),
+}
+
 /// Runs a command while holding a lock, and returns the command's exit status.
 pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: &Output) -> Done {
     // Check this first, so that a mistyped command fails without waiting for the lock.
@@ -130,36 +137,29 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
         return Err(cannot_run(&command[0], rustix::io::Errno::NOENT.raw_os_error()));
     }
 
-    let connect_wait = options.wait.unwrap_or(Duration::ZERO);
-    let (client, left) = connect_within(common, options.ttl, connect_wait, output)?;
-    let wait = if options.wait.is_some() { left } else { DEFAULT_WAIT };
+    let (client, lock_wait) = connect(common, options, output)?;
 
     let (events, inbox) = sync_channel(EVENTS_MAX);
-    let interrupted = watch_signals(events.clone())?;
-    acquire_in_background(client.clone(), options.clone(), wait, events.clone());
+    let got_sigint = watch_signals(events.clone())?;
+    acquire_in_background(client.clone(), options.clone(), lock_wait, events.clone());
 
-    // Wait for the grant. Any signal but SIGCHLD ends the wait, and the command is not run.
-    let guard = loop {
-        match inbox.recv() {
-            Ok(Event::Granted(Ok(guard))) => break guard,
-            Ok(Event::Granted(Err(error))) => {
-                let failure = explain(&client, &options.name, options.not_acquired(error), output);
-                client.close_within(CLOSE_MAX);
-                return Err(failure);
-            }
-            Ok(Event::Signal(Origin { signal: SIGCHLD, .. }) | Event::Lost) => {}
-            Ok(Event::Signal(Origin { signal, .. })) => {
-                client.close_within(CLOSE_MAX);
-                return Ok(ended_by(signal));
-            }
-            Err(_) => unreachable!("the signals' thread keeps its sender"),
+    let guard = match await_grant(&inbox) {
+        WaitEnd::Granted(guard) => guard,
+        WaitEnd::Failed(error) => {
+            let failure = explain(&client, &options.name, options.not_acquired(error), output);
+            client.close_within(CLOSE_MAX);
+            return Err(failure);
+        }
+        WaitEnd::Signal(signal) => {
+            client.close_within(CLOSE_MAX);
+            return Ok(ended_by(signal));
         }
     };
 
     // Check that the lock is still held, because this process may have been suspended since the
     // grant arrived.
     if guard.lost().is_some() {
-        return Err(give_up(client, options, not_started(&guard), guard));
+        return Err(release_unused(client, options, not_started(&guard), guard));
     }
 
     let fence = guard.fence();
@@ -168,24 +168,55 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     let outcome = match supervise(options, command, &guard, &inbox, output)? {
         Some(Report::Ran(outcome)) => Some(outcome),
         Some(Report::NotStarted) => {
-            return Err(give_up(client, options, not_started(&guard), guard));
+            return Err(release_unused(client, options, not_started(&guard), guard));
         }
         Some(Report::CannotRun(error)) => {
-            return Err(give_up(client, options, cannot_run(&command[0], error), guard));
+            return Err(release_unused(client, options, cannot_run(&command[0], error), guard));
         }
         // The supervisor was killed.
         None => None,
     };
 
-    let lost = release(client, guard, outcome);
-    let status = report_outcome(output, options, fence, outcome, lost.as_deref())?;
+    let why_lost = release(client, guard, outcome);
+    let status = report_outcome(output, options, fence, outcome, why_lost.as_deref())?;
 
-    // A shell leaves its script or loop at Ctrl-C only if its child has died of the signal.
+    // If Ctrl-C has killed the command, die of SIGINT too. A shell leaves its script or loop at
+    // Ctrl-C only if its child, which is this process, has died of the signal.
     let died_of_sigint = outcome.is_some_and(|it| it.how == Ended::Signal(SIGINT));
-    if died_of_sigint && status == status_of(SIGINT) && interrupted.load(Ordering::SeqCst) {
+    if died_of_sigint && status == status_of(SIGINT) && got_sigint.load(Ordering::SeqCst) {
         end_by(SIGINT);
     }
     Ok(ExitCode::from(status))
+}
+
+/// Connects to the cluster. Also returns the time for which to wait for the lock.
+fn connect(
+    common: &Common,
+    options: &RunOptions,
+    output: &Output,
+) -> Result<(Client, Duration), Failure> {
+    match options.wait {
+        // Connecting and acquiring share the time that `--wait` allows.
+        Some(wait) => connect_within(common, options.ttl, wait, output),
+        // Without `--wait`, try to connect only once.
+        None => {
+            let (client, _) = connect_within(common, options.ttl, Duration::ZERO, output)?;
+            Ok((client, DEFAULT_WAIT))
+        }
+    }
+}
+
+/// Waits for the result of [`acquire_in_background`], or for any signal but SIGCHLD.
+fn await_grant(inbox: &Receiver<Event>) -> WaitEnd {
+    loop {
+        match inbox.recv() {
+            Ok(Event::Granted(Ok(guard))) => return WaitEnd::Granted(guard),
+            Ok(Event::Granted(Err(error))) => return WaitEnd::Failed(error),
+            Ok(Event::Signal(Origin { signal: SIGCHLD, .. }) | Event::Lost) => {}
+            Ok(Event::Signal(Origin { signal, .. })) => return WaitEnd::Signal(signal),
+            Err(_) => unreachable!("the signals' thread keeps its sender"),
+        }
+    }
 }
 
 /// Waits for the lock on a new thread, which sends the result as an event.
@@ -231,7 +262,12 @@ fn release(client: Client, guard: LockGuard, outcome: Option<Outcome>) -> Option
 
 /// Releases the lock of a command that never started, and returns `failure`. It cancels
 /// `--min-hold`, so that another client can run the job without waiting.
-fn give_up(client: Client, options: &RunOptions, failure: Failure, guard: LockGuard) -> Failure {
+fn release_unused(
+    client: Client,
+    options: &RunOptions,
+    failure: Failure,
+    guard: LockGuard,
+) -> Failure {
     if !options.min_hold.is_zero() && guard.is_valid() {
         // A downgrade cancels the minimum hold time. Even if it fails, closing the session releases
         // the lock.
@@ -248,65 +284,99 @@ fn not_started(guard: &LockGuard) -> Failure {
 }
 
 /// Reports the outcome as JSON or text, and returns the exit status. `outcome` is `None` if the
-/// supervisor was killed, and `lost` is the reason why the lock was lost, if it was.
+/// supervisor was killed, and `why_lost` is `None` unless the lock was lost. With text output, a
+/// loss is returned as an error, unless `--on-lost` asks only for a warning.
 fn report_outcome(
     output: &Output,
     options: &RunOptions,
     fence: u64,
     outcome: Option<Outcome>,
-    lost: Option<&str>,
+    why_lost: Option<&str>,
 ) -> Result<u8, Failure> {
-    let how = outcome.map(|outcome| outcome.how);
-    let leftovers_ended = outcome.is_some_and(|outcome| outcome.leftovers_ended);
-    if leftovers_ended {
-        // Ignore a write error, so that it does not replace the command's exit status.
-        let _unread = output.note(&format!(
-            "tercet: warning: processes that the command left running were terminated, so their output may be \
-             incomplete. Wait for them in the command, or raise --linger (now {:?})",
-            options.linger
-        ));
+    if outcome.is_some_and(|it| it.leftovers_ended) {
+        warn_of_leftovers(output, options.linger);
     }
 
-    let is_loss_fatal = lost.is_some() && options.on_lost != OnLost::Warn;
-    let status = match how {
-        _ if is_loss_fatal => exit::LOST,
-        None => exit::LOST,
-        Some(Ended::Status(status)) => u8::try_from(status & 0xff).unwrap_or(exit::FAILED),
-        Some(Ended::Signal(signal)) => status_of(signal),
-    };
+    let is_loss_fatal = why_lost.is_some() && options.on_lost != OnLost::Warn;
+    let status = if is_loss_fatal { exit::LOST } else { exit_status(outcome) };
 
-    // Without an outcome, the supervisor was killed, and this process has killed the command.
-    let stopped = outcome.is_none_or(|it| it.stopped);
-    let overran = outcome.is_some_and(|it| it.overran);
     if output.json {
-        output.report(&json!({
-            "lock": name(options.name.as_bytes()),
-            "fence": fence,
-            "exit": status,
-            "status": match how { Some(Ended::Status(status)) => Some(status), _ => None },
-            "signal": match how { Some(Ended::Signal(signal)) => Some(signal), _ => None },
-            "lost": lost.is_some(),
-            "why": lost,
-            "stopped": stopped,
-            "overran": overran,
-            "leftovers_ended": leftovers_ended,
-        }));
+        output.report(&document(options, fence, status, outcome, why_lost));
         return Ok(status);
     }
 
     // The text output mentions only the loss of the lock.
-    let Some(why) = lost else { return Ok(status) };
-    if !is_loss_fatal {
-        output.note(&format!("tercet: warning: the lock was lost while the command ran: {why}"))?;
-        return Ok(status);
+    match why_lost {
+        None => Ok(status),
+        Some(why) if is_loss_fatal => {
+            Err(Failure::Other(status, format!("{}: {why}", effect_of_loss(outcome))))
+        }
+        Some(why) => {
+            output.note(&format!(
+                "tercet: warning: the lock was lost while the command ran: {why}"
+            ))?;
+            Ok(status)
+        }
     }
+}
 
-    let what = match (overran, stopped) {
-        (true, _) => "the command could not be stopped, and ran on without the lock",
-        (false, true) => "the command was stopped",
-        (false, false) => "the lock was lost while the command ran",
-    };
-    Err(Failure::Other(status, format!("{what}: {why}")))
+/// Warns that descendants of the command were terminated.
+fn warn_of_leftovers(output: &Output, linger: Duration) {
+    // Ignore a write error, so that it does not replace the command's exit status.
+    let _unread = output.note(&format!(
+        "tercet: warning: processes that the command left running were terminated, so their output may be \
+         incomplete. Wait for them in the command, or raise --linger (now {linger:?})"
+    ));
+}
+
+/// Returns the command's exit status as a shell would show it, or [`exit::LOST`] if the supervisor
+/// was killed.
+fn exit_status(outcome: Option<Outcome>) -> u8 {
+    match outcome.map(|it| it.how) {
+        Some(Ended::Status(status)) => u8::try_from(status & 0xff).unwrap_or(exit::FAILED),
+        Some(Ended::Signal(signal)) => status_of(signal),
+        None => exit::LOST,
+    }
+}
+
+/// Returns the JSON report of a run. `exit_status` is that of this process.
+fn document(
+    options: &RunOptions,
+    fence: u64,
+    exit_status: u8,
+    outcome: Option<Outcome>,
+    why_lost: Option<&str>,
+) -> Value {
+    let how = outcome.map(|it| it.how);
+    json!({
+        "lock": name(options.name.as_bytes()),
+        "fence": fence,
+        "exit": exit_status,
+        "status": match how { Some(Ended::Status(status)) => Some(status), _ => None },
+        "signal": match how { Some(Ended::Signal(signal)) => Some(signal), _ => None },
+        "lost": why_lost.is_some(),
+        "why": why_lost,
+        "stopped": was_stopped(outcome),
+        "overran": outcome.is_some_and(|it| it.overran),
+        "leftovers_ended": outcome.is_some_and(|it| it.leftovers_ended),
+    })
+}
+
+/// Describes what the loss of the lock meant for the command.
+fn effect_of_loss(outcome: Option<Outcome>) -> &'static str {
+    if outcome.is_some_and(|it| it.overran) {
+        "the command could not be stopped, and ran on without the lock"
+    } else if was_stopped(outcome) {
+        "the command was stopped"
+    } else {
+        "the lock was lost while the command ran"
+    }
+}
+
+/// True if the supervisor or this process has stopped the command.
+fn was_stopped(outcome: Option<Outcome>) -> bool {
+    // Without an outcome, the supervisor was killed, and this process has killed the command.
+    outcome.is_none_or(|it| it.stopped)
 }
 
 /// Runs the command under a supervisor, forwarding signals and the lock's deadline. Returns `None`
@@ -320,18 +390,8 @@ fn supervise(
 ) -> Result<Option<Report>, Failure> {
     let terms =
         Terms { grace: options.grace(), on_lost: options.on_lost, linger: Some(options.linger) };
-    let mut supervisor = Supervisor::start(terms, command, output, |process| {
-        process.env("TERCET_LOCK_NAME", &options.name);
-        process.env("TERCET_LOCK_FENCE", guard.fence().to_string());
-        process.env(OUTER_RUNS, runs_around_command(guard));
-
-        // Without a terminal the command gets its own process group, so that a signal to the group
-        // of `tercet` does not reach it twice.
-        let has_terminal = File::open("/dev/tty").is_ok();
-        if !has_terminal {
-            process.process_group(0);
-        }
-    })?;
+    let mut supervisor =
+        Supervisor::start(terms, command, output, |process| prepare(process, options, guard))?;
 
     while !supervisor.has_ended()? {
         move_deadline(&mut supervisor, options, guard);
@@ -345,7 +405,25 @@ fn supervise(
         }
     }
 
-    supervisor.finish(&[])
+    // If the supervisor was killed, `finish` kills all descendants except other supervisors and
+    // theirs. This process has no other supervisor.
+    let other_supervisors = &[];
+    supervisor.finish(other_supervisors)
+}
+
+/// Sets the environment variables that describe the lock to the command, and the process group.
+fn prepare(process: &mut Command, options: &RunOptions, guard: &LockGuard) {
+    process.env("TERCET_LOCK_NAME", &options.name);
+    process.env("TERCET_LOCK_FENCE", guard.fence().to_string());
+    // A `tercet lock run` inside the command reads this, to name the runs that enclose it.
+    process.env(OUTER_RUNS, runs_around_command(guard));
+
+    // Without a terminal the command gets its own process group, so that a signal to the group of
+    // `tercet` does not reach it twice.
+    let has_terminal = File::open("/dev/tty").is_ok();
+    if !has_terminal {
+        process.process_group(0);
+    }
 }
 
 /// Sends the supervisor the orders that follow from a signal to this process.
