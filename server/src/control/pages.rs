@@ -51,16 +51,9 @@ impl Pagers {
 /// an engine saves in one batch share a directory sync. An error includes the index of the affected
 /// engine.
 fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32, io::Error)> {
-    let send_to_engine = |engine, mut message| {
-        while let Err(back) = cores.try_send(engine, message) {
-            message = back;
-            std::thread::sleep(FULL_RETRY);
-        }
-    };
-
     let mut logged_failures = BTreeSet::new();
     for first in jobs {
-        let mut saved = Vec::new();
+        let mut save_reports = Vec::new();
         let batch = [first].into_iter().chain(jobs.try_iter()).take(PAGES_AT_ONCE_MAX);
         for (engine, job) in batch {
             let dir = engine_dir(data_dir, engine);
@@ -68,11 +61,11 @@ fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32
                 PageJob::Save { group, page, file } => {
                     let written = pages::save(&dir, group, page, &file);
                     cores.unless_files_lost(written).map_err(|why| (engine, why))?;
-                    saved.push((engine, ToCore::PageSaved { engine, group, page }));
+                    save_reports.push((engine, ToCore::PageSaved { engine, group, page }));
                 }
                 PageJob::Load { group, page } => {
                     let file = load(&dir, (group, page), &mut logged_failures);
-                    send_to_engine(engine, ToCore::PageLoaded { engine, group, page, file });
+                    send_to_engine(cores, engine, ToCore::PageLoaded { engine, group, page, file });
                 }
                 PageJob::SetAside { group, page } => {
                     if let Err(why) = pages::quarantine(&dir, group, page) {
@@ -89,17 +82,36 @@ fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32
             }
         }
 
-        // A page is reported as saved only after its directory is synced.
-        let engines: BTreeSet<u32> = saved.iter().map(|(engine, _)| *engine).collect();
-        for engine in engines {
-            let synced = pages::sync(&engine_dir(data_dir, engine));
-            cores.unless_files_lost(synced).map_err(|why| (engine, why))?;
-        }
-        for (engine, message) in saved {
-            send_to_engine(engine, message);
-        }
+        sync_and_report(data_dir, cores, save_reports)?;
     }
     Ok(())
+}
+
+/// Syncs the page directory of each engine in `reports` once, and then sends each report to its
+/// engine. A page may be reported as saved only after its directory is synced.
+fn sync_and_report(
+    data_dir: &Path,
+    cores: &Cores,
+    reports: Vec<(u32, ToCore)>,
+) -> Result<(), (u32, io::Error)> {
+    let engines: BTreeSet<u32> = reports.iter().map(|(engine, _)| *engine).collect();
+    for engine in engines {
+        let synced = pages::sync(&engine_dir(data_dir, engine));
+        cores.unless_files_lost(synced).map_err(|why| (engine, why))?;
+    }
+
+    for (engine, report) in reports {
+        send_to_engine(cores, engine, report);
+    }
+    Ok(())
+}
+
+/// Sends a message to an engine, and waits while its mailbox is full.
+fn send_to_engine(cores: &Cores, engine: u32, mut message: ToCore) {
+    while let Err(back) = cores.try_send(engine, message) {
+        message = back;
+        std::thread::sleep(FULL_RETRY);
+    }
 }
 
 /// Reads a page's file, and returns:

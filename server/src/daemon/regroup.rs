@@ -20,12 +20,13 @@ pub(super) fn regroup(
     dir: &DataDir,
     manifest: Manifest,
 ) -> Result<Manifest, Failure> {
+    // Complete or discard an earlier change that was interrupted.
     dir.finish_regroup(&manifest)?;
 
     let old = manifest.engines;
     let cores = config.threads(config.cores);
     let wanted = config.engines_asked.map_or(Wanted::Cores(cores), Wanted::Exactly);
-    let asked = config.engines_asked.unwrap_or(cores);
+    let (Wanted::Cores(asked) | Wanted::Exactly(asked)) = wanted;
     let warn_unchanged = |why: &dyn std::fmt::Display| {
         warn!(target: LOG_TARGET, "keeping {old} engines instead of {asked}: {why}");
     };
@@ -51,18 +52,14 @@ pub(super) fn regroup(
     }
 
     info!(target: LOG_TARGET, "regrouping the data directory from {old} to {engines} engines");
-    let space = WalSpace::of(segments::available_bytes(dir.path()), engines);
-    // A new WAL may get all of an old one's log, which a large state has made longer than usual.
-    let wals = (0..old)
-        .filter_map(|engine| segments::list(&segments::engine_dir(dir.path(), engine)).ok());
-    let longest = wals.map(|files| files.len() as u32).fold(0, u32::max);
-    let grown = longest.min(space.ceiling(manifest.segment_bytes));
-    let segments_max = config.segments_in(space, manifest.segment_bytes, grown);
+    let segments_max = segments_max_of_new_wals(config, dir, &manifest, engines);
 
-    let regrouped = match dir.regroup(&manifest, record, segments_max)? {
+    // After an error, the node must not start. After a refusal, the directory is unchanged.
+    let regrouped_or_refused = dir.regroup(&manifest, record, segments_max)?;
+    let regrouped = match regrouped_or_refused {
         Ok(regrouped) => regrouped,
-        Err(why) => {
-            warn_unchanged(&format_args!("{why}. The next start tries again"));
+        Err(refusal) => {
+            warn_unchanged(&format_args!("{refusal}. The next start tries again"));
             return Ok(manifest);
         }
     };
@@ -73,4 +70,23 @@ pub(super) fn regroup(
         warn!(target: LOG_TARGET, "using {engines} engines instead of {asked}: {limit}");
     }
     Ok(regrouped)
+}
+
+/// Returns the maximum number of segments in each WAL once the node has `new_engines` engines.
+/// `manifest` still describes the old engines.
+fn segments_max_of_new_wals(
+    config: &Config,
+    dir: &DataDir,
+    manifest: &Manifest,
+    new_engines: u32,
+) -> u32 {
+    let space = WalSpace::of(segments::available_bytes(dir.path()), new_engines);
+
+    // A new WAL may get all of an old one's log, which a large state has made longer than usual.
+    // So size it as if it already had the segments of the longest old WAL, as far as they fit.
+    let old_wals = (0..manifest.engines)
+        .filter_map(|engine| segments::list(&segments::engine_dir(dir.path(), engine)).ok());
+    let longest = old_wals.map(|files| files.len() as u32).fold(0, u32::max);
+    let inherited = longest.min(space.ceiling(manifest.segment_bytes));
+    config.segments_in(space, manifest.segment_bytes, inherited)
 }

@@ -33,8 +33,12 @@ const EXIT_NOT_STOPPED: i32 = 75;
 
 /// Runs the data and control planes until a stop is requested or a fatal error occurs.
 pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
+    // Adapt the WAL writer and the engine count to this host first. The rest depends on them.
     ensure_durable_writer(&mut node.manifest, node.dir.path());
     node.manifest = regroup(&node.config, &node.dir, node.manifest)?;
+
+    // Each WAL gets its own limit. Code that needs one limit for all of them, such as the budget of
+    // file descriptors, uses the largest.
     let segment_limits = wal_size::fit(&node.config, &node.manifest);
     node.config.segments_max = segment_limits.iter().copied().fold(0, u32::max);
 
@@ -43,16 +47,20 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     let cpus = place(&node.config.pin, threads);
     let mut facts = facts(&node, threads, cpus.clone(), backend::current()?);
 
-    let loaded_snapshots = Named::default();
     let data_dir = node.dir.path().to_owned();
     let engine_dirs = prepare_engine_dirs(&data_dir, node.manifest.engines)?;
     let make_config = make_config(&node.config, &node.manifest, segment_limits);
+    // All engines start with the same member list, so any engine's configuration will do.
     let nodes = make_config(0).known_nodes();
+
     let Manifest { writer, segment_bytes, .. } = node.manifest;
     let FileShares { connection_limits, gateway_threads, principals_max } =
         divide_files(&node.config, &node.manifest)?;
     let repair = Arc::new(Repair::new(Arc::clone(&node.dir), node.manifest));
 
+    // The engines load their snapshots while the data plane starts. Record which ones, so that the
+    // other snapshot files can be removed afterwards.
+    let loaded_snapshots = LoadedSnapshots::default();
     let plan = Plan {
         listener: node.listener,
         data_dir: data_dir.clone(),
@@ -66,7 +74,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         to_control: node.post.clone(),
         connection_limits,
         buffer_limits: node.config.memory.wire_buffers(threads),
-        load_snapshot: load_snapshot(&data_dir, Arc::clone(&loaded_snapshots)),
+        load_snapshot: snapshot_loader(&data_dir, Arc::clone(&loaded_snapshots)),
         repair: Some(Arc::clone(&repair)),
         security: node.security,
     };
@@ -77,7 +85,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     let make_front = has_fronts.then(|| node.redis.make_front(threads).into());
     let plane = Arc::new(data_plane::start_with(plan, make_front).map_err(Failure::Start)?);
     node.redis.attach(&plane);
-    remove_unnamed_snapshots(&engine_dirs, &loaded_snapshots)?;
+    remove_unused_snapshots(&engine_dirs, &loaded_snapshots)?;
 
     // Opening the engines may have repaired some of them, which changes the manifest.
     let manifest = repair.manifest();
@@ -85,6 +93,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     facts.startup = node.started.elapsed();
     log_ready(&facts);
 
+    // This thread now runs the control plane, until a stop request or a fatal error.
     let ended = node.control.run(Setup {
         inbox: node.inbox,
         facts,
@@ -131,21 +140,25 @@ fn prepare_engine_dirs(data_dir: &Path, engines: u32) -> Result<Vec<std::path::P
 }
 
 /// The snapshots that the engines loaded at startup, by engine, group and index.
-type Named = Arc<Mutex<BTreeSet<(u32, GroupId, Index)>>>;
+type LoadedSnapshots = Arc<Mutex<BTreeSet<(u32, GroupId, Index)>>>;
 
-fn load_snapshot(data_dir: &Path, named: Named) -> Box<data_plane::LoadSnapshot> {
+/// Returns the function with which the engines load snapshots. It records each one in `loaded`.
+fn snapshot_loader(data_dir: &Path, loaded: LoadedSnapshots) -> Box<data_plane::LoadSnapshot> {
     let data_dir = data_dir.to_owned();
     Box::new(move |engine, group, index, each| {
-        named.lock().expect("nobody panics while holding it").insert((engine, group, index));
+        loaded.lock().expect("nobody panics while holding it").insert((engine, group, index));
         snapshots::load(&segments::engine_dir(&data_dir, engine), group, index, each)
     })
 }
 
 /// Removes the snapshot files that no engine loaded at startup.
-fn remove_unnamed_snapshots(engine_dirs: &[PathBuf], named: &Named) -> Result<(), Failure> {
+fn remove_unused_snapshots(
+    engine_dirs: &[PathBuf],
+    loaded: &LoadedSnapshots,
+) -> Result<(), Failure> {
     for (engine, engine_dir) in (0..).zip(engine_dirs) {
-        let named = named.lock().expect("nobody panics while holding it");
-        let of_engine = named.iter().filter(|(owner, _, _)| *owner == engine);
+        let loaded = loaded.lock().expect("nobody panics while holding it");
+        let of_engine = loaded.iter().filter(|(owner, _, _)| *owner == engine);
         let of_engine = of_engine.map(|(_, group, index)| (*group, *index)).collect();
         snapshots::remove_unreferenced(engine_dir, &of_engine)
             .map_err(|e| snapshots_failed(engine_dir, &e))?;

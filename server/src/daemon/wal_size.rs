@@ -5,20 +5,19 @@ use crate::config::{Config, WalSpace};
 use crate::descriptors;
 use node::storage::data_dir::Manifest;
 use node::storage::wal::segments;
+use std::path::Path;
 use tracing::warn;
 
 /// Returns the maximum number of segments in each engine's WAL, and warns if they do not fit the
 /// disk.
 pub(super) fn fit(config: &Config, manifest: &Manifest) -> Vec<u32> {
-    // Count each engine's existing segments, without the sparse ones.
     let mut existing = Vec::with_capacity(manifest.engines as usize);
     for engine in 0..manifest.engines {
-        // A new engine has no directory yet. Other errors are reported when the engine opens.
         let dir = segments::engine_dir(&config.data_dir, engine);
+        // Delete the temporary files of half-created segments. Ignore a failure, because a new
+        // engine has no directory yet.
         let _ = segments::remove_unfinished(&dir);
-        let sparse = segments::list_sparse(&dir).map_or(0, |slots| slots.len());
-        let all = segments::list(&dir).map_or(0, |files| files.len());
-        existing.push(all.saturating_sub(sparse) as u32);
+        existing.push(count_allocated_segments(&dir));
     }
 
     let available = segments::available_bytes(&config.data_dir);
@@ -36,6 +35,14 @@ pub(super) fn fit(config: &Config, manifest: &Manifest) -> Vec<u32> {
         );
     }
     limits
+}
+
+/// Counts an engine's segments, without the sparse ones. A listing that fails counts as empty: a
+/// new engine has no directory yet, and other errors are reported when the engine opens.
+fn count_allocated_segments(engine_dir: &Path) -> u32 {
+    let sparse = segments::list_sparse(engine_dir).map_or(0, |slots| slots.len());
+    let all = segments::list(engine_dir).map_or(0, |files| files.len());
+    all.saturating_sub(sparse) as u32
 }
 
 /// The number of segments to which a large state may raise a WAL's limit, unless `--segments-max`

@@ -6,7 +6,7 @@ use super::slots::{Evicted, HEAD_WITHIN, Slot};
 use super::socket::{AtEof, Socket};
 use super::stream::{Handshakes, Stream};
 use super::{Answer, Body, CLOGGED, Front, Site, monitoring, problem, refused, sleep};
-use crate::security::{Access, Caller, Visitor};
+use crate::security::{Access, Caller, Guard, Visitor};
 use engine::share::Fill;
 use futures_lite::future::or;
 use hyper::body::{Bytes, Frame, Incoming, SizeHint};
@@ -16,6 +16,7 @@ use hyper::{Method, Request, StatusCode};
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -47,19 +48,8 @@ pub async fn converse(
     let guard = &*site.guard;
     let address = tcp.peer_addr().ok();
 
-    // Complete the TLS handshake, if the client begins one, unless the slot is evicted first.
-    let evicted_early = async {
-        let why = slot.evicted().await;
-        if why == Evicted::Slow {
-            guard.on_handshake_failed(
-                address,
-                &format!("it was not complete within {HEAD_WITHIN:?}"),
-            );
-        }
-        None
-    };
-    let opened = async { Stream::open(tcp, Some(slot), guard, handshakes).await.ok() };
-    let Some(stream) = or(evicted_early, opened).await else { return };
+    let opened = open_unless_evicted(tcp, address, slot, guard, handshakes).await;
+    let Some(stream) = opened else { return };
 
     // hyper calls `service` for each request. Through `at_eof`, the service tells the socket
     // whether the end of input cancels the current request.
@@ -97,15 +87,43 @@ pub async fn converse(
         // The client sends nothing or reads nothing, so there is no response to wait for.
         Ended::Evicted(Evicted::Silent) => return,
         Ended::Evicted(Evicted::Slow) => Some(head_timed_out()),
+        // If hyper rejected a request head, the socket has withheld hyper's bodiless response, so
+        // that a problem document can replace it.
         Ended::Finished(result) => socket.withheld.map(|status| head_rejected(status, result)),
     };
 
     // A closing connection counts neither as busy nor towards its principal's quota.
     slot.set_idle();
     visitor.uncount();
+    close_within_linger(socket.stream, last_answer, slot).await;
+}
 
-    // Close gracefully, but give up after `LINGER` or on eviction.
-    let closed = async { drop(close(socket.stream, last_answer).await) };
+/// Opens the stream of the client at `address`, with a TLS handshake if the client begins one.
+/// Returns `None` if that fails, or if the slot is evicted first.
+async fn open_unless_evicted(
+    tcp: TcpStream,
+    address: Option<SocketAddr>,
+    slot: &Slot,
+    guard: &Guard,
+    handshakes: &Handshakes,
+) -> Option<Stream> {
+    let evicted = async {
+        let why = slot.evicted().await;
+        if why == Evicted::Slow {
+            guard.on_handshake_failed(
+                address,
+                &format!("it was not complete within {HEAD_WITHIN:?}"),
+            );
+        }
+        None
+    };
+    let opened = async { Stream::open(tcp, Some(slot), guard, handshakes).await.ok() };
+    or(evicted, opened).await
+}
+
+/// Closes the stream gracefully with [`close`], but gives up after [`LINGER`] or on eviction.
+async fn close_within_linger(stream: Stream, last_answer: Option<Answer>, slot: &Slot) {
+    let closed = async { drop(close(stream, last_answer).await) };
     let evicted = async { _ = slot.evicted().await };
     or(or(closed, sleep(LINGER)), evicted).await;
 }

@@ -42,7 +42,6 @@ use node::storage::{pages, snapshots};
 use shards::EngineDirs;
 use std::fs::OpenOptions;
 use std::io::{self, Read};
-use std::mem::take;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -120,6 +119,29 @@ struct Restored {
     group: GroupId,
     index: Index,
     term: Term,
+}
+
+/// A section of the backup that is being read. It contains one group's pages, followed by that
+/// group's snapshot.
+struct OpenSection {
+    header: Section,
+    /// The bytes that are not saved yet. At the section's end, they are the snapshot.
+    unsaved: Vec<u8>,
+    saved_pages: BackupPages,
+}
+
+/// Saves the groups of a backup in the engines' directories, as the parts of the file are read.
+struct GroupSaver<'a> {
+    backup: &'a Backup,
+    conversion: &'a Restoration,
+    dirs: &'a EngineDirs,
+    write_failed: &'a dyn Fn(io::Error) -> RestoreError,
+    /// The current section, or `None` between sections.
+    section: Option<OpenSection>,
+    /// The new groups that are saved so far.
+    groups: Vec<Restored>,
+    /// The state of the new meta shard, once that group is saved.
+    meta_state: Vec<u8>,
 }
 
 impl Backup {
@@ -203,30 +225,17 @@ impl Backup {
             secret: random_secret(),
         };
 
-        let engine_dirs: Vec<PathBuf> =
-            (0..blank.engines).map(|engine| segments::engine_dir(dir.path(), engine)).collect();
         let failed = |why| RestoreError::Write { path: dir.path().to_owned(), why };
-        for engine_dir in &engine_dirs {
-            snapshots::prepare(engine_dir).and(pages::prepare(engine_dir)).map_err(failed)?;
-        }
-
-        let engine_dirs = EngineDirs(engine_dirs);
-        let (groups, nodes) = self.restore_groups(&conversion, &engine_dirs, &failed)?;
-
-        for (engine, engine_dir) in (0..).zip(&engine_dirs.0) {
-            let is_here =
-                |restored: &&Restored| engine_of_group(restored.group.0, blank.engines) == engine;
-            let groups_here: Vec<&Restored> = groups.iter().filter(is_here).collect();
-            let mark = create_wal(engine_dir, &blank, incarnation, &groups_here).map_err(failed)?;
-            high_water::create(dir.path(), engine, mark).map_err(failed)?;
-        }
+        let engine_dirs = prepare_engine_dirs(dir, blank.engines).map_err(failed)?;
+        let (groups, meta_state) = self.restore_groups(&conversion, &engine_dirs, &failed)?;
+        create_wals(dir, &engine_dirs, &blank, &groups).map_err(failed)?;
         sync_dir(dir.path()).map_err(failed)?;
 
         // The manifest is the commit point, so it is written last.
         let manifest = Manifest {
             cluster: conversion.to,
             initial_members: vec![InitialMember { node, incarnation, address }],
-            nodes,
+            nodes: meta_state,
             ..blank
         };
         dir.replace(&manifest).map_err(failed)?;
@@ -245,76 +254,25 @@ impl Backup {
         Ok(manifest)
     }
 
-    /// Saves every group's snapshot. Returns the groups, and the new meta shard's state.
+    /// Reads the backup again, and saves every group's pages and snapshot. Returns the new groups,
+    /// and the new meta shard's state.
     fn restore_groups(
         &self,
         conversion: &Restoration,
         dirs: &EngineDirs,
         failed: &dyn Fn(io::Error) -> RestoreError,
     ) -> Result<(Vec<Restored>, Vec<u8>), RestoreError> {
-        let mut groups = Vec::new();
-        let mut nodes = Vec::new();
-
-        // The section being read, its bytes that are not saved yet, and its saved pages.
-        let mut section: Option<Section> = None;
-        let mut bytes = Vec::new();
-        let mut carried = BackupPages::default();
-
-        read(&self.file, &self.identities, &mut |part| {
-            match part {
-                Part::Head(head) if head != self.head => {
-                    return Err(self.damaged("it changed while it was being read"));
-                }
-                Part::Head(_) => {}
-                Part::Section(it) => section = Some(it),
-                Part::Bytes(piece) => {
-                    let group = GroupId(section.as_ref().expect("bytes are a section's").group);
-                    bytes.extend_from_slice(piece);
-
-                    // Pages come first in a section, so save each as soon as it is complete. The
-                    // bytes that remain at the section's end are the snapshot.
-                    while let Some((page, length)) =
-                        carried.take(&bytes).map_err(|why| unknown(&self.file, group, why))?
-                    {
-                        pages::save(dirs.of(group), group, page, &bytes[..length])
-                            .map_err(failed)?;
-                        bytes.drain(..length);
-                    }
-                }
-                Part::SectionEnd => {
-                    let Section { group, index, term, .. } =
-                        section.take().expect("a section begins before it ends");
-                    let source = GroupId(group);
-                    let index = Index(index);
-                    let term = Term(term);
-                    if index == Index::ZERO {
-                        return Err(self.damaged("a group's snapshot has log index 0"));
-                    }
-
-                    // With more shards than the backup has, one group becomes several.
-                    let snapshot = take(&mut bytes);
-                    let carried = take(&mut carried);
-                    for group in conversion.successors(source) {
-                        let restored =
-                            self.convert(conversion, source, group, &snapshot, &carried)?;
-                        if group == GroupId::META {
-                            nodes =
-                                Restoration::state(&restored.snapshot).unwrap_or_default().to_vec();
-                        }
-
-                        if conversion.shards > self.source.bootstrap_shards {
-                            dirs.divide_pages(source, &carried.pages(), group, &restored)
-                                .map_err(failed)?;
-                        }
-                        dirs.save(group, index, term, restored.snapshot).map_err(failed)?;
-                        groups.push(Restored { group, index, term });
-                    }
-                }
-            }
-            Ok(())
-        })?;
-
-        Ok((groups, nodes))
+        let mut saver = GroupSaver {
+            backup: self,
+            conversion,
+            dirs,
+            write_failed: failed,
+            section: None,
+            groups: Vec::new(),
+            meta_state: Vec::new(),
+        };
+        read(&self.file, &self.identities, &mut |part| saver.on_part(part))?;
+        Ok((saver.groups, saver.meta_state))
     }
 
     /// Builds the new `group` from the snapshot and the pages of the backup's group `source`, and
@@ -337,6 +295,74 @@ impl Backup {
 
     fn damaged(&self, what: &str) -> RestoreError {
         RestoreError::Damaged { file: self.file.clone(), what: what.to_owned() }
+    }
+}
+
+impl GroupSaver<'_> {
+    /// Handles the next part of the backup file.
+    fn on_part(&mut self, part: Part<'_>) -> Result<(), RestoreError> {
+        match part {
+            Part::Head(head) if head != self.backup.head => {
+                Err(self.backup.damaged("it changed while it was being read"))
+            }
+            Part::Head(_) => Ok(()),
+            Part::Section(header) => {
+                let saved_pages = BackupPages::default();
+                self.section = Some(OpenSection { header, unsaved: Vec::new(), saved_pages });
+                Ok(())
+            }
+            Part::Bytes(piece) => self.save_complete_pages(piece),
+            Part::SectionEnd => self.save_snapshots(),
+        }
+    }
+
+    /// Appends `piece` to the current section, and saves each page that is now complete.
+    fn save_complete_pages(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
+        let OpenSection { header, unsaved, saved_pages } =
+            self.section.as_mut().expect("bytes are a section's");
+        let group = GroupId(header.group);
+        unsaved.extend_from_slice(piece);
+
+        let undecodable = |why| unknown(&self.backup.file, group, why);
+        loop {
+            let complete_page = saved_pages.take(unsaved).map_err(undecodable)?;
+            let Some((page, length)) = complete_page else { return Ok(()) };
+            pages::save(self.dirs.of(group), group, page, &unsaved[..length])
+                .map_err(self.write_failed)?;
+            unsaved.drain(..length);
+        }
+    }
+
+    /// Ends the current section, and saves a snapshot for each new group that the section's group
+    /// becomes. There can be several if the new cluster has more shards than the backup.
+    fn save_snapshots(&mut self) -> Result<(), RestoreError> {
+        let GroupSaver { backup, conversion, dirs, write_failed, .. } = *self;
+        let OpenSection { header, unsaved: snapshot, saved_pages } =
+            self.section.take().expect("a section begins before it ends");
+        let source = GroupId(header.group);
+        let index = Index(header.index);
+        let term = Term(header.term);
+        if index == Index::ZERO {
+            return Err(backup.damaged("a group's snapshot has log index 0"));
+        }
+
+        for group in conversion.successors(source) {
+            let restored = backup.convert(conversion, source, group, &snapshot, &saved_pages)?;
+            if group == GroupId::META {
+                self.meta_state =
+                    Restoration::state(&restored.snapshot).unwrap_or_default().to_vec();
+            }
+
+            // The pages were saved under `source`, but each new group keeps only the message bodies
+            // of its own queues.
+            if conversion.shards > backup.source.bootstrap_shards {
+                dirs.divide_pages(source, &saved_pages.pages(), group, &restored)
+                    .map_err(write_failed)?;
+            }
+            dirs.save(group, index, term, restored.snapshot).map_err(write_failed)?;
+            self.groups.push(Restored { group, index, term });
+        }
+        Ok(())
     }
 }
 
@@ -390,6 +416,33 @@ pub(super) fn read(
     parser.finish().map_err(refused)
 }
 
+/// Creates each engine's directories for snapshots and pages.
+fn prepare_engine_dirs(dir: &DataDir, engines: u32) -> io::Result<EngineDirs> {
+    let paths = Vec::from_iter((0..engines).map(|engine| segments::engine_dir(dir.path(), engine)));
+    for path in &paths {
+        snapshots::prepare(path).and(pages::prepare(path))?;
+    }
+    Ok(EngineDirs(paths))
+}
+
+/// Creates each engine's WAL with the `groups` that belong to that engine, and stores the WAL's
+/// high-water mark.
+fn create_wals(
+    dir: &DataDir,
+    engine_dirs: &EngineDirs,
+    manifest: &Manifest,
+    groups: &[Restored],
+) -> io::Result<()> {
+    for (engine, engine_dir) in (0..).zip(&engine_dirs.0) {
+        let is_here =
+            |restored: &&Restored| engine_of_group(restored.group.0, manifest.engines) == engine;
+        let groups_here: Vec<&Restored> = groups.iter().filter(is_here).collect();
+        let mark = create_wal(engine_dir, manifest, manifest.incarnation, &groups_here)?;
+        high_water::create(dir.path(), engine, mark)?;
+    }
+    Ok(())
+}
+
 /// Creates an engine's WAL, with a replica and a snapshot recorded for each restored group. Returns
 /// the WAL's high-water mark, the position that recovery must reach when the node starts.
 fn create_wal(
@@ -398,22 +451,7 @@ fn create_wal(
     incarnation: Incarnation,
     groups: &[&Restored],
 ) -> io::Result<HighWaterMark> {
-    let Manifest { segment_bytes, writer, .. } = *manifest;
-    segments::ensure_sparse(engine_dir, segment_bytes, writer)?;
-    let mut maps = Vec::new();
-    for (slot, path) in segments::list(engine_dir)? {
-        let map = segments::map(&path, segment_bytes)?;
-        maps.push((slot, map));
-    }
-
-    // Recovering from blank segments yields an empty WAL.
-    let blank: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();
-    let of_engine = groups.iter().map(|restored| restored.group).collect();
-    let config = WalConfig { segment_bytes, segments_max: SEGMENTS_MIN, groups: of_engine };
-    let not_blank = |_: WalError| io::Error::other("a newly created WAL segment is not empty");
-    let mut wal =
-        Wal::recover(config, random_seed(), &blank, None, &mut |_| {}).map_err(not_blank)?;
-
+    let mut wal = create_empty_wal(engine_dir, manifest, groups)?;
     for restored in groups {
         let Restored { group, index, term } = **restored;
         wal.append(Record::Replica { group, replica: Some(incarnation) });
@@ -432,6 +470,32 @@ fn create_wal(
         segment.sync_all()?;
         wal.on_synced(position);
     }
+}
+
+/// Creates an engine's first segments, and returns a WAL on them that has no records yet and
+/// accepts those of `groups`.
+fn create_empty_wal(
+    engine_dir: &Path,
+    manifest: &Manifest,
+    groups: &[&Restored],
+) -> io::Result<Wal> {
+    let Manifest { segment_bytes, writer, .. } = *manifest;
+    segments::ensure_sparse(engine_dir, segment_bytes, writer)?;
+    let mut maps = Vec::new();
+    for (slot, path) in segments::list(engine_dir)? {
+        let map = segments::map(&path, segment_bytes)?;
+        maps.push((slot, map));
+    }
+
+    // Recovering from blank segments yields an empty WAL. There is no high-water mark to reach yet,
+    // and no record to replay.
+    let blank: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();
+    let group_ids = groups.iter().map(|restored| restored.group).collect();
+    let config = WalConfig { segment_bytes, segments_max: SEGMENTS_MIN, groups: group_ids };
+    let high_water_mark = None;
+    let not_blank = |_: WalError| io::Error::other("a newly created WAL segment is not empty");
+    Wal::recover(config, random_seed(), &blank, high_water_mark, &mut |_replayed| {})
+        .map_err(not_blank)
 }
 
 #[cfg(test)]

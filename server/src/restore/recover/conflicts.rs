@@ -20,6 +20,14 @@ pub(super) struct Conflicts {
     open: BTreeMap<[PathBuf; 2], Vec<u32>>,
 }
 
+/// One source's history of a group. A source is this node or a `--with` file.
+struct SourceHistory<'a> {
+    /// The file's position in `Survivor::others`, or `None` for this node.
+    other: Option<usize>,
+    path: &'a Path,
+    history: History<'a>,
+}
+
 impl Conflicts {
     pub(super) fn new(preferred: Option<&Path>) -> Result<Conflicts, RecoverError> {
         let resolve = |path: &Path| {
@@ -47,6 +55,26 @@ impl Conflicts {
         }
     }
 
+    /// Checks whether the `added` file's history of `group` has forked from that of an `earlier`
+    /// source. If so, rejects the state that is not preferred, or else leaves the conflict open.
+    fn compare(&mut self, group: GroupId, earlier: &SourceHistory<'_>, added: &SourceHistory<'_>) {
+        // If this node's replica had committed entries that its leader lacked, a newer history
+        // counts as a fork too.
+        let was_ahead_of_leader = earlier.other.is_none() && self.ahead.contains(&group);
+        let has_forked = earlier.history.conflicts_with(&added.history)
+            || (was_ahead_of_leader && earlier.history.last < added.history.last);
+        if !has_forked {
+            return;
+        }
+
+        let sources = [earlier, added];
+        let preferred = self.choose(group, sources.map(|source| source.path));
+        if let Some(preferred) = preferred {
+            let loser = sources[1 - preferred];
+            self.rejected.insert((loser.other, group));
+        }
+    }
+
     /// Fails if a conflict is open.
     pub(super) fn check(&self) -> Result<(), RecoverError> {
         let describe = |([one, other], groups): (&[PathBuf; 2], &Vec<u32>)| {
@@ -61,37 +89,29 @@ impl Conflicts {
 
 impl Survivor {
     /// Compares each group's state in the last added file with those of this node and of the
-    /// earlier files.
+    /// earlier files, and records the forks in `self.conflicts`.
     pub(super) fn compare_last_file(&mut self) {
         let Survivor { data_dir, groups, others, conflicts, .. } = self;
-        let Some((added, earlier)) = others.split_last() else { return };
+        let Some(last_file) = others.last() else { return };
+        let last_position = others.len() - 1;
 
         // The groups are the meta shard's, and one for each shard.
-        for group in (0..=added.head.shards).map(GroupId) {
-            let Some(theirs) = added.last(group).map(history_of_file) else { continue };
+        for group in (0..=last_file.head.shards).map(GroupId) {
+            // This returns `None` if the file at `position` lacks the group.
+            let in_file = |position: usize| {
+                let file = &others[position];
+                let history = history_of_file(file.last(group)?);
+                Some(SourceHistory { other: Some(position), path: &file.path, history })
+            };
+            let Some(added) = in_file(last_position) else { continue };
 
-            // A source is `None` for this node, or else the file's position in `others`.
-            let own = groups.get(&group).map(|it| (None, data_dir.as_path(), it.history()));
-            let files = earlier.iter().enumerate().filter_map(|(at, file)| {
-                Some((Some(at), file.path.as_path(), history_of_file(file.last(group)?)))
-            });
-
-            for (source, path, history) in own.into_iter().chain(files) {
-                // If this node's replica had committed entries that its leader lacked, a newer
-                // history counts as a fork too.
-                let is_ahead = source.is_none() && conflicts.ahead.contains(&group);
-                let has_forked =
-                    history.conflicts_with(&theirs) || (is_ahead && history.last < theirs.last);
-                if !has_forked {
-                    continue;
-                }
-
-                if let Some(chosen) = conflicts.choose(group, [path, &added.path]) {
-                    let has_added_lost = chosen == 0;
-                    let added_source = Some(earlier.len());
-                    let loser = if has_added_lost { added_source } else { source };
-                    conflicts.rejected.insert((loser, group));
-                }
+            if let Some(replica) = groups.get(&group) {
+                let on_this_node =
+                    SourceHistory { other: None, path: data_dir, history: replica.history() };
+                conflicts.compare(group, &on_this_node, &added);
+            }
+            for earlier in (0..last_position).filter_map(in_file) {
+                conflicts.compare(group, &earlier, &added);
             }
         }
     }

@@ -12,6 +12,7 @@ use node::storage::data_dir::{DataDir, Manifest};
 use node::storage::wal::high_water;
 use node::storage::wal::segments::{self, ReadError};
 use node::storage::{conflicts, snapshots};
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 use std::{fs, io};
@@ -22,6 +23,14 @@ pub(super) struct Directory {
     engine: u32,
     /// True if a repair has set the directory aside.
     is_set_aside: bool,
+}
+
+/// The readable segments of a WAL.
+struct MappedWal<Map> {
+    /// The slot (file number) and the memory map of each segment.
+    maps: Vec<(u32, Map)>,
+    /// A description of the last damage that was found, if any.
+    damage: Option<String>,
 }
 
 /// Returns the directories of the engines, and then those that were set aside.
@@ -65,33 +74,48 @@ impl Directory {
             incarnation: Incarnation::NONE,
             ..make_config(0)
         };
-        let mut damage = self.is_set_aside.then(|| String::from("a repair has set it aside"));
 
+        let MappedWal { maps, damage: wal_damage } = self.map_wal(manifest.segment_bytes)?;
+        let segments = Vec::from_iter(maps.iter().map(|(slot, map)| (*slot, &map[..])));
+
+        let damage = if let Some(wal_damage) = wal_damage {
+            wal_damage
+        } else if self.is_set_aside {
+            String::from("a repair has set it aside")
+        } else {
+            // Even with intact files, opening the engine can reveal damage.
+            let engine_or_damage = self.open_intact(config.clone(), &segments)?;
+            match engine_or_damage {
+                Ok(engine) => return Ok((engine, None)),
+                Err(damage) => damage,
+            }
+        };
+        Ok((self.open_damaged(config, &segments)?, Some(damage)))
+    }
+
+    /// Memory-maps what is left of the WAL's segments, which should have `segment_bytes` each.
+    fn map_wal(
+        &self,
+        segment_bytes: u64,
+    ) -> Result<MappedWal<impl Deref<Target = [u8]>>, RecoverError> {
         let mut maps = Vec::new();
+        let mut damage = None;
         for (slot, path) in self.segments()? {
             let length = fs::metadata(&path).map_err(|why| self.failed(why))?.len();
-            match segments::map(&path, length.min(manifest.segment_bytes)) {
+            match segments::map(&path, length.min(segment_bytes)) {
                 Ok(map) => maps.push((slot, map)),
                 Err(ReadError::Io(why)) => return Err(self.failed(why)),
                 Err(lost) => damage = Some(format!("segment {slot}: {lost}")),
             }
-            if length < manifest.segment_bytes {
+            if length < segment_bytes {
                 damage = Some(format!("segment {slot} was cut short"));
             }
         }
+
         if maps.is_empty() {
             damage = Some(String::from("it has no WAL"));
         }
-        let segments = Vec::from_iter(maps.iter().map(|(slot, map)| (*slot, &map[..])));
-
-        // Even with intact files, opening the engine can reveal damage.
-        if damage.is_none() {
-            match self.open_intact(config.clone(), &segments)? {
-                Ok(engine) => return Ok((engine, None)),
-                Err(found) => damage = Some(found),
-            }
-        }
-        Ok((self.open_damaged(config, &segments)?, damage))
+        Ok(MappedWal { maps, damage })
     }
 
     /// The inner error describes the damage that was found.

@@ -70,33 +70,53 @@ impl Survivor {
     /// The states of `group` come first, then those of its parent, and so on. For each shard, this
     /// node's state precedes those of the other survivors.
     pub(super) fn candidates(&self, group: GroupId) -> Result<Vec<Loaded<'_>>, RecoverError> {
-        let parent = |child: &GroupId| {
-            let shard = child.shard()?;
-            let initial_shards = self.manifest.shards;
-
-            // A split doubles `n` shards, and shard `s` gets the child `s + n`. An initial shard
-            // has no parent: its quotient is 0, which has no logarithm.
-            let earlier_splits = (shard / initial_shards).checked_ilog2()?;
-            let shards_before_split = initial_shards << earlier_splits;
-            Some(GroupId::of_shard(shard - shards_before_split))
-        };
-        let lineage = std::iter::successors(Some(group), parent);
+        let lineage = std::iter::successors(Some(group), |child| self.parent_of(*child));
 
         let mut found = Vec::new();
         for candidate in lineage.flat_map(|it| self.states_of(it)) {
             let snapshot = self.snapshot(candidate)?;
-            let has_all_names = match group.shard() {
-                Some(shard) if candidate.group != group => {
-                    let range = self.head(candidate.group, &snapshot)?.range();
-                    range.is_none_or(|range| range.leads_to(shard))
-                }
-                _ => true,
-            };
-            if has_all_names {
+            if self.contains_names_of(group, candidate, &snapshot)? {
                 found.push((candidate, snapshot));
             }
         }
         Ok(found)
+    }
+
+    /// Returns the group that `child` was split from, or `None` for the meta shard and for the
+    /// cluster's initial shards.
+    fn parent_of(&self, child: GroupId) -> Option<GroupId> {
+        let shard = child.shard()?;
+        let initial_shards = self.manifest.shards;
+        if shard < initial_shards {
+            return None;
+        }
+
+        // A split doubles `n` shards, and shard `s` gets the child `s + n`. So `n` is the largest
+        // doubling of the initial count that does not exceed the child's number.
+        let earlier_splits = (shard / initial_shards).ilog2();
+        let shards_before_split = initial_shards << earlier_splits;
+        Some(GroupId::of_shard(shard - shards_before_split))
+    }
+
+    /// True if `candidate`, a state of `group` or of one of its ancestors, contains all the names
+    /// of `group`. `snapshot` is the candidate's snapshot.
+    fn contains_names_of(
+        &self,
+        group: GroupId,
+        candidate: Candidate,
+        snapshot: &[u8],
+    ) -> Result<bool, RecoverError> {
+        if candidate.group == group {
+            return Ok(true);
+        }
+        let shard = group.shard().expect("the meta shard has no ancestor");
+
+        Ok(match self.head(candidate.group, snapshot)?.range() {
+            // The ancestor has the names until it applies the split that moves them away.
+            Some(ancestor_range) => ancestor_range.leads_to(shard),
+            // A state without a recorded range of names was never split.
+            None => true,
+        })
     }
 
     /// Returns a candidate's snapshot, which contains the group's membership and its state machine.

@@ -441,35 +441,17 @@ impl Survivor {
         let mut out = format!("cluster {cluster}, as stored on node {node}:\n\n");
         out.push_str("group  shard  term      index     of term   known committed  voters\n");
 
-        let mut gone = Vec::new();
-        for kept @ Salvaged { group, .. } in self.kept() {
+        let mut without_replica = Vec::new();
+        for local @ Salvaged { group, .. } in self.kept() {
             let shard = group.shard().map_or(String::from("-"), |shard| shard.to_string());
-            let taken = plan.0[group].taken;
-            let has_no_replica =
-                taken.other.is_none() && self.groups[&taken.group].members.is_empty();
-            if has_no_replica {
-                gone.push(group.0);
-                let _ = writeln!(out, "{group:<5}  {shard:<5}  no replica on this node");
-                continue;
-            }
-
-            let voters = kept.members.iter().filter(|m| m.suffrage == Suffrage::Voter);
-            let voters: Vec<String> = voters.map(|member| member.node.to_string()).collect();
-            // A state that is not this node's own replica shows its origin in the last two columns.
-            let last_columns = match taken.other {
-                Some(other) => format!("from {}", self.others[other].path.display()),
-                None if taken.group != *group => {
-                    format!("from group {}, before its split", taken.group)
-                }
-                None => format!("{:<15}  {}", kept.commit, voters.join(", ")),
+            let chosen = plan.0[group].taken;
+            let columns = if self.is_placeholder(chosen) {
+                without_replica.push(*group);
+                String::from("no replica on this node")
+            } else {
+                self.state_columns(local, chosen)
             };
-
-            let (last_term, index) = taken.last;
-            let term = kept.term.max(last_term);
-            let _ = writeln!(
-                out,
-                "{group:<5}  {shard:<5}  {term:<8}  {index:<8}  {last_term:<8}  {last_columns}"
-            );
+            let _ = writeln!(out, "{group:<5}  {shard:<5}  {columns}");
         }
 
         out.push_str(
@@ -478,21 +460,34 @@ impl Survivor {
              the higher `index`; --with makes this choice for each group.\n",
         );
 
-        if gone.contains(&GroupId::META.0) {
-            out.push_str(
-                "Group 0 is the meta shard. It stores the list of nodes, which a restore resets anyway.\n",
-            );
-        }
-        gone.retain(|group| *group != GroupId::META.0);
-        if !gone.is_empty() {
-            let _ = writeln!(
-                out,
-                "GONE: groups {} have no replica on this node. Their shards start empty, unless another survivor has them: run\n`tercetd recover` there too, and pass its file with --with.",
-                list(&gone)
-            );
-        }
-
+        out += &describe_missing_replicas(&without_replica);
         out + &self.describe_damage() + &plan.describe_messages()
+    }
+
+    /// True if `state` is the empty state that stands for a replica that this node lacks.
+    fn is_placeholder(&self, state: Candidate) -> bool {
+        state.other.is_none() && self.groups[&state.group].members.is_empty()
+    }
+
+    /// Renders a group's columns of the report from `term` on. `local` is this node's state of the
+    /// group, and `chosen` is the state that the recovery uses.
+    fn state_columns(&self, local: &Salvaged, chosen: Candidate) -> String {
+        // A state that is not this node's own replica shows its origin in the last two columns.
+        let last_columns = match chosen.other {
+            Some(other) => format!("from {}", self.others[other].path.display()),
+            None if chosen.group != local.group => {
+                format!("from group {}, before its split", chosen.group)
+            }
+            None => {
+                let voters = local.members.iter().filter(|it| it.suffrage == Suffrage::Voter);
+                let voters: Vec<String> = voters.map(|member| member.node.to_string()).collect();
+                format!("{:<15}  {}", local.commit, voters.join(", "))
+            }
+        };
+
+        let (last_term, index) = chosen.last;
+        let term = local.term.max(last_term);
+        format!("{term:<8}  {index:<8}  {last_term:<8}  {last_columns}")
     }
 
     fn describe_damage(&self) -> String {
@@ -589,6 +584,27 @@ impl Survivor {
         flush(&mut out).map_err(failed)?;
         Ok(bytes)
     }
+}
+
+/// Explains what it means for a restore that this node has no replica of `groups`.
+fn describe_missing_replicas(groups: &[GroupId]) -> String {
+    let mut out = String::new();
+    if groups.contains(&GroupId::META) {
+        out.push_str(
+            "Group 0 is the meta shard. It stores the list of nodes, which a restore resets anyway.\n",
+        );
+    }
+
+    let data_groups = groups.iter().filter(|group| **group != GroupId::META);
+    let data_groups: Vec<u32> = data_groups.map(|group| group.0).collect();
+    if !data_groups.is_empty() {
+        let _ = writeln!(
+            out,
+            "GONE: groups {} have no replica on this node. Their shards start empty, unless another survivor has them: run\n`tercetd recover` there too, and pass its file with --with.",
+            list(&data_groups)
+        );
+    }
+    out
 }
 
 impl Plan {

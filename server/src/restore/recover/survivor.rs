@@ -62,32 +62,42 @@ impl OtherSurvivor {
         Ok(other)
     }
 
-    /// Indexes the pages of message bodies at the start of a file section. The remainder of the
-    /// section is the snapshot.
-    fn index(&self, last: (Term, Index), mut rest: Range<u64>) -> Result<GroupIndex, RestoreError> {
-        let prefix = |rest: &Range<u64>, bytes: u64| rest.start..rest.end.min(rest.start + bytes);
-        let refused = |why: Corrupt| {
-            let file = self.path.clone();
-            let what = format!("a page of messages: {why}");
-            match why {
-                Corrupt::Version { .. } => RestoreError::OtherVersion { file, what },
-                _ => RestoreError::Damaged { file, what },
-            }
-        };
-
+    /// Indexes the byte range `section` of the file, which contains a group's pages of message
+    /// bodies and then its snapshot. `last` is the position of the group's last log entry.
+    fn index(&self, last: (Term, Index), section: Range<u64>) -> Result<GroupIndex, RestoreError> {
         let mut pages = BTreeMap::new();
-        loop {
-            // Bytes that do not start a page start the snapshot.
-            let first_bytes = self.read(&prefix(&rest, PAGE_FRONT_BYTES))?;
-            let Some(length) = BodyPage::file_bytes(&first_bytes) else { break };
-
-            let range = prefix(&rest, length as u64);
-            let ((_, page), _) = BodyPage::from_file(&self.read(&range)?).map_err(refused)?;
+        let mut rest = section;
+        while let Some((page, range)) = self.page_at_start_of(&rest)? {
             rest.start = range.end;
             pages.insert(page, range);
         }
-
         Ok(GroupIndex { last, pages, snapshot: rest })
+    }
+
+    /// Validates the page with which the byte range `rest` starts, and returns the page's number
+    /// and its byte range. Returns `None` if `rest` does not start with a page header.
+    fn page_at_start_of(
+        &self,
+        rest: &Range<u64>,
+    ) -> Result<Option<(u64, Range<u64>)>, RestoreError> {
+        let first_bytes = |count: u64| rest.start..rest.end.min(rest.start + count);
+
+        let front = self.read(&first_bytes(PAGE_FRONT_BYTES))?;
+        let Some(length) = BodyPage::file_bytes(&front) else { return Ok(None) };
+
+        let range = first_bytes(length as u64);
+        let ((_group, page), _bodies) =
+            BodyPage::from_file(&self.read(&range)?).map_err(|why| self.undecodable_page(why))?;
+        Ok(Some((page, range)))
+    }
+
+    fn undecodable_page(&self, why: Corrupt) -> RestoreError {
+        let file = self.path.clone();
+        let what = format!("a page of messages: {why}");
+        match why {
+            Corrupt::Version { .. } => RestoreError::OtherVersion { file, what },
+            _ => RestoreError::Damaged { file, what },
+        }
     }
 
     /// The term and the index of a group's last entry, or `None` if the file predates the split
