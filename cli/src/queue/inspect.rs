@@ -107,34 +107,44 @@ fn print_messages(
     Ok(())
 }
 
-/// Formats a queue or a topic. The text covers all subscriptions. The document has their counts in
-/// the fields that end with `_total`, and those of the topic's own partitions in the others.
+/// Formats a queue or a topic. The text covers all subscriptions together, as do the document's
+/// fields that end with `_total`. Its other counts are those of the default subscription alone.
 fn summed(summary: &Summary) -> (Value, String) {
-    let Summary { own, total, subscriptions, .. } = summary;
-    let is_topic = own.version > 0;
-    let mut label = summary.name.readable();
-    if is_topic {
-        label += &format!(", {} partition(s)", own.policy.partitions);
-    }
-    if *subscriptions > 0 {
-        label += &format!(", {subscriptions} named subscription(s)");
-    }
-    if summary.is_default_unread() {
-        label += " (nobody reads the subscription default)";
-    }
+    let Summary { own: default, total, subscriptions, .. } = summary;
+    let label = label_of(summary);
 
+    let (mut document, _default_text) = format::standing(default, &label);
     let (total_document, text) = format::standing(total, &label);
-    let (mut document, _) = format::standing(own, &label);
     for (key, value) in total_document.as_object().into_iter().flatten() {
         document[format!("{key}_total")] = value.clone();
     }
 
     document["queue"] = name(&summary.name);
-    document["topic"] = json!(is_topic);
-    document["partitions"] = json!(own.policy.partitions);
+    document["topic"] = json!(is_topic(summary));
+    document["partitions"] = json!(default.policy.partitions);
     document["subscriptions"] = json!(subscriptions);
     document["default_unread"] = json!(summary.is_default_unread());
     (document, text)
+}
+
+/// False for a plain queue, which has no policy and so reports policy version 0.
+fn is_topic(summary: &Summary) -> bool {
+    summary.own.version > 0
+}
+
+/// Returns the last column of a queue's row: its name, and a topic's partitions and subscriptions.
+fn label_of(summary: &Summary) -> String {
+    let mut label = summary.name.readable();
+    if is_topic(summary) {
+        label += &format!(", {} partition(s)", summary.own.policy.partitions);
+    }
+    if summary.subscriptions > 0 {
+        label += &format!(", {} named subscription(s)", summary.subscriptions);
+    }
+    if summary.is_default_unread() {
+        label += " (nobody reads the subscription default)";
+    }
+    label
 }
 
 /// Reads the statistics of a topic with those of its named subscriptions, or of one subscription.
@@ -153,12 +163,17 @@ fn read_stats(topic: &Topic) -> Result<(Stats, Vec<SubscriptionStats>), Failure>
 /// Prints a topic's statistics. With `over`, it reads them twice, that far apart, and adds rates.
 fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), Failure> {
     let begun = Instant::now();
-    let (mut stats, mut subscriptions) = read_stats(topic)?;
-    let before = Summary::of(&stats, &subscriptions);
-    if let Some(over) = over {
-        std::thread::sleep(over);
-        (stats, subscriptions) = read_stats(topic)?;
-    }
+    let (first_stats, first_subscriptions) = read_stats(topic)?;
+    let before = Summary::of(&first_stats, &first_subscriptions);
+
+    // Without `over`, the first reading is the one that is printed.
+    let (stats, subscriptions) = match over {
+        None => (first_stats, first_subscriptions),
+        Some(over) => {
+            std::thread::sleep(over);
+            read_stats(topic)?
+        }
+    };
     let seconds = over.map(|_| begun.elapsed().as_secs_f64());
     let summary = Summary::of(&stats, &subscriptions);
 
@@ -167,12 +182,7 @@ fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), F
     let mut text = depth_tables(&mut document, &stats, &subscriptions);
     text += &format!("{total_row}\n");
 
-    // The document has the topic's own counters, and those of all subscriptions together. The text
-    // has only the latter.
-    let own = [&before.own.totals, &summary.own.totals];
-    let total = [&before.total.totals, &summary.total.totals];
-    let _own_text = add_counters(&mut document, "", own, seconds);
-    text += &add_counters(&mut document, "_total", total, seconds);
+    text += &add_all_counters(&mut document, [&before, &summary], seconds);
     if summary.subscriptions > 0 {
         text += "\n\nThe partitions above and the lines below are of the subscription default. See --subscription.";
     }
@@ -217,6 +227,18 @@ fn add_breakdowns(topic: &Topic, document: &mut Value, text: &mut String) -> Res
     groups.sort_by_key(|(_, share)| std::cmp::Reverse(share.oldest));
     document["by_group"] = shares("group", groups, text);
     Ok(())
+}
+
+/// Adds two sets of counters to `document`: those of the default subscription under their plain
+/// names, and those of all subscriptions together under names that end with `_total`. Returns only
+/// the second set as text.
+fn add_all_counters(
+    document: &mut Value,
+    [before, now]: [&Summary; 2],
+    seconds: Option<f64>,
+) -> String {
+    let _default_text = add_counters(document, "", [&before.own.totals, &now.own.totals], seconds);
+    add_counters(document, "_total", [&before.total.totals, &now.total.totals], seconds)
 }
 
 /// Adds the counters to `document` under keys that end with `suffix`, with their rates over
@@ -334,13 +356,7 @@ fn trace(client: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> R
     let mut rows = Vec::new();
     for topic in covered.handles() {
         let subscription = topic.subscription_name().unwrap_or(DEFAULT);
-        let mut found = trace_in(topic, id)?;
-        if found.is_empty()
-            && let Some(copy_id) = copy_in(topic, id, copy_ids.get(subscription))?
-        {
-            found = trace_in(topic, copy_id)?;
-        }
-
+        let found = trace_message_or_copy(topic, id, copy_ids.get(subscription))?;
         for (mut document, mut text) in found {
             document["subscription"] = name(subscription);
             if client.covers_all {
@@ -355,6 +371,24 @@ fn trace(client: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> R
         return Err(Failure::Other(exit::NOT_THERE, what));
     }
     output.rows(rows.into_iter())
+}
+
+/// Traces a message in one subscription. If nothing is found under `id`, traces the subscription's
+/// copy of that message instead. `known_copy_id` saves the search for the copy.
+fn trace_message_or_copy(
+    topic: &Topic,
+    id: MessageId,
+    known_copy_id: Option<&MessageId>,
+) -> Result<Vec<(Value, String)>, Failure> {
+    let rows = trace_in(topic, id)?;
+    if !rows.is_empty() {
+        return Ok(rows);
+    }
+
+    match copy_in(topic, id, known_copy_id)? {
+        Some(copy_id) => trace_in(topic, copy_id),
+        None => Ok(Vec::new()),
+    }
 }
 
 /// Returns the id of a named subscription's copy of the message that was pushed with `id`.

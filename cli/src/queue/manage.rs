@@ -174,10 +174,13 @@ pub fn change(client: &Scope<'_>, command: Change, output: &Output) -> Result<()
     | Change::Purge { name, .. }
     | Change::Cancel { name, .. }
     | Change::Reschedule { name, .. }) = &command;
-    if let Change::Cancel { filter, .. } | Change::Reschedule { filter, .. } = &command {
-        check_explicit(filter)?;
-    } else {
-        note_if_missing(client, name, output)?;
+    match &command {
+        // These commands need a filter, and fail below if it matches no message.
+        Change::Cancel { filter, .. } | Change::Reschedule { filter, .. } => {
+            refuse_empty_filter(filter)?;
+        }
+        // These commands succeed even if nothing matches, which would hide a mistyped name.
+        Change::Redrive { .. } | Change::Purge { .. } => note_if_missing(client, name, output)?,
     }
 
     let covered = Covered::of(client, name)?;
@@ -272,7 +275,7 @@ pub fn halted(topic: &Topic, sub_queue: SubQueue) -> Option<Failure> {
 }
 
 /// Refuses an empty filter, so that a forgotten option does not select every message.
-fn check_explicit(filter: &Filter) -> Result<(), Failure> {
+fn refuse_empty_filter(filter: &Filter) -> Result<(), Failure> {
     let selects_all = filter.clone().of(SubQueue::Live) == Selection::of(SubQueue::Live);
     if selects_all {
         return Err(Failure::Usage("select messages with --id, --tag, --group or --state".into()));

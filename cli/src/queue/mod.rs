@@ -17,11 +17,11 @@ use crate::args::queue::{Extras, Queue, QueueCommand};
 use crate::args::topic::{Change, Inspect, Manage};
 use crate::output::{Failure, Output, argument, exit};
 use crate::signals;
-use client::Client;
 use client::text::kebab_case;
 use client::topic::{
     ConsumerOptions, MessageId, Outgoing, SendStatus, Sent, SubQueue, Topic, Unique,
 };
+use client::{Client, Pending};
 use format::{about, id_of, with_payload};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
@@ -270,7 +270,7 @@ fn pop(
     signals::close_client(&client)?;
 
     let scope = Scope { client: &client, subscription, covers_all };
-    let done = pop_and_print(&scope, queue, how, wait, after, output);
+    let done = Pop { client: &scope, queue, wait, after, output }.run(how);
     signals::park_if_terminating();
 
     match (&done, after) {
@@ -281,63 +281,85 @@ fn pop(
     done.map(|()| ExitCode::SUCCESS)
 }
 
-/// Pops a message and prints it. Any acknowledgement is sent only after the message is printed.
-fn pop_and_print(
-    client: &Scope<'_>,
-    queue: &OsStr,
-    how: ConsumerOptions,
+/// One `tercet queue pop` on a connected client.
+struct Pop<'a> {
+    client: &'a Scope<'a>,
+    queue: &'a OsStr,
+    /// The longest wait for a message.
     wait: Duration,
     after: After,
-    output: &Output,
-) -> Result<(), Failure> {
-    let empty = || {
-        let what =
-            format!("queue \"{}\" has no message that is ready", queue.as_bytes().readable());
-        Failure::Other(exit::NOT_THERE, what)
-    };
+    output: &'a Output,
+}
 
-    // Printing before the ack gives at-least-once delivery.
-    let print = |document: Value, id: MessageId, payload: &[u8]| {
-        let note =
-            format!("id {id} delivery {} priority {}", document["delivery"], document["priority"]);
-        output.bytes(&about(queue, document), payload, &note)?;
-        if after == After::Ack { output.sync() } else { Ok(()) }
-    };
+impl Pop<'_> {
+    /// Pops a message and prints it. Any acknowledgement is sent only after the message is printed,
+    /// which gives at-least-once delivery.
+    fn run(&self, how: ConsumerOptions) -> Result<(), Failure> {
+        let topic = topic(self.client, self.queue);
 
-    let topic = topic(client, queue);
-    // Use the plain queue API if the name is not a topic, because that API works at every cluster
-    // feature level.
-    let may_be_plain = how.side == SubQueue::Live && client.subscription.is_none();
-    let is_plain = may_be_plain && topic.policy().wait()?.is_none();
-    let pending_ack = if is_plain {
-        let message =
-            client.queue(queue.as_bytes()).pop(how.visibility, wait).wait()?.ok_or_else(empty)?;
+        // Prefer the plain queue API, because it works at every cluster feature level. Only a topic
+        // has dead letters, subscriptions or a policy.
+        let may_be_plain = how.side == SubQueue::Live && self.client.subscription.is_none();
+        let is_plain = may_be_plain && topic.policy().wait()?.is_none();
+        let pending_ack =
+            if is_plain { self.pop_plain(how.visibility)? } else { self.pop_topic(&topic, how)? };
+
+        if let Some(ack) = pending_ack {
+            ack.wait()?;
+        }
+        Ok(())
+    }
+
+    /// Pops and prints a message of a plain queue. With `--ack`, returns the ack that it has sent.
+    fn pop_plain(&self, visibility: Duration) -> Result<Option<Pending<()>>, Failure> {
+        let popped = self.client.queue(self.queue.as_bytes()).pop(visibility, self.wait).wait()?;
+        let Some(message) = popped else { return Err(self.nothing_ready()) };
 
         let client::Message { id, delivery, priority, ref payload, .. } = message;
         let document = json!({ "id": id, "delivery": delivery, "priority": priority });
-        print(with_payload(document, payload), MessageId { partition: 0, id }, payload)?;
+        self.print(with_payload(document, payload), MessageId { partition: 0, id }, payload)?;
 
-        if after == After::Ack { Some(message.ack()) } else { None }
-    } else {
-        coverage::warn_of_deleted_default(&topic, output)?;
-        let Some(message) = topic.pop(how, wait).wait()? else {
-            return Err(manage::halted(&topic, how.side).unwrap_or_else(empty));
+        match self.after {
+            After::Ack => Ok(Some(message.ack())),
+            After::Leave => Ok(None),
+        }
+    }
+
+    /// Pops and prints a message of a topic. With `--ack`, returns the ack that it has sent.
+    fn pop_topic(
+        &self,
+        topic: &Topic,
+        how: ConsumerOptions,
+    ) -> Result<Option<Pending<()>>, Failure> {
+        coverage::warn_of_deleted_default(topic, self.output)?;
+        let Some(message) = topic.pop(how, self.wait).wait()? else {
+            return Err(manage::halted(topic, how.side).unwrap_or_else(|| self.nothing_ready()));
         };
 
-        // If printing fails, give the message back to the queue. If that fails too, closing the
-        // session returns the message.
         let (document, _) = format::message(&message);
-        let printed = print(document, message.id, &message.payload);
+        let printed = self.print(document, message.id, &message.payload);
         if let Err(failure) = printed {
+            // If giving the message back fails too, closing the session returns it to the queue.
             drop(message.give_back().wait());
             return Err(failure);
         }
 
-        if after == After::Ack { Some(message.ack()) } else { None }
-    };
-
-    if let Some(ack) = pending_ack {
-        ack.wait()?;
+        match self.after {
+            After::Ack => Ok(Some(message.ack())),
+            After::Leave => Ok(None),
+        }
     }
-    Ok(())
+
+    /// Prints a message. If an ack follows, also syncs the output, so that no message is lost.
+    fn print(&self, document: Value, id: MessageId, payload: &[u8]) -> Result<(), Failure> {
+        let note =
+            format!("id {id} delivery {} priority {}", document["delivery"], document["priority"]);
+        self.output.bytes(&about(self.queue, document), payload, &note)?;
+        if self.after == After::Ack { self.output.sync() } else { Ok(()) }
+    }
+
+    fn nothing_ready(&self) -> Failure {
+        let queue = self.queue.as_bytes().readable();
+        Failure::Other(exit::NOT_THERE, format!("queue \"{queue}\" has no message that is ready"))
+    }
 }

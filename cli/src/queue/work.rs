@@ -16,6 +16,7 @@ use client::{Error, Pending};
 use serde_json::json;
 use signal_hook::iterator::Signals;
 use std::io::{self, ErrorKind, Write};
+use std::ops::ControlFlow;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -71,6 +72,15 @@ struct Ending {
     status: Result<ExitStatus, &'static str>,
     outcome: &'static str,
     call: Pending<()>,
+}
+
+/// The state of the loop that receives messages.
+struct Intake {
+    /// The number of jobs that `--count` still allows.
+    jobs_left: u64,
+    /// The consumer's last permanent error since a job was started. It means that a delivery was
+    /// refused, so that an idle worker's queue is not empty.
+    refusal: Option<Error>,
 }
 
 struct Worker<'a> {
@@ -133,20 +143,13 @@ impl Worker<'_> {
 
     /// Starts a job for each message, until the worker must stop.
     fn receive(&mut self, consumer: &mut Consumer) -> Result<(), Failure> {
-        let work = self.work;
-        let output = self.output;
-        let note_error =
-            |error: &Error| output.note(&format!("tercet: continuing after an error: {error}"));
-
-        let mut left = work.count.unwrap_or(u64::MAX);
-        // The last permanent error since a job was started.
-        let mut refusal = None;
+        let mut intake = Intake { jobs_left: self.work.count.unwrap_or(u64::MAX), refusal: None };
         let mut pending_receive = None;
-        while left > 0 && self.stops.count() == 0 {
+        while intake.jobs_left > 0 && self.stops.count() == 0 {
             self.advance()?;
 
             // Receive nothing while all slots are busy, or if a signal has just arrived.
-            if self.load() >= work.concurrency.get() || self.stops.count() > 0 {
+            if self.load() >= self.work.concurrency.get() || self.stops.count() > 0 {
                 self.pause();
                 continue;
             }
@@ -157,35 +160,60 @@ impl Worker<'_> {
             let Some(received) = client::wait_timeout(call, self.poll_interval()) else { continue };
             pending_receive = None;
 
-            // The consumer keeps running after these errors.
-            if let Some(error) = consumer.take_error() {
-                note_error(&error)?;
-                if !error.is_transient() {
-                    refusal = Some(error);
-                }
-            }
-
-            let is_idle =
-                self.load() == 0 && work.idle.is_some_and(|it| self.busy_at.elapsed() >= it);
-            match received {
-                Ok(Some(message)) if self.stops.count() > 0 => message.give_back().wait()?,
-                Ok(Some(message)) => {
-                    self.jobs.push(Job::start(work, message, output)?);
-                    left -= 1;
-                    refusal = None;
-                }
-                // If a delivery was refused, the queue is not empty: report that error instead of
-                // exiting as idle.
-                Ok(None) if is_idle => match refusal.take() {
-                    Some(error) => return Err(error.into()),
-                    None => return Ok(()),
-                },
-                Ok(None) => {}
-                Err(error) if error.is_transient() && !is_idle => note_error(&error)?,
-                Err(error) => return Err(error.into()),
+            self.note_consumer_error(consumer, &mut intake)?;
+            let flow = self.on_received(received, &mut intake)?;
+            if flow.is_break() {
+                break;
             }
         }
         Ok(())
+    }
+
+    /// Prints the last error that the consumer has survived, if any, and records a permanent one.
+    fn note_consumer_error(
+        &self,
+        consumer: &mut Consumer,
+        intake: &mut Intake,
+    ) -> Result<(), Failure> {
+        let Some(error) = consumer.take_error() else { return Ok(()) };
+        self.note_error(&error)?;
+        if !error.is_transient() {
+            intake.refusal = Some(error);
+        }
+        Ok(())
+    }
+
+    fn note_error(&self, error: &Error) -> Result<(), Failure> {
+        self.output.note(&format!("tercet: continuing after an error: {error}"))
+    }
+
+    /// Handles the answer to one request for a message. Returns `Break` if no message came, and the
+    /// worker has had no job for the time that `--idle` allows.
+    fn on_received(
+        &mut self,
+        received: Result<Option<Received>, Error>,
+        intake: &mut Intake,
+    ) -> Result<ControlFlow<()>, Failure> {
+        let is_idle =
+            self.load() == 0 && self.work.idle.is_some_and(|it| self.busy_at.elapsed() >= it);
+        match received {
+            // A termination signal arrived during the wait.
+            Ok(Some(message)) if self.stops.count() > 0 => message.give_back().wait()?,
+            Ok(Some(message)) => {
+                self.jobs.push(Job::start(self.work, message, self.output)?);
+                intake.jobs_left -= 1;
+                intake.refusal = None;
+            }
+            // After a refused delivery the queue only seems empty, so report the refusal.
+            Ok(None) if is_idle => match intake.refusal.take() {
+                Some(refusal) => return Err(refusal.into()),
+                None => return Ok(ControlFlow::Break(())),
+            },
+            Ok(None) => {}
+            Err(error) if error.is_transient() && !is_idle => self.note_error(&error)?,
+            Err(error) => return Err(error.into()),
+        }
+        Ok(ControlFlow::Continue(()))
     }
 
     /// The time until the jobs must be checked again. It is short for a new job, so that a short
@@ -207,10 +235,20 @@ impl Worker<'_> {
             self.busy_at = Instant::now();
         }
 
-        // Every job is handled even after an error, and the first error is returned. Both loops run
-        // backwards, so that a removal does not shift the entries that are still to come.
+        // Each step runs even if an earlier one has failed.
+        let advanced = self.advance_jobs();
+        let reported = self.report_answered();
+        self.reap_orphans()?;
+        advanced.and(reported)
+    }
+
+    /// Acks or nacks each job that has exited, and extends the others. Handles every job even after
+    /// an error, and returns the first error.
+    fn advance_jobs(&mut self) -> Result<(), Failure> {
         let must_kill = self.stops.must_kill(self.work.grace);
         let mut result = Ok(());
+
+        // Go backwards, so that a removal does not shift the jobs that are still to come.
         for at in (0..self.jobs.len()).rev() {
             // If the supervisor's state cannot be read, `finish` waits for it and reports the
             // error.
@@ -222,22 +260,33 @@ impl Worker<'_> {
                 self.jobs[at].extend(self.work, must_kill);
             }
         }
+        result
+    }
 
+    /// Reports and removes each job whose ack or nack is answered. Handles all of them even after
+    /// an error, and returns the first error.
+    fn report_answered(&mut self) -> Result<(), Failure> {
+        let mut result = Ok(());
+
+        // Go backwards, so that a removal does not shift the entries that are still to come.
         for at in (0..self.endings.len()).rev() {
             if let Some(answer) = client::wait_timeout(&mut self.endings[at].call, Duration::ZERO) {
                 let ending = self.endings.remove(at);
                 result = result.and(self.report(&ending, answer.err()));
             }
         }
-
-        // Reap the processes that commands have left behind, if a job has run since the last time.
-        let was_busy = self.busy_at >= self.reaped_at;
-        if was_busy && self.reaped_at.elapsed() >= REAP_EVERY {
-            self.reaped_at = Instant::now();
-            process_tree::reap_others(&self.supervisors(), false)?;
-        }
-
         result
+    }
+
+    /// Reaps the exited processes that commands have left behind, at most once per `REAP_EVERY`.
+    fn reap_orphans(&mut self) -> Result<(), Failure> {
+        let was_busy_since_reap = self.busy_at >= self.reaped_at;
+        if was_busy_since_reap && self.reaped_at.elapsed() >= REAP_EVERY {
+            self.reaped_at = Instant::now();
+            let kills_running = false;
+            process_tree::reap_others(&self.supervisors(), kills_running)?;
+        }
+        Ok(())
     }
 
     fn supervisors(&self) -> Vec<u32> {
@@ -246,18 +295,20 @@ impl Worker<'_> {
 
     /// Sends the ack or nack for a job whose supervisor has exited.
     fn finish(&mut self, Job { message, supervisor, is_overdue, .. }: Job) -> Result<(), Failure> {
-        let status = match supervisor.finish(&self.supervisors())? {
-            Some(Report::Ran(Outcome { how, signalled, .. })) => {
-                // Treat a termination signal that the supervisor received as a request to stop this
-                // worker. Use `max`, so that a signal that reached both processes counts once.
-                self.stops.count = self.stops.count().max(usize::from(signalled));
-                match how {
-                    // A raw wait status has the exit status in its second byte.
-                    Ended::Status(status) => Ok(ExitStatus::from_raw(status << 8)),
-                    Ended::Signal(_) if is_overdue => Err("the command exceeded --time-limit"),
-                    Ended::Signal(signal) => Ok(ExitStatus::from_raw(signal)),
-                }
+        let report = supervisor.finish(&self.supervisors())?;
+
+        // Treat a termination signal that the supervisor received as a request to stop this worker.
+        // Use `max`, so that a signal that reached both processes counts once.
+        if let Some(Report::Ran(Outcome { signalled, .. })) = report {
+            self.stops.count = self.stops.count().max(usize::from(signalled));
+        }
+
+        // `status` is the command's exit status, or else the text that is reported in its place.
+        let status = match report {
+            Some(Report::Ran(Outcome { how: Ended::Signal(_), .. })) if is_overdue => {
+                Err("the command exceeded --time-limit")
             }
+            Some(Report::Ran(Outcome { how, .. })) => Ok(exit_status(how)),
             Some(Report::CannotRun(error)) => {
                 return Err(cannot_run(self.work, &message, &io::Error::from_raw_os_error(error)));
             }
@@ -293,6 +344,14 @@ impl Worker<'_> {
 
         let status = ending.status.map_or_else(String::from, |status| status.to_string());
         self.output.note(&format!("{id} {} ({})", term(outcome), error.unwrap_or(status)))
+    }
+}
+
+fn exit_status(how: Ended) -> ExitStatus {
+    // A raw wait status has the signal in its lowest byte, and the exit status in the next one.
+    match how {
+        Ended::Signal(signal) => ExitStatus::from_raw(signal),
+        Ended::Status(status) => ExitStatus::from_raw(status << 8),
     }
 }
 

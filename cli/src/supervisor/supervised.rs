@@ -23,7 +23,7 @@ pub(super) struct Supervised {
     until: Moment,
     terms: Terms,
     /// The time at which termination of the descendants began.
-    ending: Option<Moment>,
+    terminating_since: Option<Moment>,
     /// The exit status and exit time of the command itself. Its descendants may still run.
     ended: Option<Exit>,
     /// The time of the next search for processes that may not be signalled.
@@ -53,7 +53,7 @@ impl Supervised {
             child,
             until,
             terms,
-            ending: None,
+            terminating_since: None,
             ended: None,
             search_at,
             search_pause: SEARCH_PAUSE_MIN,
@@ -81,7 +81,7 @@ impl Supervised {
 
             match inbox.recv_timeout(wait) {
                 Ok(Event::Order(order)) => self.obey(order)?,
-                Ok(Event::ToolExited) => self.begin_end(Moment::now())?,
+                Ok(Event::ToolExited) => self.begin_termination(Moment::now())?,
                 Ok(Event::Wake) | Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
                     unreachable!("the signals' thread keeps its sender")
@@ -113,14 +113,16 @@ impl Supervised {
                     let _refused = kill_process(self.child, signal);
                 }
             }
-            // The search stops at a nested supervisor, whose own tool passes the signal on.
+            // Leave out each nested supervisor and its command. The `tercet` process that started
+            // that supervisor gets the signal, and passes it on.
             Order::SignalAll(signal) => {
                 if let Some(signal) = Signal::from_named_raw(signal) {
                     signal_each(process_tree::descendants(Process::is_supervisor)?, signal);
                 }
             }
-            // A nested tool may outlive the shell that started it, and needs the time for its own
-            // graceful stop.
+            // Stop waiting for the processes that outlive the command, unless they include a nested
+            // `tercet`. It may outlive the shell that started it, and needs the linger time for its
+            // own graceful stop.
             Order::StopLingering => {
                 let has_nested_tool = all_descendants()?.into_iter().any(Process::is_supervisor);
                 if !has_nested_tool {
@@ -148,38 +150,55 @@ impl Supervised {
     /// True if the command has exited and its surviving descendants should be left running.
     fn leaves_the_rest(&self) -> bool {
         let has_exited = matches!(self.ended, Some(Exit { how: Ended::Status(_), .. }));
-        has_exited && self.ending.is_none() && self.terms.linger.is_none()
+        has_exited && self.terminating_since.is_none() && self.terms.linger.is_none()
     }
 
     /// Sends SIGTERM or SIGKILL if either is due. Returns the time until the next check.
     fn enforce_deadline(&mut self, now: Moment, output: &Output) -> Result<Duration, Failure> {
+        // Termination begins when the deadline is near, or when the command has exited and its
+        // descendants have used up the linger time.
         let term_at = self.terms.term_at(self.until);
         if now >= term_at {
-            // The lock does not count as lost if the command has exited, and the termination of its
-            // descendants had already begun.
-            let is_cleaning_up = self.ended.is_some() && self.ending.is_some();
-            self.lost |= !is_cleaning_up;
-            self.begin_end(now)?;
+            self.terminate_for_deadline(now)?;
         }
-
-        // After the command has exited, its descendants may run only for the linger time.
-        let linger = self.terms.linger.unwrap_or_default();
-        let linger_until = self.ended.map_or(Moment::NEVER, |exit| exit.at.after(linger));
-        if now >= linger_until && self.ending.is_none() {
+        let linger_until = self.linger_until();
+        if now >= linger_until && self.terminating_since.is_none() {
             self.leftovers_ended = true;
-            self.begin_end(now)?;
+            self.begin_termination(now)?;
         }
 
-        let Some(ending_since) = self.ending else {
+        let Some(terminating_since) = self.terminating_since else {
             let next_due = term_at.min(linger_until);
             return Ok(next_due.since(now));
         };
-        let kill_at = self.terms.kill_at(self.until, ending_since);
+
+        // Termination has begun, and SIGKILL follows after the grace period.
+        let kill_at = self.terms.kill_at(self.until, terminating_since);
         if now < kill_at {
             return Ok(kill_at.since(now));
         }
+        self.kill_descendants(output)
+    }
 
-        // The kill is repeated, because a process may have forked just before it was killed.
+    /// Begins termination because of the deadline. The lock counts as lost, unless the command has
+    /// exited and the termination of its descendants had already begun.
+    fn terminate_for_deadline(&mut self, now: Moment) -> Result<(), Failure> {
+        let is_cleaning_up = self.ended.is_some() && self.terminating_since.is_some();
+        if !is_cleaning_up {
+            self.lost = true;
+        }
+        self.begin_termination(now)
+    }
+
+    /// The time until which descendants may outlive the command, or `NEVER` while the command runs.
+    fn linger_until(&self) -> Moment {
+        let linger = self.terms.linger.unwrap_or_default();
+        self.ended.map_or(Moment::NEVER, |exit| exit.at.after(linger))
+    }
+
+    /// Sends SIGKILL to every descendant. Returns the time until the kill is repeated, which is
+    /// necessary because a process may have forked just before it was killed.
+    fn kill_descendants(&mut self, output: &Output) -> Result<Duration, Failure> {
         let refused = signal_each(all_descendants()?, Signal::KILL);
         let Some(&process) = refused.first() else { return Ok(KILL_EVERY) };
 
@@ -195,12 +214,12 @@ impl Supervised {
     ///
     /// If no grace period remains, SIGTERM is skipped and only SIGKILL follows. A SIGTERM sent just
     /// before the SIGKILL could let the command's handler exit with a success status.
-    fn begin_end(&mut self, now: Moment) -> Result<(), Failure> {
-        if self.ending.is_some() {
+    fn begin_termination(&mut self, now: Moment) -> Result<(), Failure> {
+        if self.terminating_since.is_some() {
             return Ok(());
         }
 
-        self.ending = Some(now);
+        self.terminating_since = Some(now);
         self.stopped = self.ended.is_none() && test_kill_process(self.child).is_ok();
 
         if now < self.terms.kill_at(self.until, now) {

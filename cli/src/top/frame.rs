@@ -19,8 +19,39 @@ use wire::request::Family;
 /// busiest locks, queues and namespaces.
 pub fn between(before: &Sample, now: &Sample, rows_max: usize) -> Value {
     let seconds = (now.at - before.at).as_secs_f64();
+    let (nodes, requests) = node_and_request_rows(before, now, seconds);
 
-    // Build each node's row, and sum the latencies of each request kind over all nodes.
+    let listed_seconds = (now.listed_at - before.listed_at).as_secs_f64();
+    let locks = now.locks.clone().map(|locks| locks.iter().map(lock_row).collect());
+    let queues = compare(&before.queues, &now.queues, |it| &it.name, queue_row, listed_seconds);
+    let namespaces =
+        compare(&before.namespaces, &now.namespaces, |it| &it.name, namespace_row, listed_seconds);
+
+    // A listing that is unavailable has no rows, and `unknown` gives the reason.
+    let mut unknown = Map::new();
+    for (field, listing) in [("locks", &locks), ("queues", &queues), ("namespaces", &namespaces)] {
+        if let Err(why) = listing {
+            unknown.insert(field.into(), json!(why));
+        }
+    }
+
+    json!({
+        "cluster": now.view.cluster,
+        "state": now.view.state().name(),
+        "shards": now.view.groups.len() - 1,
+        "seconds": seconds,
+        "nodes": nodes,
+        "requests": hottest(requests, usize::MAX),
+        "locks": hottest(locks.unwrap_or_default(), rows_max),
+        "queues": hottest(queues.unwrap_or_default(), rows_max),
+        "namespaces": hottest(namespaces.unwrap_or_default(), rows_max),
+        "unknown": unknown,
+    })
+}
+
+/// Returns a row for each node, and a row for each request kind with its latencies on all nodes
+/// together. The samples are `seconds` apart.
+fn node_and_request_rows(before: &Sample, now: &Sample, seconds: f64) -> (Vec<Value>, Vec<Row>) {
     let mut latencies = BTreeMap::<&str, Histogram>::new();
     let mut nodes = Vec::new();
     for node in &now.view.nodes {
@@ -35,39 +66,9 @@ pub fn between(before: &Sample, now: &Sample, rows_max: usize) -> Value {
             latencies.entry(kind).or_default().add(took);
         }
     }
+
     let requests = latencies.iter().map(|(kind, took)| request_row(kind, took, seconds));
-
-    let locks = now.locks.clone().map(|locks| locks.iter().map(lock_row).collect());
-    let listed_seconds = (now.listed_at - before.listed_at).as_secs_f64();
-    let queues = compare(&before.queues, &now.queues, |it| &it.name, queue_row, listed_seconds);
-    let namespaces =
-        compare(&before.namespaces, &now.namespaces, |it| &it.name, namespace_row, listed_seconds);
-
-    // A listing that is unavailable has no rows, and `unknown` gives the reason.
-    let mut unknown = Map::new();
-    let mut rows_of = |what: &str, found: Listed<Row>| match found {
-        Ok(rows) => hottest(rows, rows_max),
-        Err(why) => {
-            unknown.insert(what.into(), json!(why));
-            Vec::new()
-        }
-    };
-    let locks = rows_of("locks", locks);
-    let queues = rows_of("queues", queues);
-    let namespaces = rows_of("namespaces", namespaces);
-
-    json!({
-        "cluster": now.view.cluster,
-        "state": now.view.state().name(),
-        "shards": now.view.groups.len() - 1,
-        "seconds": seconds,
-        "nodes": nodes,
-        "requests": hottest(requests.collect(), usize::MAX),
-        "locks": locks,
-        "queues": queues,
-        "namespaces": namespaces,
-        "unknown": unknown,
-    })
+    (nodes, requests.collect())
 }
 
 /// A table row.

@@ -249,6 +249,8 @@ impl Manager {
 
     fn dead_letters(&self, most: Integer<u32>) -> PyResult<Call> {
         let mut reader = self.0.get()?.peek(Selection::of(SubQueue::Dead));
+
+        // Each row has the fields of the Python class `DeadLetter`, in their order.
         let row = |message: NewMessage| {
             let body = Binary(message.payload);
             let id = message.first.to_string();
@@ -263,7 +265,8 @@ impl Manager {
 
         Ok(Call::new(async move {
             let mut rows = Vec::new();
-            while let left @ 1.. = most.0 - rows.len() as u32 {
+            while (rows.len() as u32) < most.0 {
+                let left = most.0 - rows.len() as u32;
                 let page = reader.next(left).await?;
                 if page.is_empty() {
                     break;

@@ -31,6 +31,13 @@ pub struct Auth {
     addresses: Vec<String>,
 }
 
+/// The outcome of a policy write and its retries.
+struct Written {
+    result: Result<(), Error>,
+    /// True if an attempt got no definite answer, and so may have been applied.
+    had_unanswered_attempt: bool,
+}
+
 /// The principal that a credential identifies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -98,32 +105,13 @@ impl Auth {
     pub fn replace(&self, policy: &Policy) -> Result<(), Error> {
         policy.validate().map_err(|what| Error::Invalid { subject: CHANGE.into(), what })?;
 
-        let bytes = policy.to_bytes();
-        let begun = Instant::now();
-        let mut was_unanswered = false;
-        let request = |out: &mut Vec<u8>| AuthWrite { policy: &bytes }.encode(out);
-        let written = with_retries(&self.addresses, CHANGE, ADMIN_CALL_MAX, |address| {
-            let kind = AuthWrite::KIND;
-            let tried = attempt(&self.transport, address, CHANGE, META, kind, Done::KIND, request);
-            was_unanswered |= matches!(tried, Tried::Unanswered(_));
-            match tried {
-                // Retry `LevelTooLow` for a short time, because a new cluster raises its feature
-                // level only shortly after it starts.
-                Tried::Refused(Error::Refused { code: Code::LevelTooLow, text, .. })
-                    if begun.elapsed() < LEVEL_RISES_WITHIN =>
-                {
-                    Tried::NotYet(text)
-                }
-                tried => tried,
-            }
-        });
-
-        match written {
-            // The conflict may be with this call's own unanswered attempt.
-            Err(conflict) if was_unanswered && is_conflict(&conflict) => {
+        let Written { result, had_unanswered_attempt } = self.write(policy);
+        match result {
+            // An unanswered attempt may have been applied, so that its retry met the new version.
+            Err(conflict) if had_unanswered_attempt && is_conflict(&conflict) => {
                 self.resolve_conflict(policy, conflict)
             }
-            written => written.map(drop),
+            result => result,
         }
     }
 
@@ -158,6 +146,33 @@ impl Auth {
             std::thread::sleep(pause);
             pause = (pause * 2).min(BACKOFF_MAX);
         }
+    }
+
+    /// Sends `policy` to the leader of the meta shard, with retries.
+    fn write(&self, policy: &Policy) -> Written {
+        let bytes = policy.to_bytes();
+        let request = |out: &mut Vec<u8>| AuthWrite { policy: &bytes }.encode(out);
+
+        let begun = Instant::now();
+        let mut had_unanswered_attempt = false;
+        let reply = with_retries(&self.addresses, CHANGE, ADMIN_CALL_MAX, |address| {
+            let kind = AuthWrite::KIND;
+            match attempt(&self.transport, address, CHANGE, META, kind, Done::KIND, request) {
+                Tried::Unanswered(why) => {
+                    had_unanswered_attempt = true;
+                    Tried::Unanswered(why)
+                }
+                // Retry `LevelTooLow` for a short time, because a new cluster raises its feature
+                // level only shortly after it starts.
+                Tried::Refused(Error::Refused { code: Code::LevelTooLow, text, .. })
+                    if begun.elapsed() < LEVEL_RISES_WITHIN =>
+                {
+                    Tried::NotYet(text)
+                }
+                tried => tried,
+            }
+        });
+        Written { result: reply.map(drop), had_unanswered_attempt }
     }
 
     /// Determines the outcome of a policy write that went unanswered, and whose retry got a version

@@ -261,15 +261,7 @@ fn read_into(
     while group <= backup.head.shards {
         group = backup.copy_group(group)?;
     }
-
-    let Backup { head, out, writer, .. } = backup;
-    let writer = writer.expect("there is a group, hence a head");
-    let mut end = Vec::new();
-    let end_offset = writer.at();
-    writer.finish(&mut end);
-    let bytes = end_offset + end.len() as u64;
-    out.put(&mut end)?;
-    Ok(Summary { head, bytes })
+    backup.finish()
 }
 
 /// Reads a whole backup file and checks its integrity.
@@ -319,6 +311,19 @@ struct Backup<'a> {
     /// The writer's state after the last complete section, or `None` before the first.
     writer: Option<Writer>,
     on_progress: &'a mut dyn FnMut(Progress),
+}
+
+/// The state of one attempt to copy a group's snapshot into its section of the backup.
+struct SectionCopy {
+    group: u32,
+    /// The length of the snapshot in bytes.
+    total: u64,
+    /// A copy of the backup's writer, so that a failed attempt leaves the original unchanged.
+    writer: Writer,
+    /// The bytes that `writer` has encoded, until `Sink::put` moves them to the output.
+    unwritten: Vec<u8>,
+    /// The reply with the snapshot's first piece, if it was read early for the backup's header.
+    first_piece: Option<Vec<u8>>,
 }
 
 /// The reason why reading a group's snapshot failed.
@@ -387,36 +392,64 @@ impl Backup<'_> {
         }
 
         let (mut node, ready) = self.take_snapshot(group, subject)?;
-        let BackupReady { index, term, total, cache_bytes_max } = ready;
         *progress_at = Instant::now();
         self.check_layout(&mut node, group)?;
         self.check_epoch(&mut node, group)?;
 
-        // The writer encodes into `unwritten`, and `put` moves those bytes to the output. It is a
-        // copy of `self.writer`, so a failed attempt leaves that unchanged.
+        let mut copy = self.begin_section(&mut node, group, ready)?;
+        self.copy_pieces(&mut node, &mut copy, progress_at)?;
+        copy.writer.end_section(&mut copy.unwritten);
+        self.out.put(&mut copy.unwritten)?;
+
+        // The section is complete, so the next one continues from here.
+        self.writer = Some(copy.writer);
+        Ok(())
+    }
+
+    /// Cuts the output back to its last complete section, and encodes the start of the section of
+    /// `group`. Before the first section, it also encodes the backup's header.
+    fn begin_section(
+        &mut self,
+        node: &mut Open,
+        group: u32,
+        BackupReady { index, term, total, cache_bytes_max }: BackupReady,
+    ) -> Result<SectionCopy, ReadError> {
         let mut unwritten = Vec::new();
-        let mut first_piece = None;
-        let mut writer = match self.writer {
-            Some(writer) => writer,
+        let (mut writer, first_piece) = match self.writer {
+            Some(writer) => (writer, None),
             None => {
-                // The header's version depends on the snapshot, so read the first piece early.
                 self.head.cache_bytes_max = cache_bytes_max;
-                let body = first_piece.insert(self.piece(&mut node, group, 0)?);
-                let piece = BackupPiece::decode(body).map_err(ReadError::again)?;
-                Writer::begin_version(&self.head, version_of_snapshot(piece.bytes), &mut unwritten)
+
+                // The header's version depends on the snapshot, so read the piece at offset 0 now.
+                let body = self.piece(node, group, 0)?;
+                let piece = BackupPiece::decode(&body).map_err(ReadError::again)?;
+                let version = version_of_snapshot(piece.bytes);
+                (Writer::begin_version(&self.head, version, &mut unwritten), Some(body))
             }
         };
 
-        // Discard whatever an earlier attempt has written from this position on.
-        let at = writer.at() - unwritten.len() as u64;
-        self.out.truncate(at)?;
-        writer.section(&Section { group, index, term, length: total }, &mut unwritten);
+        // Discard what a failed attempt has written after the last complete section.
+        let complete_bytes = self.writer.as_ref().map_or(0, Writer::at);
+        self.out.truncate(complete_bytes)?;
 
+        writer.section(&Section { group, index, term, length: total }, &mut unwritten);
+        Ok(SectionCopy { group, total, writer, unwritten, first_piece })
+    }
+
+    /// Copies a snapshot from `node` to the output, piece by piece. After each piece, it sets
+    /// `progress_at` and reports the progress.
+    fn copy_pieces(
+        &mut self,
+        node: &mut Open,
+        copy: &mut SectionCopy,
+        progress_at: &mut Instant,
+    ) -> Result<(), ReadError> {
+        let SectionCopy { group, total, .. } = *copy;
         let mut offset = 0;
         while offset < total {
-            let body = match first_piece.take() {
+            let body = match copy.first_piece.take() {
                 Some(body) => body,
-                None => self.piece(&mut node, group, offset)?,
+                None => self.piece(node, group, offset)?,
             };
             let piece = BackupPiece::decode(&body).map_err(ReadError::again)?;
             let length = piece.bytes.len() as u64;
@@ -425,18 +458,27 @@ impl Backup<'_> {
             }
 
             offset += length;
-            writer.bytes(piece.bytes, &mut unwritten);
-            self.out.put(&mut unwritten)?;
+            copy.writer.bytes(piece.bytes, &mut copy.unwritten);
+            self.out.put(&mut copy.unwritten)?;
 
             *progress_at = Instant::now();
             let groups = self.head.shards + 1;
             (self.on_progress)(Progress { group, groups, bytes: offset, total });
         }
-
-        writer.end_section(&mut unwritten);
-        self.out.put(&mut unwritten)?;
-        self.writer = Some(writer);
         Ok(())
+    }
+
+    /// Writes the backup's trailer, after the section of the last group.
+    fn finish(self) -> Result<Summary, Failure> {
+        let writer = self.writer.expect("there is a group, hence a head");
+        let bytes_before_trailer = writer.at();
+        let mut trailer = Vec::new();
+        writer.finish(&mut trailer);
+
+        // Measure the trailer first, because `put` empties it.
+        let bytes = bytes_before_trailer + trailer.len() as u64;
+        self.out.put(&mut trailer)?;
+        Ok(Summary { head: self.head, bytes })
     }
 
     /// Asks the leader of `group` for a snapshot. Returns the connection to that leader, and its

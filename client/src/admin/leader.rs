@@ -93,51 +93,33 @@ pub(super) fn with_retries<T>(
     }
 
     let begun = Instant::now();
-    let mut redirected_to: Option<String> = None;
-    let mut may_be_applied = false;
-    let mut first_denied_at = None;
+    let mut route = Route { addresses, turn: 0, leader: None, redirects: 0 };
     let mut pause = BACKOFF_MIN;
-    let mut rotation = 0;
-    let mut redirects = 0;
+    let mut first_denied_at = None;
+    let mut may_be_applied = false;
 
     loop {
-        let address = match redirected_to.take() {
-            Some(leader) => leader,
-            None => {
-                let next = addresses[rotation % addresses.len()].clone();
-                rotation += 1;
-                next
-            }
-        };
-
-        let tried = attempt(&address);
-
-        // A denial is retried briefly, because a new token may not have reached the node yet.
-        let mut retries_denial = false;
-        if matches!(tried, Tried::Denied(_)) {
-            let denied_for = first_denied_at.get_or_insert_with(Instant::now).elapsed();
-            retries_denial = denied_for < CREDENTIAL_GRACE && begun.elapsed() + pause < within;
-        }
+        let address = route.take_next();
 
         // Return a final result, or else keep the reason for the retry.
-        let last_error = match tried {
+        let last_error = match attempt(&address) {
             Tried::Done(done) => return Ok(done),
-            Tried::Denied(error) if retries_denial => error.to_string(),
-            // Report an unknown outcome instead of the denial, because an earlier, unanswered
-            // attempt may have been applied.
-            Tried::Denied(error) | Tried::Refused(error)
-                if may_be_applied && error.code().is_some_and(is_denial) =>
-            {
-                return Err(Error::OutcomeUnknown { subject, why: error.to_string() });
+            Tried::Refused(error) => return Err(final_error(error, subject, may_be_applied)),
+            // A denial is retried briefly, because a new token may not have reached the node yet.
+            Tried::Denied(error) => {
+                let denied_for = first_denied_at.get_or_insert_with(Instant::now).elapsed();
+                let can_retry = denied_for < CREDENTIAL_GRACE && begun.elapsed() + pause < within;
+                if !can_retry {
+                    return Err(final_error(error, subject, may_be_applied));
+                }
+                error.to_string()
             }
-            Tried::Denied(error) | Tried::Refused(error) => return Err(error),
-            Tried::Redirect(at) => {
-                let why = format!("{address} redirects to the leader at {at}");
-                redirected_to = Some(at);
-                redirects += 1;
+            Tried::Redirect(leader) => {
+                let why = format!("{address} redirects to the leader at {leader}");
+                route.on_redirect(leader);
 
                 // The first few redirects are followed without a pause.
-                if redirects <= REDIRECTS_AT_ONCE {
+                if route.redirects <= REDIRECTS_AT_ONCE {
                     continue;
                 }
                 why
@@ -158,6 +140,44 @@ pub(super) fn with_retries<T>(
         }
         std::thread::sleep(pause);
         pause = (pause * 2).min(BACKOFF_MAX);
+    }
+}
+
+/// Chooses the address for each attempt of one request.
+struct Route<'a> {
+    addresses: &'a [String],
+    /// The number of attempts that have gone to one of `addresses` in rotation.
+    turn: usize,
+    /// The target of a redirect that has not been followed yet.
+    leader: Option<String>,
+    redirects: u32,
+}
+
+impl Route<'_> {
+    /// Returns the leader's address after a redirect, and otherwise the next one in rotation.
+    fn take_next(&mut self) -> String {
+        if let Some(leader) = self.leader.take() {
+            return leader;
+        }
+
+        let address = self.addresses[self.turn % self.addresses.len()].clone();
+        self.turn += 1;
+        address
+    }
+
+    fn on_redirect(&mut self, leader: String) {
+        self.leader = Some(leader);
+        self.redirects += 1;
+    }
+}
+
+/// Returns the error for a refusal that is not retried. If an earlier, unanswered attempt may have
+/// been applied, a denial says nothing about that attempt, and so becomes an unknown outcome.
+fn final_error(refusal: Error, subject: String, may_be_applied: bool) -> Error {
+    if may_be_applied && refusal.code().is_some_and(is_denial) {
+        Error::OutcomeUnknown { subject, why: refusal.to_string() }
+    } else {
+        refusal
     }
 }
 

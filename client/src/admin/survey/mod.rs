@@ -101,45 +101,10 @@ pub struct Member {
 impl View {
     /// Builds a view from `probes`, which must be in the order of the topology's nodes.
     pub fn new(topology: &Topology, probes: &[Result<Probe, crate::Error>]) -> View {
-        // A node of another cluster counts as no answer.
-        let reject_foreign = |probe: &Result<Probe, crate::Error>| match probe {
-            Ok(probe) if probe.cluster != topology.cluster => {
-                Err(crate::Error::Connect { tried: "a node of another cluster answers".to_owned() })
-            }
-            probe => probe.clone(),
-        };
-        let probes = &Vec::from_iter(probes.iter().map(reject_foreign));
-        let statuses = statuses(probes);
-
-        let nodes = topology.nodes.iter().zip(probes.iter().zip(&statuses));
-        let nodes = nodes.map(|(node, (probe, status))| Node {
-            id: node.id,
-            address: node.address.clone(),
-            error: probe.as_ref().err().map(describe_error),
-            incarnation: text(status.as_ref(), "incarnation"),
-            phi: phi(&statuses, node.id),
-            round_trip_us: round_trip_us(&statuses, node.id),
-            level_max: status.as_ref().and_then(|status| status["level_max"].as_u64()),
-            standing: standing(&statuses, node.id),
-            epoch: status.as_ref().and_then(epoch),
-            keeps: status.iter().flat_map(groups).filter_map(|row| number(row, "group")).collect(),
-        });
-        let nodes: Vec<Node> = nodes.collect();
-
-        // A status has one row for each replica on its node. Each group is built from all its rows.
-        let mut rows: Vec<(u32, &Value)> = Vec::new();
-        for (node, status) in topology.nodes.iter().zip(&statuses) {
-            rows.extend(status.iter().flat_map(groups).map(|row| (node.id, row)));
-        }
-        let mut groups =
-            Vec::from_iter((0..=topology.shards).map(|id| Group::new(id, &rows, &nodes)));
-
-        // A node that answers, but acknowledges no writes, counts as unavailable.
-        for failed in growth::failures(&statuses).into_keys() {
-            for group in &mut groups {
-                group.exclude(failed);
-            }
-        }
+        let probes = Vec::from_iter(probes.iter().map(|probe| reject_foreign(probe, topology)));
+        let statuses = statuses(&probes);
+        let nodes = build_nodes(topology, &probes, &statuses);
+        let groups = build_groups(topology, &statuses, &nodes);
 
         View {
             cluster: topology.cluster.iter().map(|byte| format!("{byte:02x}")).collect(),
@@ -219,44 +184,35 @@ impl Group {
     /// Builds group `id` from the row of its leader, or else of its most up-to-date replica. `rows`
     /// has the status rows of all groups, each with the id of the node that reported it.
     fn new(id: u32, rows: &[(u32, &Value)], nodes: &[Node]) -> Group {
-        let rows = rows.iter().filter(|(_, row)| number(row, "group") == Some(id));
-        let hears_of_leader =
-            rows.clone().any(|(_, row)| row["role"] == "follower" && row["leader"].is_u64());
+        let replica_rows = rows.iter().filter(|(_, row)| number(row, "group") == Some(id));
+        let hears_of_leader = replica_rows.clone().any(|(_, row)| follows_a_leader(row));
 
-        // Count a replica as the leader unless it reports `serves: false`; older releases omit that
-        // field. If several replicas claim to lead, use the one with the highest term, because only
-        // it can commit.
-        let leads = |row: &Value| row["role"] == "leader" && row["serves"] != false;
-        let order = |row: &Value| (leads(row), row["term"].as_u64(), row["commit"].as_u64());
-        let Some((reporter, row)) = rows.max_by_key(|(_, row)| order(row)) else {
+        // If several replicas claim to lead, use the one with the highest term, because only it can
+        // commit.
+        let rank =
+            |row: &Value| (is_serving_leader(row), row["term"].as_u64(), row["commit"].as_u64());
+        let Some((reporter, row)) = replica_rows.max_by_key(|(_, row)| rank(row)) else {
             return Group::unreported(id);
         };
-        let leader = leads(row).then_some(*reporter);
+        let leader = is_serving_leader(row).then_some(*reporter);
 
-        let member = |member: &Value| {
-            Some(Member { node: number(member, "node")?, voter: member["standing"] == "voter" })
-        };
-        let observers = growth::observers(row);
-        let members = row["members"].as_array().into_iter().flatten().filter_map(member);
-        let members: Vec<Member> =
-            members.filter(|member| !observers.contains(&member.node)).collect();
+        // Observers are the permanently non-voting replicas, which a view leaves out. The row lists
+        // the intended ones, which may not all have joined the group yet.
+        let joined_observers = growth::observers(row);
+        let lacks_observers = joined_observers.len() < growth::ids(&row["observers"]).len();
+        let members = members_except(row, &joined_observers);
 
         let voters = members.iter().filter(|member| member.voter).map(|member| member.node);
         let missing =
             voters.filter(|voter| !is_available(*voter, id, leader, row, nodes)).collect();
 
-        let wanted = row["wanted"].as_array();
-        let wanted = wanted.map(|ids| ids.iter().filter_map(as_number).collect());
-
-        // The row's "observers" lists the intended ones, which may not all be members yet.
-        let lacks_observers = observers.len() < growth::ids(&row["observers"]).len();
         Group {
             group: id,
             leader,
             members,
             missing,
             hears_of_leader,
-            wanted,
+            wanted: row["wanted"].as_array().map(|ids| ids.iter().filter_map(as_number).collect()),
             preferred: number(row, "preferred"),
             changing: row["changing"] == true || lacks_observers,
         }
@@ -450,6 +406,80 @@ fn round_trip_us(statuses: &[Option<Value>], node: u32) -> Option<f64> {
     statuses.iter().flatten().filter_map(of_one).reduce(f64::max)
 }
 
+/// Copies a probe's result, but counts an answer from a node of another cluster as no answer.
+fn reject_foreign(
+    probe: &Result<Probe, crate::Error>,
+    topology: &Topology,
+) -> Result<Probe, crate::Error> {
+    match probe {
+        Ok(probe) if probe.cluster != topology.cluster => {
+            Err(crate::Error::Connect { tried: "a node of another cluster answers".to_owned() })
+        }
+        probe => probe.clone(),
+    }
+}
+
+/// Builds the state of each node. `probes` and `statuses` are in the order of the topology's nodes.
+fn build_nodes(
+    topology: &Topology,
+    probes: &[Result<Probe, crate::Error>],
+    statuses: &[Option<Value>],
+) -> Vec<Node> {
+    let answers = topology.nodes.iter().zip(probes).zip(statuses);
+    let nodes = answers.map(|((node, probe), status)| Node {
+        id: node.id,
+        address: node.address.clone(),
+        error: probe.as_ref().err().map(describe_error),
+        incarnation: text(status.as_ref(), "incarnation"),
+        phi: phi(statuses, node.id),
+        round_trip_us: round_trip_us(statuses, node.id),
+        level_max: status.as_ref().and_then(|status| status["level_max"].as_u64()),
+        standing: standing(statuses, node.id),
+        epoch: status.as_ref().and_then(epoch),
+        keeps: status.iter().flat_map(groups).filter_map(|row| number(row, "group")).collect(),
+    });
+    nodes.collect()
+}
+
+/// Builds the state of each group. `statuses` is in the order of the topology's nodes.
+fn build_groups(topology: &Topology, statuses: &[Option<Value>], nodes: &[Node]) -> Vec<Group> {
+    // A status has one row for each replica on its node. Pair each row with that node's id.
+    let mut rows: Vec<(u32, &Value)> = Vec::new();
+    for (node, status) in topology.nodes.iter().zip(statuses) {
+        rows.extend(status.iter().flat_map(groups).map(|row| (node.id, row)));
+    }
+    let mut built = Vec::from_iter((0..=topology.shards).map(|id| Group::new(id, &rows, nodes)));
+
+    // A node that answers, but acknowledges no writes, counts as unavailable.
+    for failed in growth::failures(statuses).into_keys() {
+        for group in &mut built {
+            group.exclude(failed);
+        }
+    }
+    built
+}
+
+/// True if a replica's row is that of a follower that knows its leader.
+fn follows_a_leader(row: &Value) -> bool {
+    row["role"] == "follower" && row["leader"].is_u64()
+}
+
+/// True if a replica's row is that of a leader, unless it reports `serves: false`. Older releases
+/// omit that field.
+fn is_serving_leader(row: &Value) -> bool {
+    row["role"] == "leader" && row["serves"] != false
+}
+
+/// Returns the members that a replica's row lists, without those on the `excluded` nodes.
+fn members_except(row: &Value, excluded: &[u32]) -> Vec<Member> {
+    let parse = |member: &Value| {
+        Some(Member { node: number(member, "node")?, voter: member["standing"] == "voter" })
+    };
+    let listed = row["members"].as_array().into_iter().flatten().filter_map(parse);
+    listed.filter(|member| !excluded.contains(&member.node)).collect()
+}
+
+/// Returns the rows of a status that describe the node's replicas, one for each group.
 fn groups(status: &Value) -> impl Iterator<Item = &Value> {
     status["groups"].as_array().into_iter().flatten()
 }
