@@ -140,7 +140,7 @@ fn push(wal: &mut Wal, header: &RecordHeader, body: &[u8]) {
 /// Completes the pending batch, places it in a segment, and returns the write to carry out. Returns
 /// `None` if there is nothing to write, or the batch must wait for the previous write or for space.
 pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
-    // `wal.is_empty_batch_requested` requests an empty batch, which proves to recovery that the one before was synced.
+    // An empty batch proves to recovery that the one before was synced, so it can be requested.
     let has_nothing_to_write = wal.records == 0 && !wal.is_empty_batch_requested;
     if wal.in_flight.is_some() || has_nothing_to_write {
         return None;
