@@ -149,7 +149,7 @@ impl LockHistory {
     }
 
     /// The hash that identifies a lock's rows. A collision only mixes the histories of two locks.
-    fn lock(&self, name: &[u8]) -> u64 {
+    fn lock_hash(&self, name: &[u8]) -> u64 {
         Probe::of(self.secret.hash(name)).number()
     }
 
@@ -310,9 +310,11 @@ impl SessionRegistry {
 
         let session = self.session_id(event.owner.session);
         let until = self.clock;
-        let lock = match &event.probe {
+
+        // Rows identify their lock by the hash of its name. Reuse the caller's hash, if it has one.
+        let lock_hash = match &event.probe {
             Some(probe) => probe.number(),
-            None => self.history.lock(event.lock),
+            None => self.history.lock_hash(event.lock),
         };
 
         let totals =
@@ -320,8 +322,8 @@ impl SessionRegistry {
         totals.add(event.since, until);
 
         // Update the row in place, because it is large and every release writes one.
-        let row = self.history.next_row(lock, until);
-        row.lock = lock;
+        let row = self.history.next_row(lock_hash, until);
+        row.lock = lock_hash;
         row.since = event.since;
         row.until = until;
         row.session = session;
@@ -340,7 +342,7 @@ impl SessionRegistry {
     }
 
     /// Records a finished wait, if it was for a lock.
-    pub(super) fn note_waited(&mut self, number: u64, wait: &Wait, outcome: &Outcome) {
+    pub(super) fn record_wait_history(&mut self, ticket: u64, wait: &Wait, outcome: &Outcome) {
         let claim = match &wait.ask {
             WaitRequest::Lock { claim, .. } => Some(claim),
             WaitRequest::Upgrade { .. } => None,
@@ -356,7 +358,7 @@ impl SessionRegistry {
             lock: &wait.name,
             probe: None,
             owner,
-            number,
+            number: ticket,
             since: wait.since,
             mode,
             weight,
@@ -400,14 +402,15 @@ impl SessionRegistry {
         now: Elapsed,
     ) -> View<'static> {
         let history = &self.history;
-        let lock = history.lock(asked.lock);
-        let rows = history.report(asked.told, lock, now);
+        let report_kind = asked.told;
+        let lock_hash = history.lock_hash(asked.lock);
+        let rows = history.report(report_kind, lock_hash, now);
         assert!(rows.len() <= LOCK_LIST_BYTES_MAX, "the reply is bounded");
 
         // Find how far back the report reaches. A full ring buffer covers only the time since its
         // oldest row.
-        let since = match asked.told {
-            HistoryReport::Lock => history.complete_since(ring_of(lock)),
+        let since = match report_kind {
+            HistoryReport::Lock => history.complete_since(ring_of(lock_hash)),
             HistoryReport::Deadlocks if history.deadlocks.len() == LOCK_HISTORY_DEADLOCKS_MAX => {
                 let (oldest_at, _) = history.deadlocks[0];
                 oldest_at
@@ -422,7 +425,7 @@ impl SessionRegistry {
         let reaches_ms = if history.rows.is_empty() { 0 } else { millis_since(since, now) };
 
         let mut body = Vec::new();
-        LockPast { told: asked.told, reaches_ms, rows: &rows }.encode(&mut body);
+        LockPast { told: report_kind, reaches_ms, rows: &rows }.encode(&mut body);
         View::Answer { kind: LockPast::KIND, body }
     }
 }

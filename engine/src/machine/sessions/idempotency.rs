@@ -171,7 +171,7 @@ impl Records {
     }
 
     /// Saves a batch of records for the snapshot in progress. Call this before changing the batch.
-    fn save_batch(&mut self, slot: u32, level: Level) {
+    fn save_for_snapshot(&mut self, slot: u32, level: Level) {
         if self.batches.owes(slot) {
             let bytes = saved_row(|out| self.batches[slot].put(out, level));
             self.batches.save(slot, bytes);
@@ -243,7 +243,7 @@ impl SessionRegistry {
             }
         };
 
-        self.records.save_batch(slot, self.sessions.walk_level);
+        self.records.save_for_snapshot(slot, self.sessions.walk_level);
         self.records.push(slot, key, outcome);
     }
 
@@ -264,12 +264,14 @@ impl SessionRegistry {
     /// Drops a batch of idempotency records whose timer has fired.
     pub(in crate::machine) fn drop_records(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         let records = &mut self.records;
-        records.save_batch(slot, self.sessions.walk_level);
+        records.save_for_snapshot(slot, self.sessions.walk_level);
         let batch = records.batches.remove(slot);
         assert!(batch.deadline <= context.now, "no record is dropped early");
 
-        // Remove each record from the hash index.
-        for (place, record) in (slot * BATCH_RECORDS..).zip(&batch.records) {
+        // Remove each record from the hash index. The index stores a record's *place*, and the
+        // records of a batch have consecutive places.
+        let first_place = slot * BATCH_RECORDS;
+        for (place, record) in (first_place..).zip(&batch.records) {
             let hash = records.secret.hash(&record.key);
             let table = &mut records.index[table_of(hash)];
             table.find_entry(hash, |it| *it == place).expect("each record is indexed").remove();

@@ -239,8 +239,8 @@ impl SessionRegistry {
             self.subtract_usage(principal, Usage::GRANT);
         }
 
-        // If an ended session has just lost its last object, remove the deferred job that releases
-        // its objects.
+        // An ended session has a deferred job that releases its objects. `note_ended` removes that
+        // job if this object was the last.
         //
         // Levels below `LOCK_FIXES` leave the job listed, which is a defect. Jobs are not stored in
         // snapshots, so a replica that loads a snapshot lacks the leftover job. It then divides its
@@ -349,7 +349,11 @@ impl SessionRegistry {
         // write is deduplicated by opening a session whose id is the write's key. If the key has a
         // record, the write was already applied, and a new session would let it be applied again.
         let is_recorded = self.recorded(principal, id.0).is_some();
-        if self.sessions.ended.contains(id) || is_recorded {
+
+        // Also refuse the id of an ended session. Below `Level::BOUNDED_WORK`, such a session has
+        // no row in the table, and only its id is remembered.
+        let has_ended = self.sessions.ended.contains(id);
+        if has_ended || is_recorded {
             return Outcome::refused(Code::SessionUnknown);
         }
 
@@ -415,16 +419,19 @@ impl SessionRegistry {
         let number = session.number;
         session.state = SessionState::Ended;
         session.deadline = forget_at;
+
+        // Discard the stored outcomes, and the records of revoked grants.
         session.window = Window::default();
         session.taken = Vec::new();
 
-        // Of the separately numbered calls, keep only those that still wait. Recount them for the
-        // shard's total.
-        self.sessions.separate -= session.separate_count();
+        // Of the separately numbered calls, keep only those that still wait. The shard counts such
+        // calls over all sessions, so replace this session's part of that total.
+        let shard_total = &mut self.sessions.separate;
+        *shard_total -= session.separate_count();
         if let Some(separate) = &mut session.separate {
             separate.calls.retain(|(_, call_state)| matches!(call_state, CallState::Waiting(_)));
         }
-        self.sessions.separate += session.separate_count();
+        *shard_total += session.separate_count();
 
         let remaining_waits = session.separate_count() + self.waiters.proxied_of(slot).count();
         assert!(session.waits as usize == remaining_waits, "all others have ended");
@@ -437,6 +444,8 @@ impl SessionRegistry {
 
         self.timers.disarm_session(old_deadline, number);
         self.timers.arm(forget_at, number, Timer::SessionForget(slot));
+
+        // Register the deferred job, if the session still owns anything.
         self.note_ended(slot);
     }
 

@@ -177,7 +177,7 @@ impl Timers {
         let (first_expiry, _) = self.expiries.first();
         self.expiries.earliest = self.expiries.group_time(first_expiry);
 
-        let (first_other, _) = self.first();
+        let (first_other, _) = self.first_on_shard_clock();
         self.earliest = first_other.min(self.expiries.earliest);
     }
 
@@ -186,14 +186,14 @@ impl Timers {
     pub(super) fn disarm(&mut self, deadline: Elapsed, number: u64) {
         if deadline != Elapsed::MAX {
             self.others.remove(&(deadline, number));
-            self.on_gone(deadline);
+            self.refresh_earliest(deadline);
         }
     }
 
     /// Disarms the expiry timer of a live session, unless it has fired.
     pub(super) fn disarm_session(&mut self, deadline: Elapsed, number: u64) {
         self.sessions.remove(&(deadline, number));
-        self.on_gone(deadline);
+        self.refresh_earliest(deadline);
     }
 
     /// Disarms the timer of a message, if it has not fired.
@@ -201,22 +201,22 @@ impl Timers {
     pub(super) fn disarm_message(&mut self, deadline: Elapsed, id: u64) {
         if deadline != Elapsed::MAX {
             self.messages.remove(deadline, id);
-            self.on_gone(deadline);
+            self.refresh_earliest(deadline);
         }
     }
 
     /// Updates the cached earliest deadline after a timer with `deadline` was removed.
     #[inline]
-    fn on_gone(&mut self, deadline: Elapsed) {
+    fn refresh_earliest(&mut self, deadline: Elapsed) {
         if deadline == self.earliest {
-            let (first, _) = self.first();
+            let (first, _) = self.first_on_shard_clock();
             self.earliest = first.min(self.expiries.earliest);
         }
     }
 
     /// Returns the deadline and the object number of the earliest timer, ignoring those in
     /// `expiries`. The deadline is [`Elapsed::MAX`] if there is no such timer.
-    fn first(&self) -> (Elapsed, u64) {
+    fn first_on_shard_clock(&self) -> (Elapsed, u64) {
         let session = self.sessions.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
         let other = self.others.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
         session.min(other).min(self.messages.first().unwrap_or(NO_TIMER))
@@ -231,7 +231,7 @@ impl Timers {
 
         // Compare the first timer on the shard's clock with the first on the expiry clock.
         // `expiries.earliest` is `expiry_deadline`, converted to the shard's clock.
-        let (deadline, number) = self.first();
+        let (deadline, number) = self.first_on_shard_clock();
         let (expiry_deadline, expiry_number) = self.expiries.first();
         let is_expiry_first = (self.expiries.earliest, expiry_number) < (deadline, number);
         if is_expiry_first {
@@ -240,10 +240,11 @@ impl Timers {
             return Some((expiry_number, timer));
         }
 
-        // `first` does not say which map has the timer, so try each.
+        // The first timer is on the shard's clock. It may be in any of three maps, so try to remove
+        // it from each.
         assert!(deadline == self.earliest, "the first one is the earliest");
-        let is_message = self.messages.remove(deadline, number);
-        let taken = if is_message {
+        let was_in_messages = self.messages.remove(deadline, number);
+        let timer = if was_in_messages {
             Timer::Message
         } else if let Some(timer) = self.others.remove(&(deadline, number)) {
             timer
@@ -251,8 +252,8 @@ impl Timers {
             Timer::SessionEnd(self.sessions.remove(&(deadline, number))?)
         };
 
-        self.on_gone(deadline);
-        Some((number, taken))
+        self.refresh_earliest(deadline);
+        Some((number, timer))
     }
 
     /// Frees as many timers as `slice` allows. Returns true when none is left.

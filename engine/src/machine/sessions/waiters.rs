@@ -347,6 +347,9 @@ impl SessionRegistry {
         context: &mut ApplyContext<'_>,
     ) {
         context.step();
+
+        // A wait is stored in its sessions' snapshot rows. Save those for a snapshot in progress,
+        // before the wait changes.
         self.save_sessions_of(slot);
 
         waitlist.list.unlink(&mut self.waiters.rows, slot);
@@ -361,7 +364,7 @@ impl SessionRegistry {
 
         // Remove the wait from its transaction, and add it to the lock history.
         self.note_wait_over(wait.session, wait.ask, ticket, slot);
-        self.note_waited(ticket, &wait, &outcome);
+        self.record_wait_history(ticket, &wait, &outcome);
 
         match wait.proxy {
             None => self.answer_wait(wait.session, wait.sequence, ticket, slot, outcome, context),
@@ -370,18 +373,19 @@ impl SessionRegistry {
     }
 
     /// Answers a waiting call with `outcome`, and removes the waiter from the call's session.
+    /// `caller` is the slot of that session.
     #[inline]
     pub(super) fn answer_wait(
         &mut self,
         caller: u32,
         sequence: u64,
         ticket: u64,
-        slot: u32,
+        waiter_slot: u32,
         outcome: Outcome,
         context: &mut ApplyContext<'_>,
     ) {
         let session = self.sessions.table.row_mut(caller);
-        session.owned.remove(ticket, Owned::Waiter(slot));
+        session.owned.remove(ticket, Owned::Waiter(waiter_slot));
         session.waits -= 1;
         let id = session.id;
         let state = session.state;
@@ -393,10 +397,13 @@ impl SessionRegistry {
 
         let window = session.window_of_mut(sequence);
         if state == SessionState::Ended {
-            // An ended session stores no outcomes. Its only remaining calls are separately numbered
-            // ones, and this wait may have been the last object that it owned.
+            // An ended session stores no outcomes, so forget the call. It was a separately numbered
+            // call, because an ended session keeps no others, and the shard counts those.
             window.forget(sequence);
-            self.sessions.separate -= 1;
+            let separate_calls_in_shard = &mut self.sessions.separate;
+            *separate_calls_in_shard -= 1;
+
+            // Remove the session's cleanup job, if this wait was the last object that it owned.
             self.note_ended(caller);
         } else if sequence >= window.answered_below {
             // Store the outcome for retries. A call below `answered_below` is skipped, because it

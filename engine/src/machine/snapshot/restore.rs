@@ -76,7 +76,7 @@ pub struct Restore {
     /// The snapshot's format version.
     version: u32,
     /// The number of rows still to be read, for each of [`SECTIONS`].
-    left: [u32; SECTIONS.len()],
+    rows_left: [u32; SECTIONS.len()],
 }
 
 /// The next step of a restore.
@@ -85,7 +85,7 @@ enum RestoreStep {
     Opening,
     Head,
     /// Read the ended session ids in the header, of which `bytes` bytes remain.
-    Ended {
+    EndedSessions {
         bytes: usize,
     },
     /// Read the next row of one of [`SECTIONS`].
@@ -93,7 +93,7 @@ enum RestoreStep {
         section: usize,
     },
     /// Read the remaining `bytes` of a partly read row.
-    Rest {
+    RestOfRow {
         section: usize,
         bytes: usize,
     },
@@ -202,7 +202,7 @@ impl Restore {
             at: 0,
             next: RestoreStep::Opening,
             version: VERSION,
-            left: [0; SECTIONS.len()],
+            rows_left: [0; SECTIONS.len()],
         }
     }
 
@@ -235,27 +235,33 @@ impl Restore {
     /// rebuild the ordered structures. A step that reads nothing returns 0.
     fn step(&mut self) -> Result<Option<usize>, Corrupt> {
         let bytes_read = match self.next {
-            RestoreStep::Opening | RestoreStep::Head => return self.read_head(),
+            RestoreStep::Opening | RestoreStep::Head => self.read_head()?,
 
-            RestoreStep::Ended { bytes: 0 } => self.skip_to(RestoreStep::Row { section: 0 }),
-            RestoreStep::Ended { bytes } => self.read_ended(bytes)?,
+            // The ids are part of the head's row, which has already arrived.
+            RestoreStep::EndedSessions { bytes: 0 } => {
+                Some(self.skip_to(RestoreStep::Row { section: 0 }))
+            }
+            RestoreStep::EndedSessions { bytes } => Some(self.read_ended(bytes)?),
 
+            // After the last section's rows, go back to section 0 for the ordered structures.
             RestoreStep::Row { section } if section == SECTIONS.len() => {
-                self.skip_to(first_order_step(0))
+                Some(self.skip_to(order_step_from(0)))
             }
-            RestoreStep::Row { section } if self.left[section] == 0 => {
-                self.skip_to(RestoreStep::Row { section: section + 1 })
+            RestoreStep::Row { section } if self.rows_left[section] == 0 => {
+                Some(self.skip_to(RestoreStep::Row { section: section + 1 }))
             }
-            RestoreStep::Row { section } => return self.start_row(section),
-            RestoreStep::Rest { section, bytes } => self.read_part(section, bytes)?,
+
+            // A row is started only when all of it has arrived, so its rest needs no more input.
+            RestoreStep::Row { section } => self.start_row(section)?,
+            RestoreStep::RestOfRow { section, bytes } => Some(self.read_part(section, bytes)?),
 
             RestoreStep::Order { section } => {
                 self.rebuild_order(section)?;
-                0
+                Some(0)
             }
-            RestoreStep::End => 0,
+            RestoreStep::End => Some(0),
         };
-        Ok(Some(bytes_read))
+        Ok(bytes_read)
     }
 
     /// Moves on to the step `next`, because the current step has nothing left to read. Returns the
@@ -269,7 +275,7 @@ impl Restore {
     /// number of bytes read, or `None` until the whole row has arrived.
     fn start_row(&mut self, section: usize) -> Result<Option<usize>, Corrupt> {
         let Some(row) = self.whole_row() else { return Ok(None) };
-        self.left[section] -= 1;
+        self.rows_left[section] -= 1;
 
         // `whole_row` has moved past the row, and `read_part` reads from its start.
         self.at = row.start;
@@ -282,7 +288,7 @@ impl Restore {
         let order_next = SECTIONS[section].order.expect("there is an order to put rows in");
         let progress = order_next(&mut self.machine)?;
         if progress == SliceProgress::Done {
-            self.next = first_order_step(section + 1);
+            self.next = order_step_from(section + 1);
         }
         Ok(())
     }
@@ -369,7 +375,7 @@ impl Restore {
         }
 
         // Read each section's number of rows. A section that this version lacks keeps a count of 0.
-        for (left, section) in self.left.iter_mut().zip(&SECTIONS) {
+        for (left, section) in self.rows_left.iter_mut().zip(&SECTIONS) {
             if section.since <= self.version {
                 *left = from.u32()?;
             }
@@ -379,7 +385,7 @@ impl Restore {
         // `whole_row` has moved past them, so move back.
         let unread = from.left();
         self.at -= unread;
-        self.next = RestoreStep::Ended { bytes: unread };
+        self.next = RestoreStep::EndedSessions { bytes: unread };
         Ok(Some(row.len() - unread))
     }
 
@@ -390,7 +396,7 @@ impl Restore {
         self.machine.registry.read_ended(&mut from)?;
         let left = from.left();
         self.at += bytes - left;
-        self.next = RestoreStep::Ended { bytes: left };
+        self.next = RestoreStep::EndedSessions { bytes: left };
         Ok(bytes - left)
     }
 
@@ -402,12 +408,12 @@ impl Restore {
         self.at += bytes - left;
 
         self.next = match part {
-            Part::More => RestoreStep::Rest { section, bytes: left },
+            Part::More => RestoreStep::RestOfRow { section, bytes: left },
             Part::Last | Part::LastWith(_) if left > 0 => return Err(Corrupt::Malformed),
             Part::Last => RestoreStep::Row { section },
             Part::LastWith(more) => {
-                self.left[section] =
-                    self.left[section].checked_sub(more).ok_or(Corrupt::Malformed)?;
+                self.rows_left[section] =
+                    self.rows_left[section].checked_sub(more).ok_or(Corrupt::Malformed)?;
                 RestoreStep::Row { section }
             }
         };
@@ -417,7 +423,7 @@ impl Restore {
 
 /// The `Order` step for the first table, at index `section` or later, that has ordered structures
 /// to rebuild. Returns `End` if there is no such table.
-fn first_order_step(section: usize) -> RestoreStep {
+fn order_step_from(section: usize) -> RestoreStep {
     let ordered = |section: &usize| SECTIONS[*section].order.is_some();
     match (section..SECTIONS.len()).find(ordered) {
         Some(section) => RestoreStep::Order { section },

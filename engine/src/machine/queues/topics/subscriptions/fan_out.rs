@@ -61,13 +61,13 @@ impl Queues {
     /// Checks that every subscription has room for those of `drafts` that it selects, and sets
     /// `pushed.copies`.
     ///
-    /// `before` totals the messages of a batch's earlier writes, which count for all subscriptions.
-    /// `pushed` totals those messages and `drafts` together.
+    /// `earlier_writes` totals the messages of a batch's earlier writes, which count for all
+    /// subscriptions. `pushed` totals those messages and `drafts` together.
     #[inline(never)]
     pub(in crate::machine::queues) fn validate_fan_out(
         &self,
         topic: QueueId,
-        before: Pushed,
+        earlier_writes: Pushed,
         pushed: &mut Pushed,
         drafts: &mut dyn Iterator<Item = Draft<'_>>,
     ) -> Result<(), Refusal> {
@@ -90,26 +90,28 @@ impl Queues {
             return Err(Code::Busy.into());
         }
 
-        // First assume that every subscription gets all messages. Only if that does not fit,
-        // evaluate the filters to find what each one really gets.
-        let fits_unfiltered = self.validate_loads(topic, |_| *pushed).is_ok();
+        // A subscription's *load* is the number and size of the messages that it would get. First
+        // assume that every subscription gets all messages. Only if that does not fit, evaluate the
+        // filters to find each one's real load.
+        let unfiltered_load = |_subscription| *pushed;
+        let fits_unfiltered = self.validate_loads(topic, unfiltered_load).is_ok();
         if !fits_unfiltered {
-            let loads = self.filtered_loads(topic, before, drafts);
-            self.validate_loads(topic, |nth| loads[nth])?;
+            let loads = self.filtered_loads(topic, earlier_writes, drafts);
+            self.validate_loads(topic, |subscription| loads[subscription])?;
         }
 
         self.validate_share(topic, pushed.bytes)
     }
 
-    /// Returns the load of each of [`Queues::with_subscriptions`], in that order: `before`, plus
-    /// those of `drafts` that it would store.
+    /// Returns the load of each of [`Queues::with_subscriptions`], in that order: `earlier_writes`,
+    /// plus those of `drafts` that it would store.
     fn filtered_loads(
         &self,
         topic: QueueId,
-        before: Pushed,
+        earlier_writes: Pushed,
         drafts: &mut dyn Iterator<Item = Draft<'_>>,
     ) -> Vec<Pushed> {
-        let mut loads = alloc::vec![before; 1 + self.queues[topic].subscriptions().len()];
+        let mut loads = alloc::vec![earlier_writes; 1 + self.queues[topic].subscriptions().len()];
         for draft in drafts {
             let headers = Headers::new(draft.headers);
             for (load, queue) in loads.iter_mut().zip(self.with_subscriptions(topic)) {

@@ -231,10 +231,15 @@ impl Queues {
         owner: Option<[u8; 16]>,
         context: &mut ApplyContext<'_>,
     ) {
+        // Find or create the plain queue that becomes the partition.
         let queue = self.queue(&self.name_beside(topic, definition.name), SubQueue::Live);
-        let place = self.partition(topic).place;
-        let id =
-            PolicyId { incarnation: definition.incarnation, version: definition.version, place };
+
+        let partition_index = self.partition(topic).place;
+        let policy_id = PolicyId {
+            incarnation: definition.incarnation,
+            version: definition.version,
+            place: partition_index,
+        };
 
         let Subscription { policy, from_retained, is_temporary, .. } = definition.settings;
         let subscriber = Subscriber {
@@ -249,11 +254,12 @@ impl Queues {
             is_managed: true,
             due: Elapsed::MAX,
             subscription: Some(Box::new(subscriber)),
-            ..Partition::new(registry.issue(), id, policy)
+            ..Partition::new(registry.issue(), policy_id, policy)
         };
         self.make_partition(queue, partition);
 
-        // Set the backfill before `attach`, which lists a subscription that is loading.
+        // A backfill copies the messages that the topic already has. Set it before `attach`, which
+        // adds the subscription to `self.backfills` only if it has one.
         if from_retained {
             self.subscriber_mut(queue).backfill = self.reserve_backfill(registry, topic);
         }

@@ -238,6 +238,7 @@ impl Queues {
         definition: &Definition<'_>,
         context: &mut ApplyContext<'_>,
     ) -> bool {
+        // The same position and the same incarnation mean that the subscription already exists.
         if let Ok(at) = self.find_position(topic, definition.position) {
             let queue = self.queues[topic].subscriptions()[at];
             if self.partition(queue).incarnation == definition.incarnation {
@@ -250,19 +251,22 @@ impl Queues {
         }
 
         // An earlier subscription with this name may still be listed, at another position.
-        let named = self.queues.find(&self.name_beside(topic, definition.name));
-        if let Some(queue) = named
+        let same_name = self.queues.find(&self.name_beside(topic, definition.name));
+        if let Some(queue) = same_name
             && self.topic_of(queue) == topic
         {
             self.end_subscription(registry, queue);
         }
 
-        // An ended subscription keeps its name until its timer has removed its partition.
-        let is_free = named.is_none_or(|queue| !self.is_taken(queue));
-        if is_free {
-            // Only partition 0 knows the owner of a temporary subscription.
-            self.create_subscription(registry, topic, definition, None, context);
+        // An ended subscription keeps its name until its timer has removed its partition. A plain
+        // queue with only waiting consumers does not take the name: it becomes the new partition.
+        if same_name.is_some_and(|queue| self.is_taken(queue)) {
+            return false;
         }
-        is_free
+
+        // Only partition 0 knows the owner of a temporary subscription.
+        let owner = None;
+        self.create_subscription(registry, topic, definition, owner, context);
+        true
     }
 }
