@@ -309,17 +309,16 @@ impl Engine {
     ) -> Result<Engine, OpenError> {
         let nodes = config.known_nodes();
         if nodes.level() > config.level_max {
-            let level = nodes.level();
-            let known = config.level_max;
-            return Err(OpenError::NewerLevel { level, known });
+            return Err(OpenError::NewerLevel { level: nodes.level(), known: config.level_max });
         }
 
         // Load the WAL and this engine's replicas from the disk.
         let initial_placement = initial_placement(&config);
-        let placement = placements(&config, &nodes);
-        let places = Placements { initial: &initial_placement, wanted: &placement };
+        let wanted_placement = placements(&config, &nodes);
+        let initial_and_wanted =
+            Placements { initial: &initial_placement, wanted: &wanted_placement };
         let page_files = disk.pages;
-        let opened = open::open(&config, &places, now, disk, salvage)?;
+        let opened = open::open(&config, &initial_and_wanted, now, disk, salvage)?;
 
         let notifications = Notifications::new(config.seed);
         let shared = shared_state(&config, opened.wal);
@@ -331,7 +330,7 @@ impl Engine {
             shards: Shards::new(opened.shards),
             known: Vec::new(),
             nodes,
-            placement,
+            placement: wanted_placement,
             broadcast_at: Time::MAX,
             nodes_at: now,
             split_at: now,

@@ -44,7 +44,7 @@ pub(crate) struct Pages {
     /// earlier shards.
     is_resumed: bool,
     /// The shard layout at the time when the listing of the current shard began.
-    begun_in: Layout,
+    layout_at_shard_start: Layout,
     /// The name ranges that have been listed completely. Shards that later split off from them are
     /// skipped.
     covered: Vec<Range>,
@@ -59,7 +59,7 @@ pub(crate) struct Pages {
 
 impl Pages {
     pub fn new(handle: Arc<Handle>) -> Pages {
-        let begun_in = handle.layout();
+        let layout_at_shard_start = handle.layout();
         Pages {
             handle,
             prefix: Vec::new(),
@@ -67,7 +67,7 @@ impl Pages {
             anchor: None,
             at: None,
             is_resumed: false,
-            begun_in,
+            layout_at_shard_start,
             covered: Vec::new(),
             seen: HashSet::new(),
             inherited: HashSet::new(),
@@ -121,20 +121,23 @@ impl Pages {
     pub fn advance(&mut self, shard: u32, cursor: u64) -> bool {
         let layout = self.handle.layout();
         let range = layout.range(shard);
-        let only_shard = self.only_shard(layout);
 
-        // Stay in this shard while it has more pages, unless a split has moved the wanted names.
+        // A listing may be confined to one shard, for example by a name hash. If that is no longer
+        // `shard`, a split has moved the wanted names, and the rest of `shard` is of no interest.
+        let only_shard = self.only_shard(layout);
         let have_names_moved = only_shard.is_some_and(|it| it != shard);
-        if cursor > 0 && !have_names_moved {
+        let has_more_pages = cursor > 0;
+        if has_more_pages && !have_names_moved {
             self.at = Some(Cursor { shard, place: cursor });
             return true;
         }
 
+        // Leave this shard, and start on the next one.
         self.finish_shard(shard, range);
-        self.begun_in = layout;
-
+        self.layout_at_shard_start = layout;
         let next_shard = match only_shard {
             Some(moved_to) if have_names_moved => Some(moved_to),
+            // The listing was confined to the shard that it has just finished.
             Some(_) => None,
             None => self.first_unlisted_after(shard, layout),
         };
@@ -147,9 +150,10 @@ impl Pages {
     /// Records that the listing leaves `shard`, whose names are now those in `range`.
     fn finish_shard(&mut self, shard: u32, range: Range) {
         // If the shard split while it was listed, some of its items may appear again in a child, so
-        // keep their hashes. A shard that is newer than the layout `begun_in` has no earlier range
-        // to compare with, and is assumed to have split.
-        let may_have_split = shard >= self.begun_in.count() || self.begun_in.range(shard) != range;
+        // keep their hashes. A shard that is newer than `old_layout` has no earlier range to
+        // compare with, and is assumed to have split.
+        let old_layout = self.layout_at_shard_start;
+        let may_have_split = shard >= old_layout.count() || old_layout.range(shard) != range;
         if may_have_split {
             self.inherited.extend(&self.seen);
         }

@@ -42,6 +42,9 @@ impl Pipeline {
 
     /// Makes a call for each of `ops`, at most `window` at a time, and returns their results in
     /// order. Writes to one name run one after another, because a retry could reorder them.
+    ///
+    /// `ops` must be all reads or all writes. Collecting any result frees its name for the next
+    /// write, so a read's result could free a name that a write still uses.
     pub async fn run<T>(
         &mut self,
         ops: Vec<Op>,
@@ -52,10 +55,10 @@ impl Pipeline {
         let mut in_flight = VecDeque::<InFlight<T>>::new();
         let mut bytes_in_flight = 0;
         // The name hashes of the writes in flight.
-        let mut busy_names = HashSet::<u64>::default();
+        let mut names_being_written = HashSet::<u64>::default();
 
         for op in ops {
-            let name_hash = busy_names.hasher().hash_one(op.name());
+            let name_hash = names_being_written.hasher().hash_one(op.name());
             // The protocol's "calls" are the requests that a shard applies exactly once.
             let is_write = op.facts().is_call;
 
@@ -63,16 +66,16 @@ impl Pipeline {
             // in flight.
             while in_flight.len() >= window
                 || bytes_in_flight >= BYTES_IN_FLIGHT
-                || (is_write && busy_names.contains(&name_hash))
+                || (is_write && names_being_written.contains(&name_hash))
             {
                 let oldest = in_flight.pop_front().expect("only an open call delays another");
                 bytes_in_flight -= oldest.bytes;
-                busy_names.remove(&oldest.name_hash);
+                names_being_written.remove(&oldest.name_hash);
                 results.push(self.result_of(oldest).await);
             }
 
             if is_write {
-                busy_names.insert(name_hash);
+                names_being_written.insert(name_hash);
             }
             let started = self.start(op, name_hash, finish);
             bytes_in_flight += started.bytes;

@@ -218,16 +218,20 @@ impl Bootstrap {
         };
 
         if let Some(halt) = halt {
-            // An earlier run halted this node. It stays halted unless it belongs to no cluster and
-            // `--peers` now names another node. In that case it is safe to start, because a node
-            // with peers cannot found a second cluster on its own.
-            if bootstrap.record.has_cluster() || bootstrap.is_lone() {
+            // An earlier run halted this node. It stays halted if it belongs to a cluster, or if
+            // `--peers` names no other node.
+            let stays_halted = bootstrap.record.has_cluster() || bootstrap.is_lone();
+            if stays_halted {
                 bootstrap.finish(Err(BootstrapError::Halted(halt)));
                 return bootstrap;
             }
+
+            // Clear the halt, because a node with peers cannot found a second cluster on its own.
             bootstrap.act(BootstrapAction::SaveHalt(None));
         }
 
+        // A member first checks whether its address has changed. Any other node looks for a cluster
+        // to join or to found.
         match bootstrap.record.has_cluster() {
             true => bootstrap.check_move(),
             false => bootstrap.start_discovery(now),

@@ -25,6 +25,10 @@ use wire::command::Command;
 /// The retry delay suggested to a client that has reached its connection quota, in milliseconds.
 const CONNECTION_RETRY_MS: u32 = 500;
 
+/// The retry delay suggested to a gateway whose principal is not in this engine's copy of the
+/// access policy yet, in milliseconds.
+const NEW_PRINCIPAL_RETRY_MS: u32 = 20;
+
 const AWAITS_POLICY: &str = "the node has just started, and is fetching the current access policy. Try another node, or retry";
 
 /// A client's hello with a credential.
@@ -83,7 +87,9 @@ impl Engine {
         let policy = self.nodes.policy();
 
         // The hello takes flow-control credit like any request, because its reply gives it back.
-        self.shared.conns.admit(hello, None);
+        // It is refused whether or not there was credit left.
+        let request_facts = None;
+        self.shared.conns.admit(hello, request_facts);
 
         let mut responder = self.shared.responder(effects);
         match (rejection, credential) {
@@ -97,7 +103,7 @@ impl Engine {
             // The gateway names a principal that this engine's copy of the access policy does not
             // have yet, so ask it to retry.
             (_, Credential::Delegated(id)) if *id > policy.last_id => {
-                responder.error(hello, Code::Unavailable, Hint::retry(20));
+                responder.error(hello, Code::Unavailable, Hint::retry(NEW_PRINCIPAL_RETRY_MS));
             }
             (Rejection::Credential(code), _) => {
                 responder.refuse_credential(hello, credential, code)

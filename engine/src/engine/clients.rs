@@ -32,7 +32,10 @@ use wire::topology::engine_of_group;
 use wire::{Code, HEADER_BYTES, Header, Kind};
 
 /// The approximate size of one shard's row in a topology or status reply, in bytes.
-const ROW_BYTES: usize = 64;
+const SHARD_ROW_BYTES: usize = 64;
+
+/// The retry delay suggested to a client whose status request cannot be queued, in milliseconds.
+const STATUS_RETRY_MS: u32 = 20;
 
 /// A client's frame that was decoded as a valid request.
 #[derive(Clone, Copy)]
@@ -430,21 +433,23 @@ impl Engine {
     /// Queues a status request. The code that drives the engine collects the status once for all
     /// queued requests.
     fn on_status(&mut self, caller: Caller, effects: &mut Effects) {
-        let reply_bytes = self.shared.layout.count() as usize * ROW_BYTES;
+        let reply_bytes = self.shared.layout.count() as usize * SHARD_ROW_BYTES;
         let has_room = self.check_reply_room(caller, reply_bytes, effects);
         if !has_room {
             return;
         }
 
-        // All principals share the table of waiting requests, in which each request is one row.
-        let rows = self.status_waiters.iter().map(|waiter| (waiter.conn, 1));
-        let fill = Fill::of(rows.len(), STATUS_WAITERS_MAX);
-        if !self.shared.conns.is_within_share(caller.conn, fill, rows) {
-            return self.shared.responder(effects).over_share(caller, "status requests", 20);
+        // All principals share the table of waiting requests, in which each request counts as 1.
+        // Refuse the request if its principal has used up its share, or if the table is full.
+        let usage_by_conn = self.status_waiters.iter().map(|waiter| (waiter.conn, 1));
+        let fill = Fill::of(usage_by_conn.len(), STATUS_WAITERS_MAX);
+        if !self.shared.conns.is_within_share(caller.conn, fill, usage_by_conn) {
+            let mut responder = self.shared.responder(effects);
+            return responder.over_share(caller, "status requests", STATUS_RETRY_MS);
         }
         let mut responder = self.shared.responder(effects);
         if self.status_waiters.len() >= STATUS_WAITERS_MAX {
-            return responder.error(caller, Code::Busy, Hint::retry(20));
+            return responder.error(caller, Code::Busy, Hint::retry(STATUS_RETRY_MS));
         }
 
         // The first waiter asks for the report, and later ones share it.
@@ -620,7 +625,8 @@ impl Engine {
     /// Replies with the cluster's nodes and the placement of each shard.
     fn on_topology(&mut self, caller: Caller, effects: &mut Effects) {
         let layout = self.shared.layout;
-        let has_room = self.check_reply_room(caller, layout.count() as usize * ROW_BYTES, effects);
+        let has_room =
+            self.check_reply_room(caller, layout.count() as usize * SHARD_ROW_BYTES, effects);
         if !has_room {
             return;
         }

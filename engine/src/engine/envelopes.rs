@@ -117,7 +117,9 @@ impl Engine {
         let Some(at) = self.led_position_of(group) else { return Ok(()) };
 
         if Engine::is_settings_message(header.kind) {
-            return self.on_settings_message(now, self.config.node, header, body, effects);
+            // A peer's settings messages do not pass through here, so this one is from this node.
+            let sender = self.config.node;
+            return self.on_settings_message(now, sender, header, body, effects);
         }
 
         let shard = self.shards.touch(at);
@@ -128,8 +130,9 @@ impl Engine {
                 // Ignore cross-shard messages from an unknown shard. The receiving state machine
                 // keeps a row for each sender, so accepting any sender id would let its table grow
                 // without limit.
+                let group_count = self.known.len();
                 let is_from_known_shard =
-                    GroupId(mail.from) != GroupId::META && (mail.from as usize) < self.known.len();
+                    GroupId(mail.from) != GroupId::META && (mail.from as usize) < group_count;
                 if is_from_known_shard {
                     shard.on_outbox_batch(step, &mail);
                 }

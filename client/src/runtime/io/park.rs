@@ -99,12 +99,15 @@ pub(crate) fn block_until<T>(
 
     let result = loop {
         // The signal is cleared before the poll, so that a wake-up during the poll is not lost.
+        // Unlike a store, `swap` also reads the signal, which makes everything that an earlier
+        // waker wrote visible to the poll.
         parker.signal.is_set.swap(false, Ordering::SeqCst);
 
-        // During the poll, `poll_slot` records the client that the future waits for.
-        let outer = swap_awaited(Awaited::Unknown);
+        // During the poll, `poll_slot` records in a thread-local which client the future waits for.
+        // This call may itself run inside another future's poll, so that poll's record is put back.
+        let enclosing_record = swap_awaited(Awaited::Unknown);
         let polled = poll(&mut Context::from_waker(&parker.waker));
-        let awaited = swap_awaited(outer);
+        let awaited = swap_awaited(enclosing_record);
 
         if let Poll::Ready(result) = polled {
             break Some(result);

@@ -232,17 +232,18 @@ impl Shared {
     pub(super) fn flush(self: &Arc<Shared>) {
         let mut inner = self.lock();
         if inner.is_batching {
-            // `with` submits the queued calls.
+            // The submission queue is open and may contain calls. `with` submits them before it
+            // runs its closure, so an empty closure is enough. It takes the mutex itself.
             drop(inner);
             self.with(|_, _| ());
             inner = self.lock();
         }
-        let waiting = inner.connections.unsent();
+        let connections_with_output = inner.connections.unsent();
         drop(inner);
 
         // Bound the number of writes, because other threads can keep adding output. Each write runs
         // without the mutex.
-        for _ in 0..waiting {
+        for _ in 0..connections_with_output {
             let next = {
                 let inner = &mut *self.lock();
                 inner.connections.next_write(&mut inner.core)
@@ -329,7 +330,8 @@ impl Shared {
             inner.tick(now);
         }
 
-        // Sleep only if no work is left. The submission queue counts too: it is still open if a
+        // Sleep only if no work is left. While `is_batching` is set, callers queue their calls for
+        // this thread, so that counts as work too. It can still be set with nothing unsent, if a
         // timer has just closed the connection that had bytes waiting.
         let mut todo = inner.take_todo(now);
         let is_idle = todo.is_empty() && inner.connections.unsent() == 0 && !inner.is_batching;

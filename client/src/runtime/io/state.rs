@@ -163,11 +163,11 @@ impl Inner {
             Recipient::Nobody => Caller::Nobody,
         };
 
-        let order = |shard| Submission { ask: request, session, shard, limit, bound, caller };
-        let call = match target {
-            Target::Named => self.core.submit(now, order(None)),
-            Target::Shard(shard) => self.core.submit(now, order(Some(shard))),
-            Target::Hash(hash) => self.core.submit_for_hash(now, order(None), hash),
+        let submission = |shard| Submission { ask: request, session, shard, limit, bound, caller };
+        let call_id = match target {
+            Target::Named => self.core.submit(now, submission(None)),
+            Target::Shard(shard) => self.core.submit(now, submission(Some(shard))),
+            Target::Hash(hash) => self.core.submit_for_hash(now, submission(None), hash),
         };
 
         // Remember the call, so that `call_of` can find it by its slot.
@@ -176,7 +176,7 @@ impl Inner {
             if self.calls.len() <= index {
                 self.calls.resize(index + 1, None);
             }
-            self.calls[index] = Some((slot, call));
+            self.calls[index] = Some((slot, call_id));
         }
     }
 

@@ -55,7 +55,7 @@ pub(crate) struct Connections {
     /// node does not hide the healthy ones.
     unwelcomed: VecDeque<SocketAddr>,
     /// The addresses whose DNS lookups are in progress.
-    lookups: Vec<Arc<str>>,
+    running_lookups: Vec<Arc<str>>,
     /// The number of DNS lookup threads, including one that has been requested but not started yet.
     resolvers: usize,
     wants_resolver: bool,
@@ -206,7 +206,7 @@ impl Connections {
             unsent: VecDeque::new(),
             failed: Vec::new(),
             unwelcomed: VecDeque::new(),
-            lookups: Vec::new(),
+            running_lookups: Vec::new(),
             resolvers: 0,
             wants_resolver: false,
             wake_at: Moment::MAX,
@@ -266,7 +266,8 @@ impl Connections {
 
         // An IP address needs no lookup.
         if let Ok(target) = numeric_address {
-            return self.connect(now, link, vec![target], handshake::NO_ADDRESS.into());
+            let error_if_no_targets = handshake::NO_ADDRESS.into();
+            return self.connect(now, link, vec![target], error_if_no_targets);
         }
 
         // Queue the host name for a lookup thread. `tick` adds a thread if it waits too long.
@@ -336,8 +337,8 @@ impl Connections {
 
         // Start another lookup thread if all are busy and a host name is still queued. A DNS lookup
         // cannot be interrupted, so one slow name would otherwise delay all queued names.
-        let are_all_busy = self.resolvers == self.lookups.len();
-        if is_lookup_stuck && are_all_busy && self.queued_name().is_some() {
+        let are_all_resolvers_busy = self.resolvers == self.running_lookups.len();
+        if is_lookup_stuck && are_all_resolvers_busy && self.queued_name().is_some() {
             self.add_resolver();
         }
 
@@ -354,7 +355,7 @@ impl Connections {
 
     fn queued_name(&self) -> Option<&Arc<str>> {
         let waiting = self.table.iter().flatten().filter(|it| matches!(it.stage, Stage::LookingUp));
-        waiting.map(|it| &it.address).find(|address| !self.lookups.contains(address))
+        waiting.map(|it| &it.address).find(|address| !self.running_lookups.contains(address))
     }
 
     /// Returns whether a DNS lookup thread must be started, and clears that request. The new thread
@@ -368,7 +369,7 @@ impl Connections {
     pub fn next_lookup(&mut self) -> Option<Arc<str>> {
         let address = self.queued_name().cloned();
         match &address {
-            Some(address) => self.lookups.push(Arc::clone(address)),
+            Some(address) => self.running_lookups.push(Arc::clone(address)),
             None => self.resolvers -= 1,
         }
         address
@@ -381,7 +382,7 @@ impl Connections {
         address: &str,
         found: Result<Vec<SocketAddr>, String>,
     ) {
-        self.lookups.retain(|it| **it != *address);
+        self.running_lookups.retain(|it| **it != *address);
 
         let waits = |connection: &Connection| {
             matches!(connection.stage, Stage::LookingUp) && *connection.address == *address
@@ -405,7 +406,7 @@ impl Connections {
     // Connecting
 
     /// Starts connecting to the last address in `targets`. If `targets` is empty, the connection
-    /// fails.
+    /// fails with the error text `why`.
     fn connect(
         &mut self,
         now: Moment,

@@ -127,32 +127,34 @@ impl Inbox {
         mut on_frame: impl FnMut(&Header, Body<'_, '_>),
     ) -> Result<(), WireError> {
         let frame_sizes = || self.frames.iter().map(|(_, size)| *size);
-        let used: usize = frame_sizes().sum();
+        let framed_bytes: usize = frame_sizes().sum();
 
         // If any frame is large, the frames are split off the buffer, so that callers can keep
         // parts of it without a copy.
         let has_large = frame_sizes().any(|size| self.is_large(size));
-        let shared = if has_large { Some(self.buffer.split_to(used).freeze()) } else { None };
+        let split_off =
+            if has_large { Some(self.buffer.split_to(framed_bytes).freeze()) } else { None };
 
         // A large frame shares the split-off bytes. Values from a small frame are copied instead,
         // so that they do not keep those bytes alive.
-        let mut rest = shared.as_deref().unwrap_or_else(|| &self.buffer[..used]);
-        let mut values = Values::new(rest);
+        let mut remaining_frames =
+            split_off.as_deref().unwrap_or_else(|| &self.buffer[..framed_bytes]);
+        let mut value_copier = Values::new(remaining_frames);
         for (header, size) in &self.frames {
-            let bytes = &rest[HEADER_BYTES..*size];
-            let body = match &shared {
-                Some(all) if self.is_large(*size) => Body::Shared(bytes, all),
-                _ => Body::Borrowed(bytes, &mut values),
+            let bytes = &remaining_frames[HEADER_BYTES..*size];
+            let body = match &split_off {
+                Some(all_frames) if self.is_large(*size) => Body::Shared(bytes, all_frames),
+                _ => Body::Borrowed(bytes, &mut value_copier),
             };
             on_frame(header, body);
-            rest = &rest[*size..];
+            remaining_frames = &remaining_frames[*size..];
         }
 
         // Move an incomplete frame to the front. After `split_to`, it is already there.
-        if shared.is_none() && used > 0 {
-            self.buffer.copy_within(used..self.filled, 0);
+        if split_off.is_none() && framed_bytes > 0 {
+            self.buffer.copy_within(framed_bytes..self.filled, 0);
         }
-        self.filled -= used;
+        self.filled -= framed_bytes;
         self.frames.clear();
         self.error.take().map_or(Ok(()), Err)
     }

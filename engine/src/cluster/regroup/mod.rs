@@ -70,19 +70,21 @@ pub struct Decision {
 
 /// Chooses the number of engines that a member runs. Called at startup.
 pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
-    let wanted = match wanted {
+    let engines_wanted = match wanted {
         Wanted::Exactly(engines) => engines,
         Wanted::Cores(cores) => cores.max(record.engines),
     };
-    assert!(wanted > 0, "a node has at least one engine");
+    assert!(engines_wanted > 0, "a node has at least one engine");
 
     // Each engine needs a shard, but a node may keep the engines that it already has.
     let members = record.members();
     let level = members.level();
     let shards = members.layout().count();
-    let possible = wanted.min(shards.max(record.engines));
-    let limit = (possible != wanted).then_some(Limit::Shards(shards));
-    if possible == record.engines {
+    let engines_possible = engines_wanted.min(shards.max(record.engines));
+    let limit = (engines_possible != engines_wanted).then_some(Limit::Shards(shards));
+
+    let is_unchanged = engines_possible == record.engines;
+    if is_unchanged {
         return Decision { record: None, limit };
     }
 
@@ -95,6 +97,6 @@ pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
 
     // Clear `renewed`, the list of repaired engines. Its only purpose is to keep an engine with an
     // empty WAL from creating its Raft groups a second time, and regrouping leaves no WAL empty.
-    let record = NodeRecord { engines: possible, renewed: Vec::new(), ..record.clone() };
-    Decision { record: Some(record), limit }
+    let regrouped = NodeRecord { engines: engines_possible, renewed: Vec::new(), ..record.clone() };
+    Decision { record: Some(regrouped), limit }
 }
