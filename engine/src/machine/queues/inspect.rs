@@ -200,15 +200,9 @@ impl Queues {
             }
         }
 
-        // A retry is a message that is delayed after a delivery. Counting them scans the whole
-        // shard's rows, so skip that if nothing is delayed.
-        let tried = self.message_rows.iter().filter(|(_, it)| it.queue == slot && it.delivery > 0);
-        let retries = tried.filter(|(_, it)| matches!(it.state, MessageState::Delayed { .. }));
-        assert_eq!(
-            if counts.delayed > 0 { retries.count() as u64 } else { 0 },
-            queue.retries,
-            "retries are counted"
-        );
+        // Counting the retries scans the whole shard's rows, so skip that if nothing is delayed.
+        let retries = if counts.delayed > 0 { self.count_retries(slot) } else { 0 };
+        assert_eq!(retries, queue.retries, "retries are counted");
 
         ungrouped.sort_unstable();
         assert!(queue.ungrouped.from(0).eq(ungrouped), "a ready message is in its queue's order");
@@ -219,6 +213,13 @@ impl Queues {
             queue.depths.iter().map(|it| it.ready).sum::<u64>(),
             "ready messages are counted by priority"
         );
+    }
+
+    /// Counts a queue's retries, which are the messages that are delayed after a delivery.
+    fn count_retries(&self, queue: QueueId) -> u64 {
+        let delivered =
+            self.message_rows.iter().filter(|(_, it)| it.queue == queue && it.delivery > 0);
+        delivered.filter(|(_, it)| matches!(it.state, MessageState::Delayed { .. })).count() as u64
     }
 
     /// Appends the snapshot rows of a table, in bytewise order.

@@ -347,7 +347,7 @@ impl Queues {
             }
         }
 
-        self.place(message, state, 1);
+        self.adjust_counts_and_order(message, state, 1);
         if message.handle.group != NIL {
             self.refresh_group(message.handle.group);
         }
@@ -372,15 +372,17 @@ impl Queues {
             }
         }
 
-        self.place(message, state, -1);
+        self.adjust_counts_and_order(message, state, -1);
     }
 
     /// Adds a message to its queue's counts and delivery order if `by` is 1, or removes it if `by`
     /// is -1.
     #[inline(always)]
-    fn place(&mut self, message: &QueueMessage, state: MessageState, by: i64) {
+    fn adjust_counts_and_order(&mut self, message: &QueueMessage, state: MessageState, by: i64) {
         let row = &mut self.queues.rows_mut()[message.queue];
         let handle = &message.handle;
+
+        // The message counts in the shard's total for its kind of sub-queue, and in its own queue.
         for counts in [&mut self.counts[row.side as usize], &mut row.counts] {
             match state {
                 MessageState::Ready => add(&mut counts.ready, by),
@@ -398,16 +400,23 @@ impl Queues {
             add(&mut row.retries, by);
         }
 
-        // An ungrouped message is listed only while it is ready. A group also lists the delayed
-        // messages that block it, and counts those in flight.
+        // Find the delivery order that lists the message, if any does, and its sort key there.
         let (order, key) = match (handle.group, state) {
+            // The queue lists an ungrouped message only while it is ready.
             (NIL, MessageState::Ready) => (&mut row.ungrouped, handle.order()),
-            (NIL, _) | (_, MessageState::Delayed { blocks: false, .. }) => return,
+            (NIL, _) => return,
+
+            // A group lists its ready messages, and the delayed ones that block it.
+            (group, MessageState::Ready | MessageState::Delayed { blocks: true, .. }) => {
+                (&mut self.groups.rows_mut()[group].pending, handle.id)
+            }
+            (_, MessageState::Delayed { blocks: false, .. }) => return,
+
+            // A group only counts its messages in flight.
             (group, MessageState::InFlight { .. }) => {
                 add(&mut self.groups.rows_mut()[group].in_flight, by);
                 return;
             }
-            (group, _) => (&mut self.groups.rows_mut()[group].pending, handle.id),
         };
         if by > 0 { order.insert(key) } else { order.remove(key) }
     }

@@ -18,7 +18,8 @@ use wire::limits::SEND_MESSAGES_MAX;
 use wire::message::{QueuePush, QueueSend};
 use wire::queues::{Draft, Event, Receipt, Row, SendStatus, SubQueue, Unique};
 
-/// The routing key that the messages of a `QueueSendKeyed` batch share.
+/// The routing key that the messages of a `QueueSendKeyed` batch share. That batch is a single
+/// send, and is unrelated to the batch of writes that `Queues::is_batch` refers to.
 pub(super) struct BatchKey<'a> {
     prefix: &'a [u8],
     key: &'a [u8],
@@ -106,8 +107,8 @@ impl Queues {
         // other partitions (see `BatchKey::is_retry`), and those must not be queued here again.
         let is_retry = self.queues.find(send.name).and_then(recall).is_some();
 
-        let batch = Some(&BatchKey { prefix, key, is_retry });
-        self.send(registry, send, batch, context)
+        let batch_key = Some(&BatchKey { prefix, key, is_retry });
+        self.send(registry, send, batch_key, context)
     }
 
     /// Appends several messages.
@@ -115,17 +116,17 @@ impl Queues {
         &mut self,
         registry: &mut SessionRegistry,
         send: &QueueSend<'_>,
-        batch: Option<&BatchKey<'_>>,
+        batch_key: Option<&BatchKey<'_>>,
         context: &mut ApplyContext<'_>,
     ) -> Result<Outcome, Refusal> {
         warm_rows(send.drafts);
         let found = self.find_cached(send.name, SubQueue::Live).ok();
-        let count = self.validate_send(registry, send, batch, found, &mut Pushed::default())?;
+        let count = self.validate_send(registry, send, batch_key, found, &mut Pushed::default())?;
 
         let queue = found.unwrap_or_else(|| self.queue(send.name, SubQueue::Live));
         let receipts = self.gather(|queues, receipts| {
             for draft in Draft::each(send.drafts).flatten() {
-                let (send_status, id) = queues.admit(registry, queue, &draft, batch);
+                let (send_status, id) = queues.send_one(registry, queue, &draft, batch_key);
                 receipts.push(Receipt { id, number: send_status.number().into() });
             }
         });
@@ -141,51 +142,51 @@ impl Queues {
         &self,
         registry: &SessionRegistry,
         send: &QueueSend<'_>,
-        batch: Option<&BatchKey<'_>>,
+        batch_key: Option<&BatchKey<'_>>,
         queue: Option<QueueId>,
         pushed: &mut Pushed,
     ) -> Result<usize, Refusal> {
         let before = *pushed;
         let count = validate_drafts(send, pushed)?;
 
-        // Refuse the send if it was routed by a policy version that this partition does not have
-        // yet, or by the policy of a deleted topic.
+        // `send.version` is the version of the policy by which the producer routed the send.
         let partition = queue.and_then(|queue| self.queues[queue].partition.as_ref());
-        if send.version > partition.map_or(0, |it| it.version)
-            || partition.is_some_and(|it| it.is_newer_than(send.version))
-        {
+        let lacks_policy = send.version > partition.map_or(0, |it| it.version);
+        let is_for_deleted_topic = || partition.is_some_and(|it| it.is_newer_than(send.version));
+        if lacks_policy || is_for_deleted_topic() {
             return Err(Code::TopicBehind.into());
         }
 
         let drafts = || Draft::each(send.drafts).flatten();
         let capacity = self.validate_capacity(send.name, queue, (before, pushed), drafts);
-        match (capacity, queue) {
-            (Ok(()), _) => {}
-            // The whole send does not fit, but an existing queue may not need room for all of it.
-            // Check again without the messages that would not be queued, such as duplicates. A
-            // producer that retries then learns that its messages were already accepted, even if
-            // the queue is full.
-            (Err(refusal), Some(queue)) if refusal.code != Code::SendTooWide => {
-                self.validate_queued(registry, send, batch, queue, before)?;
-            }
-            (Err(refusal), _) => return Err(refusal),
+        let Err(refusal) = capacity else { return Ok(count) };
+
+        // Two refusals are final: a missing queue has no earlier message to duplicate, and
+        // `SendTooWide` limits the size of the request (its messages times the subscriptions).
+        let Some(queue) = queue else { return Err(refusal) };
+        if refusal.code == Code::SendTooWide {
+            return Err(refusal);
         }
+
+        // Check again without the messages that would not be queued, such as duplicates. A producer
+        // that retries then learns that its messages were accepted, even if the queue is full.
+        self.validate_capacity_for_new(registry, send, batch_key, queue, before)?;
         Ok(count)
     }
 
     /// Checks the capacity for only those messages of a send that would be queued. `before` totals
     /// the messages of a batch's earlier writes.
-    fn validate_queued(
+    fn validate_capacity_for_new(
         &self,
         registry: &SessionRegistry,
         send: &QueueSend<'_>,
-        batch: Option<&BatchKey<'_>>,
+        batch_key: Option<&BatchKey<'_>>,
         queue: QueueId,
         before: Pushed,
     ) -> Result<(), Refusal> {
         let drafts = || Draft::each(send.drafts).flatten();
         let status_of = |draft: &Draft<'_>| {
-            let (status, _) = self.send_status(registry, queue, draft, batch);
+            let (status, _) = self.send_status(registry, queue, draft, batch_key);
             status
         };
 
@@ -203,7 +204,8 @@ impl Queues {
             let queued = || drafts().filter(|draft| status_of(draft) == SendStatus::Queued);
             self.validate_capacity(send.name, Some(queue), (before, &mut needed), queued)?;
         } else if records_dedup_id && !self.is_batch {
-            // Nothing is queued, but recording a deduplication id takes memory.
+            // Nothing is queued, but recording a deduplication id takes memory. A batch of writes
+            // skips this check, because it was validated as a whole before its first write.
             self.validate_memory(Some(queue))?;
         }
         Ok(())
@@ -241,7 +243,7 @@ impl Queues {
         registry: &SessionRegistry,
         queue: QueueId,
         draft: &Draft<'_>,
-        batch: Option<&BatchKey<'_>>,
+        batch_key: Option<&BatchKey<'_>>,
     ) -> (SendStatus, u64) {
         // A message with neither a group nor a deduplication id needs none of these checks.
         if draft.key().is_empty() {
@@ -254,32 +256,34 @@ impl Queues {
 
         // An earlier attempt may have put this message in another partition (see
         // `BatchKey::is_retry`).
-        if batch.is_some_and(|it| it.is_retry && draft.follows_batch_key(it.prefix)) {
+        if batch_key.is_some_and(|it| it.is_retry && draft.follows_batch_key(it.prefix)) {
             return (SendStatus::Moved, 0);
         }
 
         // A key that the policy assigns to another partition goes there, unless its message group
-        // must stay here. A batch of writes has passed this check in `validate_send_in_batch`.
-        let key = routing_key(draft, batch);
-        if !self.is_batch
-            && self.is_unmigrated_key(queue, key)
-            && !self.must_keep_group(queue, draft.group)
-        {
+        // must stay here.
+        let key = routing_key(draft, batch_key);
+        let belongs_elsewhere =
+            || self.is_unmigrated_key(queue, key) && !self.must_keep_group(queue, draft.group);
+
+        // A batch of writes has already passed this check, in `validate_send_in_batch`.
+        if !self.is_batch && belongs_elsewhere() {
             return (SendStatus::Moved, 0);
         }
 
         // Last, a unique message may conflict with an undelivered one of its group. In a topic with
         // subscriptions, it is refused or coalesced only if it conflicts in all that select it.
-        let asks_subscriptions =
+        let is_unique_in_subscriptions =
             draft.unique != Unique::No && self.queues[queue].subscribers.is_some();
-        let conflict = match asks_subscriptions {
+        let conflict = match is_unique_in_subscriptions {
             true => self.conflict_in_all(queue, draft),
             false => self.conflicting_message(queue, draft),
         };
         match (draft.unique, conflict) {
             (Unique::Refuse, Some(id)) => (SendStatus::Refused, id),
             (Unique::Coalesce, Some(id)) => (SendStatus::Coalesced, id),
-            (_, replaced) => (SendStatus::Queued, replaced.unwrap_or(0)),
+            // The message is queued, and replaces the conflicting one if there is any.
+            (_, replaced_id) => (SendStatus::Queued, replaced_id.unwrap_or(0)),
         }
     }
 
@@ -315,40 +319,45 @@ impl Queues {
     /// Queues one message of a send, unless `send_status` says otherwise. Returns the status and
     /// the id for the message's receipt: that of the new message, that of the existing one that it
     /// duplicates or conflicts with, or 0.
-    fn admit(
+    fn send_one(
         &mut self,
         registry: &mut SessionRegistry,
         queue: QueueId,
         draft: &Draft<'_>,
-        batch: Option<&BatchKey<'_>>,
+        batch_key: Option<&BatchKey<'_>>,
     ) -> (SendStatus, u64) {
-        let (status, existing) = self.send_status(registry, queue, draft, batch);
-        match status {
+        // `existing_id` is 0 if the draft neither duplicates a message nor conflicts with one.
+        let (status, existing_id) = self.send_status(registry, queue, draft, batch_key);
+        let receipt_id = match status {
             SendStatus::Queued => {
-                let id = self.enqueue(registry, queue, draft);
+                let new_id = self.enqueue(registry, queue, draft);
 
                 // A message that is queued despite a conflict replaces the existing one.
-                if existing != 0 {
-                    self.remove(registry, &self.message(queue, existing));
+                if existing_id != 0 {
+                    self.remove(registry, &self.message(queue, existing_id));
                 }
 
                 // Record the deduplication id, and whether the policy assigns the key to another
                 // partition.
                 if !draft.key().is_empty() {
-                    self.remember_push(registry, queue, draft.dedup, id);
-                    self.note_key(registry, queue, routing_key(draft, batch));
+                    self.remember_push(registry, queue, draft.dedup, new_id);
+                    self.note_key(registry, queue, routing_key(draft, batch_key));
                 }
-                return (status, id);
+                new_id
             }
             // A retry of a coalesced message must be recognized as a duplicate.
             SendStatus::Coalesced if remembers_coalesced(registry, draft) => {
-                self.remember_push(registry, queue, draft.dedup, existing);
+                self.remember_push(registry, queue, draft.dedup, existing_id);
                 self.note_key(registry, queue, draft.key());
+                existing_id
             }
-            SendStatus::Duplicate => self.total(queue, |it| it.duplicates += 1),
-            SendStatus::Coalesced | SendStatus::Moved | SendStatus::Refused => {}
-        }
-        (status, existing)
+            SendStatus::Duplicate => {
+                self.total(queue, |it| it.duplicates += 1);
+                existing_id
+            }
+            SendStatus::Coalesced | SendStatus::Moved | SendStatus::Refused => existing_id,
+        };
+        (status, receipt_id)
     }
 
     /// Appends a message to a queue or to a topic's subscriptions, after the caller has checked
@@ -443,9 +452,9 @@ fn validate_drafts(send: &QueueSend<'_>, pushed: &mut Pushed) -> Result<usize, R
 
 /// Returns the routing key, which determines a message's partition.
 #[inline]
-fn routing_key<'a>(draft: &Draft<'a>, batch: Option<&BatchKey<'a>>) -> &'a [u8] {
-    let batch = batch.filter(|it| draft.follows_batch_key(it.prefix));
-    batch.map_or(draft.key(), |it| it.key)
+fn routing_key<'a>(draft: &Draft<'a>, batch_key: Option<&BatchKey<'a>>) -> &'a [u8] {
+    let batch_key = batch_key.filter(|it| draft.follows_batch_key(it.prefix));
+    batch_key.map_or(draft.key(), |it| it.key)
 }
 
 /// True if `draft`'s deduplication id must be recorded when the draft is coalesced into an existing

@@ -96,6 +96,13 @@ impl Schedules {
         Schedules { table: Table::new(secret), by_tick: BTreeMap::new(), by_queue: BTreeMap::new() }
     }
 
+    /// Returns the slot of a queue's schedule with the name `label`.
+    #[inline]
+    fn find(&self, queue: QueueId, label: &[u8]) -> Option<u32> {
+        // This table has only one kind of row, so the key's kind byte is always 0.
+        self.table.find(LabelKey::new(queue, 0, label).get())
+    }
+
     /// A queue's schedules, starting at schedule number `from`.
     pub(super) fn of(&self, queue: QueueId, from: u64) -> impl Iterator<Item = &Scheduled> {
         self.by_queue.range((queue, from)..=(queue, u64::MAX)).map(|(_, slot)| &self.table[*slot])
@@ -120,10 +127,9 @@ impl Queues {
     ) -> Result<(), Code> {
         let &QueueSchedule { priority, missed, name, label, when, zone, payload, .. } = request;
         let found = self.queues.find(name);
-        let old_slot =
-            found.and_then(|queue| self.schedules.table.find(LabelKey::new(queue, 0, label).get()));
+        let old_slot = found.and_then(|queue| self.schedules.find(queue, label));
 
-        // An empty `when` asks to remove the schedule.
+        // An empty `when` asks to remove the schedule. Its queue exists, and may then be unused.
         if when.is_empty() {
             let slot = old_slot.ok_or(Code::ScheduleUnknown)?;
             let queue = self.queue(name, SubQueue::Live);
@@ -136,6 +142,8 @@ impl Queues {
         if old_slot.is_none() {
             self.validate_new_schedule(name, found)?;
         }
+
+        // Create the queue if it is missing.
         let queue = self.queue(name, SubQueue::Live);
         let old = old_slot.map(|slot| self.take_schedule(slot));
 

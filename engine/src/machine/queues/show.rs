@@ -128,19 +128,21 @@ impl Queues {
         let Some(queue) = self.find(name, side) else { return (Vec::new(), 0) };
         let row = &self.queues[queue];
 
-        // A reader continues after its stored offset.
+        // A reader continues after its offset, which is stored with the live sub-queue.
         let last_read = row
             .side(SubQueue::Live)
             .and_then(|live| self.recall(registry.clock(), live, MemoKind::Position, reader));
-        let mut from = from.max(last_read.map_or(0, |id| id.saturating_add(1)));
+        let first_unread = from.max(last_read.map_or(0, |id| id.saturating_add(1)));
 
         // A `within_ms` of 0 means that messages of any age are wanted.
-        if within_ms > 0 {
-            from = row.skip_older(from..registry.issued() + 1, within_ms, now);
-        }
+        let first_id = if within_ms > 0 {
+            row.skip_older(first_unread..registry.issued() + 1, within_ms, now)
+        } else {
+            first_unread
+        };
 
-        let filter = MessageFilter { ids: (from, u64::MAX), most, states, group, tag };
-        let (chosen, next) = self.choose(queue, &filter);
+        let filter = MessageFilter { ids: (first_id, u64::MAX), most, states, group, tag };
+        let (chosen, id_after_chosen) = self.choose(queue, &filter);
 
         let mut budget = ReplyBudget::default();
         let mut views = Vec::new();
@@ -154,8 +156,8 @@ impl Queues {
         assert!(chosen.is_empty() || !views.is_empty(), "each page makes progress");
 
         // If the reply is full, the next page starts at the first message that did not fit.
-        let next = chosen.get(views.len()).map_or(next, |it| it.handle.id);
-        (views, next)
+        let next_id = chosen.get(views.len()).map_or(id_after_chosen, |it| it.handle.id);
+        (views, next_id)
     }
 
     pub(in crate::machine) fn list(

@@ -72,8 +72,10 @@ impl Queues {
 
         let receipts = self.gather(|queues, receipts| {
             for Receipt { id, number } in Receipt::each(request.receipts).flatten() {
-                let message = queues.delivered(registry, None, request.name, id, number, context);
-                let result = message.and_then(|message| {
+                // The lookup need not check the caller, because `ack_or_nack_one` does that.
+                let by = None;
+                let in_flight = queues.delivered(registry, by, request.name, id, number, context);
+                let result = in_flight.and_then(|message| {
                     queues.ack_or_nack_one(registry, session, message, request)
                 });
 
@@ -254,12 +256,16 @@ impl Queues {
         // The event names the id under which the message is retained, or 0 if it is deleted.
         let mut retained_id = 0;
         if let Some(retained_queue) = retained_queue {
+            // A backfill copies a topic's messages to a new subscription. It would miss this one,
+            // which is about to get a new id.
             if !self.backfills.is_empty() {
                 self.copy_before_retention(registry, &message);
             }
 
-            // A retained message keeps no group, and of its extras only an inline payload.
-            let extras = match self.take(&message) {
+            // Move the message to the retained ones. It keeps no group, and of its extras only an
+            // inline payload.
+            let old_extras = self.take(&message);
+            let extras = match old_extras {
                 Some(extras) if message.handle.body == BodyAt::INLINE => {
                     Some(MessageExtras::of_inline(extras.inline))
                 }
@@ -448,14 +454,15 @@ impl Queues {
         assert!(dead != message.queue, "a dead letter does not fail");
 
         // A dead letter is in no group, and only remembers the name. Read the group first, because
-        // `take` may remove the group's row.
+        // taking the message out of its queue may remove the group's row.
         let group_name = self.group_name(message).into();
-        let is_grouped = message.handle.group != NIL
-            && !self.groups[message.handle.group].group_state.is_detached;
 
-        // Record that this dead letter keeps its message group in this partition even if the topic
-        // grows, so that a redrive can return the message to its group.
-        let keeps_group = is_grouped && self.partition(message.queue).is_managed;
+        // A group that has moved to another partition is *detached*. Any other must stay here even
+        // if the topic grows, so that a redrive can return the dead letter to it. That rule applies
+        // only in a partition that its topic's coordinator manages.
+        let is_group_here = message.handle.group != NIL
+            && !self.groups[message.handle.group].group_state.is_detached;
+        let keeps_group = is_group_here && self.partition(message.queue).is_managed;
 
         let mut extras = self.take(message).expect("a dead letter has a history");
         extras.group = group_name;

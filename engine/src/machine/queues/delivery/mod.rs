@@ -74,7 +74,7 @@ impl Queues {
 
         // Timers may be late, and an expired message must not be delivered.
         if registry.is_overdue(context.now) {
-            let has_caught_up = self.expire_named(registry, name, options, context);
+            let has_caught_up = self.expire_overdue_at_head(registry, name, options, context);
             if !has_caught_up {
                 return Verdict::NotYet;
             }
@@ -94,7 +94,8 @@ impl Queues {
         {
             let outcome = self.deliver(registry, queue, session, ask, context);
 
-            // The delivery may have changed whether a waiting overflow consumer can be served.
+            // Any call that is waiting here is an overflow consumer. The delivery may have changed
+            // whether it can be served, so schedule or cancel the deferred job that serves it.
             if self.queues[queue].is_awaited() {
                 self.update_unserved(registry, queue);
             }
@@ -105,7 +106,8 @@ impl Queues {
             return refused(Code::QueueEmpty);
         }
 
-        // The call must wait. The waitlist is in the queue's row, so a missing queue is created.
+        // The call must wait. The waitlist is in the queue's row, so a missing queue is created,
+        // if the shard has room for 1 more queue.
         if found.is_none()
             && let Err(code) = self.validate_queues(1)
         {
@@ -321,7 +323,7 @@ impl Queues {
     /// Expires all overdue messages at the head of a queue. Returns false if the step budget ran
     /// out.
     #[cold]
-    fn expire_named(
+    fn expire_overdue_at_head(
         &mut self,
         registry: &mut SessionRegistry,
         name: &[u8],
@@ -369,7 +371,8 @@ impl Queues {
     }
 
     /// Delivers `first`, and as many of the following messages as the request, the session's limit
-    /// and the size of a reply allow.
+    /// and the size of a reply allow. The reply is empty if the request is a prefetch, and `first`
+    /// is suspected of having crashed a consumer.
     fn deliver_several(
         &mut self,
         registry: &mut SessionRegistry,
@@ -379,17 +382,19 @@ impl Queues {
         options: ReceiveOptions,
         context: &mut ApplyContext<'_>,
     ) -> Outcome {
+        // The credit is the number of further messages that the session may have in flight.
         let credit = SESSION_IN_FLIGHT_MAX.saturating_sub(registry.held_by(session));
         if credit == 0 {
             return Outcome::refused(Code::CreditExceeded);
         }
 
-        let most = self.reply_messages_max(&first, options, credit);
+        let messages_max = self.reply_messages_max(&first, options, credit);
 
-        // The size of the reply is not known yet, so no message is marked as delivered alone.
+        // Start each delivery, and collect its receipt. The size of the reply is not known yet, so
+        // no message is marked as delivered alone (`is_sole`).
         let state = MessageState::InFlight { session, deadline, is_sole: false };
         let receipts = self.gather(|queues, receipts| {
-            if most == 0 {
+            if messages_max == 0 {
                 return;
             }
 
@@ -403,22 +408,23 @@ impl Queues {
 
                 context.step();
                 receipts.push(queues.start_delivery(registry, message, state));
-                if receipts.len() >= most {
+                if receipts.len() >= messages_max {
                     break;
                 }
 
                 // The reply ends at the first message that cannot join it. No message is skipped.
-                let Some(next) = queues.next_in_reply(&first, options.fill) else { break };
-                message = queues.message(first.queue, next);
+                let Some(next_id) = queues.next_in_reply(&first, options.fill) else { break };
+                message = queues.message(first.queue, next_id);
                 if !queues.can_join_reply(registry, &message) {
                     break;
                 }
             }
         });
-        assert!(most == 0 || receipts.iter().len() > 0, "the first one fits");
+        assert!(messages_max == 0 || receipts.iter().len() > 0, "the first one fits");
 
         // If `first` is the only message and was not prefetched, mark it as delivered alone.
-        if receipts.iter().len() == 1 && !options.is_ahead {
+        let is_prefetch = options.is_ahead;
+        if receipts.iter().len() == 1 && !is_prefetch {
             let slot = self.message_rows.find(&first.handle.id).expect("it is in flight");
             self.message_rows.rows_mut()[slot].state =
                 MessageState::InFlight { session, deadline, is_sole: true };

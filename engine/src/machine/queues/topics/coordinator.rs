@@ -76,9 +76,11 @@ impl Queues {
         Some((queue, self.queues[queue].partition.as_deref().filter(|it| it.place == 0)?))
     }
 
-    /// Creates a topic, or changes its policy. Returns the new version. `incarnation` distinguishes
-    /// a topic from earlier, deleted topics of the same name. Only `on_inquiry` passes one, to
-    /// recreate a missing topic for a partition that is still in use.
+    /// Creates a topic, or changes its policy. Returns the new version.
+    ///
+    /// An *incarnation* distinguishes a topic from earlier, deleted topics of the same name. Only
+    /// `on_inquiry` passes an `orphan_incarnation`, to recreate a missing topic for a partition
+    /// that is still in use.
     ///
     /// # Errors
     /// [`Code::Busy`] while new partitions are being reserved. If a new partition refuses the
@@ -88,7 +90,7 @@ impl Queues {
         registry: &mut SessionRegistry,
         topic: &[u8],
         policy: Policy,
-        incarnation: Option<u64>,
+        orphan_incarnation: Option<u64>,
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
         let existing = self.coordinator(topic).map(|(_, partition)| partition);
@@ -112,15 +114,18 @@ impl Queues {
             let subscriptions =
                 self.queues.find(topic).map_or(0, |it| self.queues[it].subscriptions().len());
             self.validate_subscription_partitions(subscriptions * added.len())?;
+
+            // This fails with `Busy` until the vote is decided, and the caller retries.
             let deletes = false;
             self.poll_change(registry, topic, deletes, added)?;
         }
 
+        // Any new partitions have agreed, so commit the policy.
         let queue = self.queue(topic, SubQueue::Live);
         let version = registry.issue();
 
         // A topic keeps its incarnation. That of a new topic is the version of its first policy.
-        let incarnation = existing_incarnation.or(incarnation).unwrap_or(version);
+        let incarnation = existing_incarnation.or(orphan_incarnation).unwrap_or(version);
         self.set_policy(registry, queue, PolicyId { incarnation, version, place: 0 }, policy);
 
         self.schedule_announcement(registry, queue);

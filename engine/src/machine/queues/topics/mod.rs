@@ -346,16 +346,21 @@ impl Queues {
             return Err(Code::TopicInUse);
         }
 
+        // A later queue of this name must not inherit the deduplication ids and reader offsets.
         if registry.rules().topic_incarnations {
             self.void_memos(registry, queue);
         }
+
+        // End the partition's named subscriptions, and cancel its next control message.
         self.end_subscribers(registry, queue);
         self.set_due(queue, Elapsed::MAX);
 
-        let was = self.queues.row_mut(queue).partition.take().expect("the queue is a partition");
-        registry.disarm(was.armed, was.number);
-        self.halted -= u64::from(was.is_halted);
-        self.managed -= usize::from(was.is_managed);
+        // Remove the partition's state and its timer, and subtract it from the shard's counts.
+        let partition =
+            self.queues.row_mut(queue).partition.take().expect("the queue is a partition");
+        registry.disarm(partition.armed, partition.number);
+        self.halted -= u64::from(partition.is_halted);
+        self.managed -= usize::from(partition.is_managed);
         self.partitions -= 1;
 
         // Each sub-queue is now a plain queue, whose row `advance` removes if it is unused.

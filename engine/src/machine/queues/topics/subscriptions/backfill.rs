@@ -118,20 +118,25 @@ impl Queues {
         self.subscriber_mut(queue).backfill.as_mut().expect("it is loading")
     }
 
-    /// Copies the next few messages, if the subscription is copying any.
+    /// Copies the next few messages from its topic to the subscription in `queue`, if the
+    /// subscription is copying any: first the live messages, and then the retained ones.
     pub(super) fn continue_copying(&mut self, registry: &mut SessionRegistry, queue: QueueId) {
         for _ in 0..MESSAGES_PER_STEP {
             let &Subscriber { topic, backfill, .. } = self.subscriber(queue);
             let Some(Backfill { source: Some(side), from, mark, .. }) = backfill else { return };
 
-            let source = self.side_of(topic, side);
-            let original = self.queues[source].backlog.from(from).next().filter(|it| it.id <= mark);
-            let Some(handle) = original else {
-                // This sub-queue is done. The retained messages follow the live ones, and get the
-                // lowest reserved ids. After them, a `source` of `None` begins the sorting.
+            // `mark` is the last id that was issued before the backfill began. Only messages up to
+            // it are copied, and the ids that are reserved for their copies follow it.
+            let source_queue = self.side_of(topic, side);
+            let next_message = self.queues[source_queue].backlog.from(from).next();
+            let Some(original) = next_message.filter(|it| it.id <= mark) else {
+                // This sub-queue is done. After the live one, start on the retained one. After
+                // that, a `source` of `None` ends the copying, and the leader filters the copies.
                 let backfill = self.backfill_mut(queue);
                 backfill.source = (side == SubQueue::Live).then_some(SubQueue::Kept);
                 backfill.from = 0;
+
+                // The copies of retained messages get the lowest reserved ids.
                 backfill.next = mark + 1;
                 continue;
             };
@@ -142,8 +147,8 @@ impl Queues {
                 return;
             }
 
-            self.copy(registry, &self.message_of(source, handle), queue);
-            self.backfill_mut(queue).from = handle.id + 1;
+            self.copy(registry, &self.message_of(source_queue, original), queue);
+            self.backfill_mut(queue).from = original.id + 1;
         }
     }
 
