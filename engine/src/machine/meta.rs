@@ -69,7 +69,9 @@ const VERSION_GROWTH: u32 = 5;
 /// The snapshot format that adds the pause of a split.
 const VERSION_PAUSE: u32 = 6;
 /// The snapshot format that adds the layout of the Redis databases.
-const VERSION: u32 = 7;
+const VERSION_RESP_LAYOUT: u32 = 7;
+/// The newest snapshot format.
+const VERSION: u32 = VERSION_RESP_LAYOUT;
 /// The maximum length of a node's address, in bytes.
 const ADDRESS_BYTES_MAX: usize = 512;
 
@@ -438,7 +440,7 @@ impl Meta {
             (Level::PRINCIPALS, VERSION_POLICY),
             (Level::SCALING, VERSION_GROWTH),
             (Level::LENDING, VERSION_PAUSE),
-            (Level::LAYOUTS, VERSION),
+            (Level::LAYOUTS, VERSION_RESP_LAYOUT),
         ]);
         out.put_u32(version);
         if version >= VERSION_LEVELS {
@@ -461,7 +463,7 @@ impl Meta {
         if version >= VERSION_GROWTH {
             self.write_growth(out);
         }
-        if version >= VERSION {
+        if version >= VERSION_RESP_LAYOUT {
             self.resp_layout.write(out);
         }
 
@@ -526,7 +528,7 @@ impl Meta {
         if version >= VERSION_GROWTH {
             meta.read_growth(from)?;
         }
-        if version >= VERSION {
+        if version >= VERSION_RESP_LAYOUT {
             meta.resp_layout = RespLayout::read(from)?;
         }
         Ok(meta)

@@ -399,7 +399,9 @@ impl Machine {
             Read::Queue(it) => View::queue_rows(queues.show(registry, it, at)),
             Read::Queues(it) => View::queue_rows(queues.list(registry, it, at)),
             Read::Subscription { name } => {
-                View::queue_rows((0, queues.show_subscription(registry, name, at.clock)))
+                let no_next_page = 0;
+                let rows = queues.show_subscription(registry, name, at.clock);
+                View::queue_rows((no_next_page, rows))
             }
             Read::Subscriptions(it) => {
                 View::queue_rows(queues.list_subscriptions(registry, it, at))

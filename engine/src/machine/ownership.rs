@@ -42,14 +42,18 @@ impl Machine {
             return true;
         }
 
-        // A gateway's poll takes over the wait with the same idempotency key.
+        // The remaining cases concern locks. A grant or wait belongs to the session on whose behalf
+        // the call is made, which is the caller's unless the command names another.
         let Op::Lock(op) = &command.op else { return false };
-        let holder = command.owner().map_or(call.session, |owner| owner.id);
-        if command.key().is_some_and(|key| self.has_wait_with_key(holder, key)) {
+        let owner_session = command.owner().map_or(call.session, |owner| owner.id);
+
+        // A gateway's poll takes over the wait with the same idempotency key.
+        if command.key().is_some_and(|key| self.has_wait_with_key(owner_session, key)) {
             return true;
         }
 
-        // An owner has at most one grant of a lock.
+        // An owner has at most one grant of a lock. If it has one, an acquire finds that grant, and
+        // so does the cancellation of an acquire.
         let name = command.name.expect("a lock has a name");
         let transaction = match *op {
             LockOp::Acquire(it) => Transaction { id: it.transaction, begun_ms: it.begun_ms },
@@ -59,7 +63,7 @@ impl Machine {
             }
             _ => return false,
         };
-        self.transaction_has_grant(holder, transaction, name)
+        self.transaction_has_grant(owner_session, transaction, name)
     }
 
     /// True if a command is an acquire that the present state would grant without a wait.

@@ -264,12 +264,15 @@ impl Locks {
         let transaction = Transaction { id: acquire.transaction, begun_ms: acquire.begun_ms };
         let owner = Owner { session: call.session, transaction };
 
-        // Bring the lock up to date first: timers may be late, and the latest acquire sets a
-        // semaphore's total number of permits.
+        // Timers may be late. If this owner has a grant of the lock whose lease has expired, end
+        // it, so that the acquire does not count as re-entrant.
         self.end_own_lease(registry, name, owner, context);
+
+        // The latest acquire sets a semaphore's total number of permits.
         if mode == LockMode::Counted {
             self.set_permits(registry, name, permits, context);
         }
+
         let probe = self.locks.probe(name);
         let lookup = self.find_and_expire(registry, &probe, name, context);
 
@@ -509,23 +512,23 @@ impl Locks {
     fn grant_again(&mut self, registry: &mut SessionRegistry, slot: u32, claim: Claim) -> Outcome {
         let owner = self.grants[slot].owner();
         let Grant { lock, count, weight, .. } = self.grants[slot];
-        let held = self.locks[lock].mode;
+        let held_mode = self.locks[lock].mode;
 
-        if let Some(code) = permits::reentry_refusal(held, weight, &claim) {
+        if let Some(code) = permits::reentry_refusal(held_mode, weight, &claim) {
             return Outcome::refused(code);
         }
 
         // Refuse a shared holder that asks for the exclusive mode, because it would wait for
         // itself. An acquire that would overflow the count is refused in the same way.
-        if !held.covers(claim.mode) || count == u32::MAX {
+        if !held_mode.covers(claim.mode) || count == u32::MAX {
             let is_transaction = owner.transaction != Transaction::NONE;
             let code = if is_transaction { Code::HeldShared } else { Code::LockHeld };
             return self.refusal(registry, lock, code);
         }
 
-        // The owner's waiting upgrade will change the mode and fence that this caller would rely
-        // on.
-        if self.upgrades(registry, lock, owner) {
+        // An upgrade will change the mode and fence that this caller would rely on.
+        let owner_waits_to_upgrade = self.upgrades(registry, lock, owner);
+        if owner_waits_to_upgrade {
             return Outcome::refused(Code::HeldAgain);
         }
 
@@ -536,16 +539,16 @@ impl Locks {
         grant.count += 1;
         grant.hold_until(held_until(claim.hold_min_ms, now));
 
-        let fence = grant.fence();
-        let before = grant.deadline;
+        // The deadline of a provisional grant (one made between two polls) was only the time limit
+        // for claiming it, so the requested lease replaces it. Otherwise the longer lease applies.
+        let old_deadline = grant.deadline;
         let requested = lease_deadline(claim.lease_ms, now);
-        // If this acquire claims a provisional grant (one made between two polls), `before` was
-        // only the time limit for claiming it, so the requested lease replaces it. For a re-entrant
-        // acquire, the longer lease applies.
-        let deadline = if was_provisional { requested } else { requested.max(before) };
-        if deadline != before {
+        let deadline = if was_provisional { requested } else { requested.max(old_deadline) };
+
+        let fence = grant.fence();
+        if deadline != old_deadline {
             grant.deadline = deadline;
-            registry.disarm(before, fence);
+            registry.disarm(old_deadline, fence);
             registry.arm(deadline, fence, Timer::LockLease(slot));
         }
         Outcome::Done { token: fence }

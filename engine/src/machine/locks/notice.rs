@@ -27,10 +27,11 @@ impl Locks {
             return View::Refused(Code::SessionUnknown);
         };
 
-        // If the watcher has lost the lock, refuse the read. A revoked grant adds the reason.
+        // The watcher has lost the lock if its session has no grant with this fence. The read is
+        // then refused, with the reason if the grant was revoked.
         let lock = self.locks.find(name);
-        let held = self.numbered_grant(registry, name, session, fence);
-        let Some((lock, grant)) = lock.zip(held) else {
+        let grant = self.numbered_grant(registry, name, session, fence);
+        let Some((lock, grant)) = lock.zip(grant) else {
             return match registry.refused_under(session, fence, Code::NotHolder) {
                 Outcome::Refused { code, detail: Some(detail) } => View::RefusedFor(code, detail),
                 _ => View::Refused(Code::NotHolder),
@@ -40,17 +41,17 @@ impl Locks {
 
         // Do not count the holder's own pending upgrade as a waiter. If there is one, it is first
         // in the waitlist.
-        let upgrades = self.upgrades(registry, lock, self.grants[grant].owner());
-        let own_waits = usize::from(upgrades);
+        let holder_waits_to_upgrade = self.upgrades(registry, lock, self.grants[grant].owner());
+        let holder_waits = usize::from(holder_waits_to_upgrade);
         let waitlist = &self.locks[lock].waitlist;
-        assert!(waitlist.len() >= own_waits, "the upgrade is in the waitlist");
-        let waiters = count(waitlist.len() - own_waits);
+        assert!(waitlist.len() >= holder_waits, "the upgrade is in the waitlist");
+        let waiters = count(waitlist.len() - holder_waits);
         if waiters < waiters_min {
             return View::Quiet;
         }
 
-        // The notice describes the first of the other waiters.
-        let Some(next) = registry.waitlist_slots(waitlist).nth(own_waits) else {
+        // The notice describes the first of the other waiters, so there is no notice without one.
+        let Some(next) = registry.waitlist_slots(waitlist).nth(holder_waits) else {
             return View::Quiet;
         };
         let next = registry.waiter(next);

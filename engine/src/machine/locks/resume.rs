@@ -34,41 +34,46 @@ impl Locks {
         let owner = Owner { session: call.session, transaction };
 
         // The previous session must still be live, and hold the grant.
-        let from = registry.find_session(SessionId(resume.from));
-        let Some(from) = from.filter(|from| !registry.is_session_over(*from, registry.clock()))
+        let is_live = |session: &u32| !registry.is_session_over(*session, registry.clock());
+        let Some(old_session) = registry.find_session(SessionId(resume.from)).filter(is_live)
         else {
             return Outcome::refused(Code::NotHolder);
         };
-        let slot = match self.grant_with_fence(registry, from, name, fence, context) {
+        let old_slot = match self.grant_with_fence(registry, old_session, name, fence, context) {
             Ok(slot) => slot,
-            Err(code) => return registry.refused_under(from, fence, code),
+            Err(code) => return registry.refused_under(old_session, fence, code),
         };
 
-        let Grant { lock, weight, .. } = self.grants[slot];
-        let held_until = self.grants[slot].held_until();
-        assert!(self.grants[slot].session() == from, "the named session holds the grant");
+        let Grant { lock, weight, .. } = self.grants[old_slot];
+        let held_until = self.grants[old_slot].held_until();
+        assert!(
+            self.grants[old_slot].session() == old_session,
+            "the named session holds the grant"
+        );
 
         // An owner has at most one grant of a lock.
         if self.grant_of(lock, owner).is_some() {
             return Outcome::refused(Code::HeldAgain);
         }
 
-        // End the old grant without serving any waiter, so that nobody gets the lock in between.
+        // The move counts towards the entry's work budget.
         context.step();
-        self.take_grant(registry, slot, EndReason::Resumed);
-        registry.note_revoked(from, fence, RESUMED);
+
+        // End the old grant without serving any waiter, so that nobody gets the lock in between.
+        self.take_grant(registry, old_slot, EndReason::Resumed);
+        registry.note_revoked(old_session, fence, RESUMED);
 
         // The previous process may still believe that it holds the lock, so the fence must change.
         let mut grant = Grant::new(lock, owner, registry.issue(), held_until, note);
         grant.weight = weight;
         grant.deadline = lease_deadline(lease_ms, context.now);
         grant.since = registry.since();
-        let token = grant.fence();
-        let slot = self.grants.insert(grant);
-        self.link_grant(registry, slot);
+        let new_fence = grant.fence();
+        let new_slot = self.grants.insert(grant);
+        self.link_grant(registry, new_slot);
 
         // Answer the new owner's own waits for this lock. Those for other locks may now be in a
-        // deadlock cycle.
+        // deadlock cycle, which makes the owner a suspect for the deadlock check.
         if registry.session_waits(owner.session) {
             self.grant_other_waits(registry, lock, owner, context);
             self.suspect(registry, owner);
@@ -77,6 +82,6 @@ impl Locks {
         // If the previous owner was waiting to upgrade, `advance` refuses that wait, because that
         // owner no longer holds the lock.
         self.advance(registry, lock, context);
-        Outcome::Done { token }
+        Outcome::Done { token: new_fence }
     }
 }

@@ -137,11 +137,14 @@ impl Locks {
         let Some(owner) = registry.find_session(SessionId(list.owner)) else {
             return View::Refused(Code::OwnerUnknown);
         };
-        let owned = registry.owned_after(owner, list.cursor, OWNED_ROWS_MAX);
+
+        // A page covers the owner's next grants and waiters, by fence or ticket, but lists only
+        // the grants.
+        let page = registry.owned_after(owner, list.cursor, OWNED_ROWS_MAX);
 
         let mut rows = Vec::new();
-        for (_, object) in &owned {
-            let Owned::Grant(slot) = *object else { continue };
+        for (_, owned) in &page {
+            let Owned::Grant(slot) = *owned else { continue };
             let grant = &self.grants[slot];
             let lock = &self.locks[grant.lock];
 
@@ -161,8 +164,10 @@ impl Locks {
             Row { name: &lock.name, holders, waiters, party }.write(&mut rows);
         }
 
-        // Only a full page has a cursor, which is the number of its last object.
-        let cursor = owned.get(OWNED_ROWS_MAX - 1).map_or(0, |(number, _)| *number);
+        // Only a full page has a cursor, which is its last fence or ticket.
+        let cursor = page.get(OWNED_ROWS_MAX - 1).map_or(0, |(number, _)| *number);
+
+        // This listing never restarts, so the restart flag `anew` is not set.
         let mut body = Vec::new();
         LockRows { cursor, anew: 0, rows: &rows }.encode(&mut body);
         View::Answer { kind: LockRows::KIND, body }

@@ -27,7 +27,7 @@ impl Locks {
         take: &LockTake<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        let &LockTake { fence, name, reason, .. } = take;
+        let &LockTake { fence: requested_fence, name, reason, .. } = take;
         let probe = self.locks.probe(name);
         let lock = match self.find_and_expire(registry, &probe, name, context) {
             LockLookup::Unfinished(_) => return Verdict::NotYet,
@@ -35,19 +35,22 @@ impl Locks {
             LockLookup::Free => return Verdict::Now(Outcome::refused(Code::NotHolder)),
         };
 
-        // Without such a grant, the request may still reopen a closed lock.
-        let Some(slot) = self.shown_grant(registry, lock, fence) else {
+        // If no grant matches, the request may still reopen a closed lock.
+        let Some(slot) = self.grant_to_revoke(registry, lock, requested_fence) else {
             return Verdict::Now(self.reopen(registry, lock, call.session, take, context));
         };
 
-        // The request's fence may be 0, which selects the oldest grant.
+        // Record the revocation under the grant's fence, because the requested one may be 0, which
+        // selects the oldest grant.
         let fence = self.grants[slot].fence();
         let session = self.grants[slot].session();
         registry.note_revoked(session, fence, reason);
         registry.note_forced(name, fence, Some(session), call.session, reason);
 
-        // Forget the minimum hold time first, or dropping the grant would close the lock.
+        // The revocation counts towards the entry's work budget.
         context.step();
+
+        // Forget the minimum hold time first, or dropping the grant would close the lock.
         if ends_minimum_hold(registry) {
             self.save_lock(registry, lock);
             self.grants[slot].forget_hold();
@@ -82,7 +85,7 @@ impl Locks {
 
     /// Finds the live grant with this fencing token, among the grants that `LockShow` lists. Token
     /// 0 selects the oldest grant.
-    fn shown_grant(&self, registry: &SessionRegistry, lock: u32, fence: u64) -> Option<u32> {
+    fn grant_to_revoke(&self, registry: &SessionRegistry, lock: u32, fence: u64) -> Option<u32> {
         let shown = self.locks[lock].grants.iter(&self.grants).take(LOCK_PARTIES_SHOWN_MAX);
         let mut shown = shown.filter(|grant| !self.is_grant_expired(registry, *grant));
         shown.find(|grant| fence == 0 || self.grants[*grant].fence() == fence)

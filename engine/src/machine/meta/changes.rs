@@ -100,31 +100,34 @@ impl Meta {
     /// # Errors
     /// The reason why the cluster cannot split to this number now.
     pub fn check_split(&self, shards: u32) -> Result<bool, Refusal> {
+        // A split is refused until the cluster has recorded its settings and placement.
         self.placement_or_busy()?;
-        let count = self.target_shards();
-        if shards == count {
+
+        let current_target = self.target_shards();
+        if shards == current_target {
             return Ok(false);
         }
 
         self.check_not_splitting("another split")?;
         self.check_not_converting()?;
 
-        let is_reachable =
-            Layout::new(shards, 0).is_some_and(|target| self.layout().leads_to(target));
+        // The final layout has `shards` shards, of which 0 have been split further.
+        let final_layout = Layout::new(shards, 0);
+        let is_reachable = final_layout.is_some_and(|it| self.layout().leads_to(it));
         if !is_reachable {
             let text = format!(
-                "{count} shards cannot become {shards}: a split doubles the count, once or several times ({}, {}, ..., at most {SHARDS_MAX}), and shards never merge. For another multiple, restore a backup with tercetd restore --shards",
-                2 * count,
-                4 * count
+                "{current_target} shards cannot become {shards}: a split doubles the count, once or several times ({}, {}, ..., at most {SHARDS_MAX}), and shards never merge. For another multiple, restore a backup with tercetd restore --shards",
+                2 * current_target,
+                4 * current_target
             );
             return Err(Refusal::new(Code::SettingInvalid, text));
         }
 
         // Refuse a split that takes each shard's cache below the minimum, unless it is below
         // already.
-        let has_cache =
+        let has_enough_cache =
             |shards: u32| self.settings.cache_total_bytes / u64::from(shards) >= CACHE_BYTES_MIN;
-        if has_cache(count) && !has_cache(shards) {
+        if has_enough_cache(current_target) && !has_enough_cache(shards) {
             let text = format!(
                 "{shards} shards would each have less than 1 MiB of cache. Raise cache-total to at least {shards}MiB first"
             );

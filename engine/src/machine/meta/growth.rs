@@ -149,18 +149,21 @@ impl Meta {
         }
     }
 
-    /// Applies a `META_SETTINGS` entry, which records the initial settings and placement.
+    /// Applies a `META_SETTINGS` entry, which records the initial settings and placement. Returns
+    /// `None` if the entry is malformed, or the cluster cannot record its settings now.
     pub(super) fn record_settings(&mut self, payload: &[u8]) -> Option<MetaChange> {
-        let settings = whole(payload, |from| Settings::read(from).ok())?;
+        let settings = decode_exactly(payload, |from| Settings::read(from).ok())?;
         let members: Vec<_> = self.members().collect();
-        let is_due = self.level.rules().scaling && !self.has_settings() && !members.is_empty();
-        if !is_due || settings.replicas == 0 {
+        let can_record = self.level.rules().scaling && !self.has_settings() && !members.is_empty();
+        if !can_record || settings.replicas == 0 {
             return None;
         }
 
+        // No shard has been split yet.
+        let layout = Layout::new(self.shards, 0)?;
+
         // Start with the placement that lower levels compute, so that no replica moves. There is
         // one group for each shard, and one for the meta shard.
-        let layout = Layout::new(self.shards, 0)?;
         let placement =
             placement::place(self.groups(), &members, settings.replicas as usize, self.level);
         assert_eq!(placement.len(), self.shards as usize + 1, "every group is placed");
@@ -189,7 +192,7 @@ impl Meta {
 
     /// Applies a `META_PROFILE` entry, which records a node's profile.
     pub(super) fn record_profile(&mut self, payload: &[u8]) -> Option<MetaChange> {
-        let (id, profile) = whole(payload, take_profile)?;
+        let (id, profile) = decode_exactly(payload, take_profile)?;
         if !self.takes_profile(id, &profile) {
             return None;
         }
@@ -208,7 +211,7 @@ impl Meta {
 
     /// Applies a `META_SPLIT` entry, which records the shard layout after a split.
     pub(super) fn record_split(&mut self, payload: &[u8]) -> Option<MetaChange> {
-        let layout = whole(payload, take_layout)?;
+        let layout = decode_exactly(payload, take_layout)?;
         let next = self.splitting()?.layout_after_split();
 
         // A split may be reported repeatedly. Only the first report counts.
@@ -289,7 +292,7 @@ pub fn write_split(layout: Layout, out: &mut Vec<u8>) {
 }
 
 /// Decodes a payload with `take`, and rejects trailing bytes.
-fn whole<T>(payload: &[u8], take: impl FnOnce(&mut Reader<'_>) -> Option<T>) -> Option<T> {
+fn decode_exactly<T>(payload: &[u8], take: impl FnOnce(&mut Reader<'_>) -> Option<T>) -> Option<T> {
     let mut from = Reader::new(payload);
     take(&mut from).filter(|_| from.is_empty())
 }

@@ -179,7 +179,7 @@ impl Queues {
         let count = pushed.count as u64;
         let policy = row.map_or(&Policy::PLAIN, |row| row.policy());
 
-        // A queue is held while a change of its topic is in progress, and accepts no message.
+        // A queue accepts no message while a change of its topic is in progress.
         if row.is_some_and(|row| row.awaits_topic_change) {
             return Err(Code::Busy);
         }
@@ -194,7 +194,8 @@ impl Queues {
 
         // The namespace's quota, if it has one.
         if let Some(at) = row.map_or_else(|| self.quota_of(name), |row| row.quota) {
-            let QuotaRow { quota, messages, bytes, .. } = &self.quotas[at];
+            let namespace = &self.quotas[at];
+            let quota = &namespace.quota;
 
             // If the quota forbids creating queues on first use, only a configured topic accepts
             // messages. Any other queue has the policy version 0.
@@ -202,19 +203,21 @@ impl Queues {
                 return Err(Code::TopicUnknown);
             }
 
-            if messages + count > quota.messages_max || bytes + pushed.bytes > quota.bytes_max {
+            if namespace.messages + count > quota.messages_max
+                || namespace.bytes + pushed.bytes > quota.bytes_max
+            {
                 return full(Code::NamespaceFull);
             }
         }
 
         // The queue's own limits, or for a new queue the limit on the number of queues. The size
         // includes dead letters and retained messages, because they use disk space too.
-        let bytes = self.sum_sub_queues(queue, |side| side.counts.bytes);
+        let queue_bytes = self.sum_sub_queues(queue, |side| side.counts.bytes);
         match row {
             None => self.validate_queues(1)?,
             Some(row) => {
                 let has_too_many = row.counts.messages() + count > policy.messages_max;
-                if has_too_many || bytes + pushed.bytes > policy.bytes_max {
+                if has_too_many || queue_bytes + pushed.bytes > policy.bytes_max {
                     return full(Code::QueueFull);
                 }
             }
@@ -222,7 +225,7 @@ impl Queues {
 
         // The queue's share of the shard's disk, any logged shortage, and last its share of memory.
         let free = self.room.bodies_bytes.saturating_sub(self.bodies_bytes() + pushed.bytes);
-        if bytes / QUEUE_SHARE_OF_FREE >= free {
+        if queue_bytes / QUEUE_SHARE_OF_FREE >= free {
             return full(Code::QueueDisk);
         }
         if self.shortage.has(Shortage::DATA) {

@@ -85,42 +85,38 @@ impl Queues {
         request: &QueueChange<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<Outcome, Code> {
-        let &QueueChange {
-            from, to, most, amount, action, side, mut states, group, tag, name, ..
-        } = request;
+        let &QueueChange { from, to, most, amount, action, side, group, tag, name, .. } = request;
+        validate_action(request)?;
 
-        // Check that the action suits the sub-queue. Only a removal may change a message that is in
-        // flight, so the other actions do not select those.
-        match (action, side) {
-            (Action::Remove, _) => {}
-            (Action::Prioritize, _) if amount > u8::MAX.into() => return Err(Code::BadMessage),
-            (Action::Redrive, SubQueue::Dead)
-            | (Action::Delay | Action::Prioritize, SubQueue::Live) => {
-                states &= !Stage::InFlight.bit()
-            }
-            _ => return Err(Code::BadMessage),
+        // Only a removal may change a message that is in flight, so the other actions do not select
+        // those.
+        let states = match action {
+            Action::Remove => request.states,
+            _ => request.states & !Stage::InFlight.bit(),
+        };
+
+        let Some(queue) = self.find(name, side) else {
+            let nothing_changed = Receipt { id: 0, number: 0 };
+            return Ok(Outcome::Receipts([nothing_changed][..].into()));
+        };
+
+        // Rescheduling gives a message a `MessageRow`, which takes memory. A request that only ends
+        // delays needs none, because delayed messages already have their rows.
+        let only_ends_delays = amount == 0 && states & Stage::Ready.bit() == 0;
+        if action == Action::Delay && !only_ends_delays {
+            self.validate_memory(Some(queue))?;
         }
+
+        let filter = MessageFilter { ids: (from, to), most, states, group, tag };
+        let (chosen, next_page) = self.choose(queue, &filter);
 
         // In the reply, `id` is the cursor for the next page, and `number` counts the changed
         // messages.
-        let mut receipt = Receipt { id: 0, number: 0 };
-        if let Some(queue) = self.find(name, side) {
-            // Rescheduling gives a message a `MessageRow`, which takes memory. A request that only
-            // ends delays needs none, because delayed messages already have their rows.
-            let only_ends_delays = amount == 0 && states & Stage::Ready.bit() == 0;
-            if action == Action::Delay && !only_ends_delays {
-                self.validate_memory(Some(queue))?;
-            }
-
-            let filter = MessageFilter { ids: (from, to), most, states, group, tag };
-            let (chosen, next) = self.choose(queue, &filter);
-            receipt = Receipt { id: next, number: chosen.len() as u32 };
-
-            for message in chosen {
-                self.change_one(registry, message, action, amount);
-            }
-            self.advance(registry, queue, context);
+        let receipt = Receipt { id: next_page, number: chosen.len() as u32 };
+        for message in chosen {
+            self.change_one(registry, message, action, amount);
         }
+        self.advance(registry, queue, context);
 
         Ok(Outcome::Receipts([receipt][..].into()))
     }
@@ -209,19 +205,13 @@ impl Queues {
             self.queues[message.queue].side(SubQueue::Live).expect("the queue is a partition");
         assert!(live != message.queue, "it is a dead letter");
 
+        // Remove the dead letter. `take` does not release its body, which the new message reuses.
         self.unlink(registry, message);
         let old_extras = *self.take(message).unwrap_or_default();
 
         let choice = self.choose_redrive_group(live, &old_extras);
         let MessageExtras { tag, group: group_name, inline, .. } = old_extras;
-        let group = match choice {
-            RedriveGroup::Former | RedriveGroup::Detached => {
-                let group = self.group(registry, live, &group_name);
-                self.group_state(group).is_detached = choice == RedriveGroup::Detached;
-                group
-            }
-            RedriveGroup::Ungrouped => NIL,
-        };
+        let group = self.find_or_create_redrive_group(registry, live, &group_name, choice);
 
         // The message starts afresh, with no failures and the policy's time to live. It keeps its
         // tag and any inline payload.
@@ -232,12 +222,30 @@ impl Queues {
             .then(|| Box::new(MessageExtras { expires, tag, inline, ..MessageExtras::default() }));
         let id = self.append(registry, live, MessageHandle { group, ..message.handle }, extras);
 
-        // If the policy assigns the group to another partition, record that this partition has
-        // accepted another message of it.
+        // A group's name is its routing key. If the policy assigns that key to another partition,
+        // record that this partition has accepted another message with it.
         if choice == RedriveGroup::Former {
             self.note_key(registry, self.topic_of(live), &group_name);
         }
         self.record_event(registry, message, Event::Redriven, id);
+    }
+
+    /// Returns the slot of the group `name` in the queue `live`, and marks the group as detached or
+    /// not, according to `choice`. Returns [`NIL`] if the choice is to join no group.
+    fn find_or_create_redrive_group(
+        &mut self,
+        registry: &mut SessionRegistry,
+        live: QueueId,
+        name: &[u8],
+        choice: RedriveGroup,
+    ) -> u32 {
+        if choice == RedriveGroup::Ungrouped {
+            return NIL;
+        }
+
+        let group = self.group(registry, live, name);
+        self.group_state(group).is_detached = choice == RedriveGroup::Detached;
+        group
     }
 
     /// Chooses the group that a dead letter with these `extras` joins in the queue `live`. Its
@@ -262,5 +270,16 @@ impl Queues {
         } else {
             RedriveGroup::Ungrouped
         }
+    }
+}
+
+/// Checks that a request's action suits its sub-queue, and that a new priority fits in a byte.
+fn validate_action(request: &QueueChange<'_>) -> Result<(), Code> {
+    match (request.action, request.side) {
+        (Action::Prioritize, _) if request.amount > u8::MAX.into() => Err(Code::BadMessage),
+        (Action::Remove, _)
+        | (Action::Redrive, SubQueue::Dead)
+        | (Action::Delay | Action::Prioritize, SubQueue::Live) => Ok(()),
+        _ => Err(Code::BadMessage),
     }
 }

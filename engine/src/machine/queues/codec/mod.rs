@@ -83,11 +83,12 @@ pub(super) struct QueuesWalk {
     level: Level,
     common: Option<Vec<u8>>,
     places: Places,
-    /// `upto` is the highest message id in the snapshot, and `at` is the next (queue slot, id) to
-    /// write. `saved` keeps the original encoding of each message that changed before it was
-    /// written. It is empty for a message that was added meanwhile under a reserved id.
-    upto: u64,
-    at: MessageKey,
+    /// The highest message id in the snapshot.
+    id_max: u64,
+    /// The position from which messages remain to be written.
+    next_message: MessageKey,
+    /// The original encoding of each message that changed before it was written. It is empty for a
+    /// message that was added meanwhile under a reserved id.
     saved: BTreeMap<MessageKey, Vec<u8>>,
     /// The slots of the queues read so far, by their position in the snapshot.
     read: Vec<QueueId>,
@@ -184,7 +185,7 @@ impl Queues {
             }
             QueueTable::Queues => self.queues.by_slot().begin_walk(),
             QueueTable::Groups => self.groups.begin_walk(),
-            QueueTable::Messages => self.walk.upto = registry.issued(),
+            QueueTable::Messages => self.walk.id_max = registry.issued(),
             QueueTable::Memos => self.memos.begin_walk(),
             QueueTable::Schedules => self.schedules.table.begin_walk(),
         }
@@ -199,20 +200,10 @@ impl Queues {
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
-        let QueuesWalk { level, common, places, .. } = &mut self.walk;
+        let places = &self.walk.places;
         match table {
-            QueueTable::Common => {
-                // This table is one row, which `begin_walk` has encoded.
-                let Some(row) = common.take() else { return SliceProgress::Done };
-                put_bytes(out, &row);
-                let has_budget = slice.spend(1, row.len());
-                if has_budget { SliceProgress::Done } else { SliceProgress::More }
-            }
-            QueueTable::Queues => walk(self.queues.by_slot(), slice, out, |table, owed, out| {
-                put_owed(out, owed, |out| put_queue(out, &table[owed.slot], *level));
-                // The rows of the later tables refer to the queue by its position.
-                places.put(QueueId(owed.slot));
-            }),
+            QueueTable::Common => self.walk_common(slice, out),
+            QueueTable::Queues => self.walk_queues(slice, out),
             QueueTable::Groups => places.walk(&mut self.groups, put_group, slice, out),
             QueueTable::Messages => self.walk_messages(registry, slice, out),
             QueueTable::Memos => places.walk(&mut self.memos, put_memo, slice, out),
@@ -222,32 +213,54 @@ impl Queues {
         }
     }
 
-    /// Writes messages in order of queue and id, merging the unchanged ones with those that were
-    /// saved before a change.
+    /// Writes the only row of the common table, which `begin_walk` has encoded, unless an earlier
+    /// slice has written it.
+    fn walk_common(&mut self, slice: &mut Slice, out: &mut Vec<u8>) -> SliceProgress {
+        let Some(row) = self.walk.common.take() else { return SliceProgress::Done };
+        put_bytes(out, &row);
+
+        let has_budget = slice.spend(1, row.len());
+        if has_budget { SliceProgress::Done } else { SliceProgress::More }
+    }
+
+    /// Writes the next queues' rows, and gives each queue its position in the snapshot, by which
+    /// the rows of the later tables refer to it.
+    fn walk_queues(&mut self, slice: &mut Slice, out: &mut Vec<u8>) -> SliceProgress {
+        let QueuesWalk { level, places, .. } = &mut self.walk;
+        walk(self.queues.by_slot(), slice, out, |queues, owed, out| {
+            // `owed` is the next row that the snapshot lacks. It is encoded now only if it was not
+            // saved before a change.
+            put_owed(out, owed, |out| put_queue(out, &queues[owed.slot], *level));
+            places.put(QueueId(owed.slot));
+        })
+    }
+
+    /// Writes messages in order of queue and id, as they were when the snapshot began. Unchanged
+    /// messages come from their queue, and the others from the rows that `save_message` saved.
     fn walk_messages(
         &mut self,
         registry: &SessionRegistry,
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
-        // A queue in a higher slot was created after the snapshot began.
-        while (self.walk.at.queue.0 as usize) < self.walk.places.by_slot.len() {
-            let queue = self.walk.at.queue;
+        // A queue in a slot beyond those in `places` was created after the snapshot began.
+        while (self.walk.next_message.queue.0 as usize) < self.walk.places.by_slot.len() {
+            let queue = self.walk.next_message.queue;
             let next_saved = self.walk.saved.keys().next().copied().filter(|it| it.queue == queue);
 
             // First write the unchanged messages before the queue's next saved one or, if it has
             // none, up to the snapshot's highest id.
-            let end = next_saved.map_or(self.walk.upto + 1, |key| key.id);
+            let end = next_saved.map_or(self.walk.id_max + 1, |key| key.id);
             let stopped_at = self.put_unchanged(registry, end, slice, out);
             if let Some(id) = stopped_at {
-                self.walk.at.id = id;
+                self.walk.next_message.id = id;
                 return SliceProgress::More;
             }
 
             // Then write the saved message, or go on to the next queue.
-            let before = out.len();
+            let length_before = out.len();
             if let Some(key) = next_saved {
-                self.walk.at = MessageKey { queue, id: key.id + 1 };
+                self.walk.next_message = MessageKey { queue, id: key.id + 1 };
 
                 // An empty row marks a message that was added after the snapshot began.
                 let mut row = self.walk.saved.remove(&key).unwrap_or_default();
@@ -256,22 +269,22 @@ impl Queues {
                     put_bytes(out, &row);
                 }
             } else {
-                self.walk.at = MessageKey { queue: QueueId(queue.0 + 1), id: 0 };
+                self.walk.next_message = MessageKey { queue: QueueId(queue.0 + 1), id: 0 };
             }
 
-            let has_budget = slice.spend(1, out.len() - before);
+            let has_budget = slice.spend(1, out.len() - length_before);
             if !has_budget {
                 return SliceProgress::More;
             }
         }
 
         // No id is this low, so `save_message` saves nothing from now on.
-        self.walk.upto = 0;
+        self.walk.id_max = 0;
         SliceProgress::Done
     }
 
-    /// Writes one queue's messages from `walk.at` up to, but excluding, the id `end`. Returns the
-    /// id at which to continue if `slice` is used up, or `None` if all of them are written.
+    /// Writes one queue's messages from `walk.next_message` up to, but excluding, the id `end`.
+    /// Returns the id at which to continue if `slice` is used up, or `None` if all are written.
     fn put_unchanged(
         &self,
         registry: &SessionRegistry,
@@ -280,7 +293,7 @@ impl Queues {
         out: &mut Vec<u8>,
     ) -> Option<u64> {
         // An empty slot has no messages to write.
-        let MessageKey { queue, id: from } = self.walk.at;
+        let MessageKey { queue, id: from } = self.walk.next_message;
         let row = self.queues.get(queue)?;
         let handles = row.backlog.from(from).take_while(|it| it.id < end);
         let mut unchanged = handles.map(|it| self.message_of(queue, it)).peekable();
@@ -316,7 +329,7 @@ impl Queues {
     #[inline]
     pub(super) fn save_message(&mut self, registry: &SessionRegistry, message: &QueueMessage) {
         let at = MessageKey { queue: message.queue, id: message.handle.id };
-        if at.id <= self.walk.upto && at >= self.walk.at {
+        if at.id <= self.walk.id_max && at >= self.walk.next_message {
             self.save_for_snapshot(registry, at);
         }
     }
@@ -325,7 +338,7 @@ impl Queues {
     /// that began.
     pub(super) fn omit_from_snapshot(&mut self, (queue, id): (QueueId, u64)) {
         let at = MessageKey { queue, id };
-        if at.id <= self.walk.upto && at >= self.walk.at {
+        if at.id <= self.walk.id_max && at >= self.walk.next_message {
             self.walk.saved.insert(at, Vec::new());
         }
     }

@@ -23,7 +23,7 @@ const AFTER_QUEUE: usize = QUEUE_AT + 4;
 #[derive(Default)]
 pub(in crate::machine) struct QueueRows {
     /// The hash of each queue's snapshot row, in the order of the rows.
-    queues: Vec<u64>,
+    queue_hashes: Vec<u64>,
     scratch: Vec<u8>,
 }
 
@@ -36,17 +36,20 @@ impl QueueRows {
         row: &[u8],
         each: &mut impl FnMut(&[u8]),
     ) {
-        // The rows of these two tables refer to no queue, so they are already in normal form.
+        // In the rows of the later tables, a hash of the queue's row replaces its position.
         if table == QueueTable::Queues {
-            self.queues.push(xxh64(row, 0));
+            self.queue_hashes.push(xxh64(row, 0));
         }
+
+        // The rows of these two tables refer to no queue, so they are already in normal form.
         if matches!(table, QueueTable::Common | QueueTable::Queues) {
             return each(row);
         }
 
         assert!(row.len() >= AFTER_QUEUE, "a row begins with its number and its queue");
         let number = u64_at(row, 0);
-        let queue_hash = self.queues[u32_at(row, QUEUE_AT) as usize];
+        let queue_position = u32_at(row, QUEUE_AT) as usize;
+        let queue_hash = self.queue_hashes[queue_position];
         let rest = &row[AFTER_QUEUE..];
 
         let out = &mut self.scratch;
