@@ -217,27 +217,29 @@ impl Engine {
     }
 
     /// Adopts a newer meta state: updates each replica's target placement, and passes the state on.
-    fn adopt(&mut self, nodes: Meta, effects: &mut Effects) {
-        let is_same_cluster = nodes.cluster() == self.config.cluster;
-        let is_newer = nodes.epoch() > self.nodes.epoch();
-        let has_members = nodes.members().next().is_some();
+    fn adopt(&mut self, received: Meta, effects: &mut Effects) {
+        let is_same_cluster = received.cluster() == self.config.cluster;
+        let is_newer = received.epoch() > self.nodes.epoch();
+        let has_members = received.members().next().is_some();
         if !is_same_cluster || !is_newer || !has_members {
             return;
         }
 
         // This node must stop if it does not support the cluster's feature level.
-        if nodes.level() > self.config.level_max {
-            let level = Some(nodes.level());
+        if received.level() > self.config.level_max {
+            let level = Some(received.level());
             let known = self.config.level_max;
             effects.outdated = Some(Outdated { level, known });
             return;
         }
 
         // Compare the two states before the old one is replaced.
-        let has_new_policy = nodes.policy().version != self.nodes.policy().version;
-        let has_new_placement = nodes.placement().is_none_or(|it| it != self.placement);
-        self.schedule_work_for(&nodes, has_new_policy);
-        self.nodes = nodes;
+        let has_new_policy = received.policy().version != self.nodes.policy().version;
+        // A state that stores no placement always counts as having a new one, because the placement
+        // is then computed from its member list.
+        let has_new_placement = received.placement().is_none_or(|it| it != self.placement);
+        self.schedule_work_for(&received, has_new_policy);
+        self.nodes = received;
 
         // Update everything that is derived from the state.
         if has_new_policy {
@@ -468,15 +470,16 @@ impl Engine {
                 continue;
             }
 
-            let has_replica = self.has_informed_replica(group);
+            // A local replica learns the leader through Raft, unless a split is still filling it
+            // and it knows no leader yet.
+            let learns_through_raft = self.has_informed_replica(group);
             let Some(known) = self.known.get_mut(group.0 as usize) else { continue };
             if term < known.term {
                 continue;
             }
 
-            // A local replica learns the leader through Raft. The announcement then only shows
-            // whether that replica has been removed.
-            if has_replica {
+            // To such a replica, the announcement only shows whether it has been removed.
+            if learns_through_raft {
                 if !members.contains(&self.config.node) {
                     known.removed_by = Some((peer, term));
                 }

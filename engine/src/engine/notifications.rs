@@ -44,6 +44,8 @@ use wire::topology;
 
 /// The interval at which the topology is checked for changes while there are subscribers.
 pub const POLL_EVERY: Duration = Duration::from_millis(20);
+/// The retry delay for a client that finds no room in the table of subscriptions.
+const TABLE_FULL_RETRY_MS: u32 = 1_000;
 
 /// A client's subscription to the topology.
 struct Subscription {
@@ -173,9 +175,9 @@ impl Subscription {
         }
     }
 
-    /// True if the subscription has had pending changes but no credit for at least
-    /// [`NOTIFICATION_READ_MS_MAX`].
-    fn is_stuck(&mut self, now: Time, change: u32) -> bool {
+    /// Starts or clears the timer that runs while the subscription has pending changes but no
+    /// credit. Returns true once it has run for [`NOTIFICATION_READ_MS_MAX`].
+    fn update_stuck_timer(&mut self, now: Time, change: u32) -> bool {
         if self.last_sent == change || self.unread.len() < self.credit {
             self.stuck_since = None;
             return false;
@@ -200,18 +202,24 @@ impl Engine {
         watch: Watch,
         effects: &mut Effects,
     ) {
-        // All principals share the table of subscriptions, in which each subscription is one row.
-        let rows =
-            self.notifications.subscriptions.iter().map(|subscriber| (subscriber.caller.conn, 1));
-        let fill = Fill::of(rows.len(), SUBSCRIPTIONS_MAX);
-        if !self.shared.conns.is_within_share(caller.conn, fill, rows) {
-            self.shared.responder(effects).over_share(caller, "topology watches", 1_000);
+        // All principals use one table of subscriptions, and each may fill only its share of it.
+        // Every subscription counts as 1 towards the share of its connection's principal.
+        let subscriptions = &self.notifications.subscriptions;
+        let fill = Fill::of(subscriptions.len(), SUBSCRIPTIONS_MAX);
+        let usage_by_conn = subscriptions.iter().map(|subscriber| (subscriber.caller.conn, 1));
+        if !self.shared.conns.is_within_share(caller.conn, fill, usage_by_conn) {
+            self.shared.responder(effects).over_share(
+                caller,
+                "topology watches",
+                TABLE_FULL_RETRY_MS,
+            );
             return;
         }
 
+        // The remaining limits also apply to a principal whose share is unrestricted.
         let responder = &mut self.shared.responder(effects);
         if self.notifications.subscriptions.len() >= SUBSCRIPTIONS_MAX {
-            responder.error(caller, Code::Busy, Hint::retry(1_000));
+            responder.error(caller, Code::Busy, Hint::retry(TABLE_FULL_RETRY_MS));
             return;
         }
         let is_duplicate = self.notifications.subscriber(caller.conn, caller.request).is_some();
@@ -332,8 +340,8 @@ impl Notifications {
         shards: u32,
         responder: &mut Responder<'_>,
     ) {
-        let is_stuck = subscriber.is_stuck(now, self.change);
-        if is_stuck {
+        let has_timed_out = subscriber.update_stuck_timer(now, self.change);
+        if has_timed_out {
             responder.notify_error(subscriber.caller, Code::PushesUnread);
             subscriber.has_timed_out = true;
             return;
@@ -343,15 +351,15 @@ impl Notifications {
         }
 
         let newer_than = subscriber.newer_than();
-        let is_new = |row: &&TopologyRow| row.changed > newer_than;
-        let nodes = if is_new(&&self.nodes) { &self.nodes.bytes[..] } else { &[] };
+        let is_new = |row: &TopologyRow| row.changed > newer_than;
+        let nodes = if is_new(&self.nodes) { &self.nodes.bytes[..] } else { &[] };
         let rows: Vec<&[u8]> =
-            self.placement.iter().filter(is_new).map(|row| &row.bytes[..]).collect();
+            self.placement.iter().filter(|row| is_new(row)).map(|row| &row.bytes[..]).collect();
         let placement = rows.concat();
 
         // If the output buffer has no room, the subscription stays due for the next poll.
-        let is_admitted = responder.admits_reply(subscriber.caller, nodes.len() + placement.len());
-        if !is_admitted {
+        let has_room = responder.admits_reply(subscriber.caller, nodes.len() + placement.len());
+        if !has_room {
             return;
         }
 

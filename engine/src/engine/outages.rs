@@ -40,7 +40,7 @@ impl Engine {
             wire::frame(effects.peers.to(peer.0), &header, |b| ExpiryClocks { rows }.encode(b));
         }
 
-        self.renew_stamp(now, effects);
+        self.save_readings_if_changed(now, effects);
     }
 
     /// Handles a peer's [`ExpiryClocks`], [`OutageAsk`] or [`OutageReply`].
@@ -60,7 +60,7 @@ impl Engine {
                         self.shared.readings.on_report(now, group, term, time);
                     }
                 }
-                self.renew_stamp(now, effects);
+                self.save_readings_if_changed(now, effects);
             }
             OutageAsk::KIND => {
                 let term = OutageAsk::view(body)?.term;
@@ -73,6 +73,7 @@ impl Engine {
                 let reply = OutageReply { term, time };
                 wire::frame(effects.peers.to(peer.0), &header, |b| reply.encode(b));
             }
+            // `OutageReply` is the only other kind that is passed to this function.
             _ => {
                 let reply = OutageReply::view(body)?;
                 self.with_shard(now, group, effects, |it, _| it.on_outage_reply(now, peer, &reply));
@@ -82,7 +83,9 @@ impl Engine {
         Ok(())
     }
 
-    fn renew_stamp(&mut self, now: Time, effects: &mut Effects) {
+    /// Asks for the expiry clock readings to be saved to disk as a stamp, unless the saved stamp is
+    /// still accurate or the wall clock's time is unknown.
+    fn save_readings_if_changed(&mut self, now: Time, effects: &mut Effects) {
         if let Some(unix_ms) = self.shared.unix_ms(now)
             && let Some(stamp) = self.shared.readings.take_stamp(now, unix_ms, self.config.cluster)
         {

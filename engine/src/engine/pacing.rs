@@ -239,7 +239,8 @@ impl Engine {
     }
 
     /// True if the replica at `at` must not begin to receive a snapshot of `bytes`, for lack of
-    /// disk space or memory.
+    /// disk space or memory. A snapshot that is too large for the disk may also be recorded as
+    /// awaited, so that the node reports the space to free.
     #[cold]
     pub(super) fn must_defer_snapshot(&mut self, now: Time, at: usize, bytes: u64) -> bool {
         if self.shared.wal.has_lost_files() {
@@ -254,21 +255,22 @@ impl Engine {
 
         // The disk must also have room for the snapshots that are being received or written.
         let uses_disk = |shard: &&Shard| is_receiving(shard) || shard.replica.is_snapshotting();
-        let running = self.shards.iter().filter(uses_disk).count();
-        if self.is_disk_tight() && !self.has_disk_for(bytes, running) {
+        let others_using_disk = self.shards.iter().filter(uses_disk).count();
+        if self.is_disk_tight() && !self.has_disk_for(bytes, others_using_disk) {
             return true;
         }
 
         // The incoming snapshots, with this one, share the free memory equally. A decoded state is
         // up to twice as large as its snapshot. A single snapshot never waits for memory.
-        let incoming = self.shards.iter().filter(|shard| is_receiving(shard)).count() as u64;
-        let bytes_max = self.shared.rooms.own.host.memory_free / 2 / (incoming + 1);
-        if incoming > 0 && bytes > bytes_max {
+        let others_incoming = self.shards.iter().filter(|shard| is_receiving(shard)).count() as u64;
+        let bytes_max = self.shared.rooms.own.host.memory_free / 2 / (others_incoming + 1);
+        if others_incoming > 0 && bytes > bytes_max {
             return true;
         }
 
-        let is_admitted = self.shared.rooms.admits_snapshot(now, bytes);
-        !is_admitted
+        // Finally, the snapshot itself must fit on the disk. This call records it if it does not.
+        let fits_on_disk = self.shared.rooms.admits_snapshot(now, bytes);
+        !fits_on_disk
     }
 
     /// Starts to write the pending batch, unless it must wait for snapshots.

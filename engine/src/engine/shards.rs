@@ -16,7 +16,7 @@ use wire::peer::{Append, AppendReply};
 
 /// The time without a new log entry after which a shard is suspended: loop iterations skip the
 /// shard, and only its heartbeats are handled.
-const QUIET_AFTER: Duration = Duration::from_millis(500);
+const SUSPEND_AFTER: Duration = Duration::from_millis(500);
 
 /// The scheduling state of one shard.
 struct Schedule {
@@ -40,7 +40,7 @@ struct Schedule {
     /// The time at which `last_index` last changed.
     last_index_at: Time,
     /// The state that handles heartbeats while the shard is suspended.
-    quiet: Option<Quiet>,
+    suspension: Option<Quiet>,
 }
 
 impl Schedule {
@@ -53,18 +53,18 @@ impl Schedule {
         has_new_commit: false,
         last_index: ids::Index::ZERO,
         last_index_at: Time::ZERO,
-        quiet: None,
+        suspension: None,
     };
 
     /// The time by which the engine must next process the shard.
     fn due(&self) -> Time {
-        self.quiet.as_ref().map_or(self.due, |quiet| self.due.min(quiet.deadline()))
+        self.suspension.as_ref().map_or(self.due, |quiet| self.due.min(quiet.deadline()))
     }
 
     /// The time at which the shard next needs processing, or the time of a suspended leader's next
     /// heartbeat if that is earlier.
     fn wake_at(&self) -> Time {
-        match &self.quiet {
+        match &self.suspension {
             Some(Quiet::Leads(quiet)) => self.due().min(quiet.beat_at()),
             _ => self.due(),
         }
@@ -73,7 +73,7 @@ impl Schedule {
     /// Marks the shard as due for processing, and resumes it if it is suspended.
     #[inline]
     fn touch(&mut self, shard: &mut Shard) {
-        if let Some(quiet) = self.quiet.take() {
+        if let Some(quiet) = self.suspension.take() {
             shard.wake(quiet);
         }
         self.due = Time::ZERO;
@@ -166,7 +166,7 @@ impl Shards {
     pub fn reschedule(&mut self, at: usize, now: Time) {
         let shard = &self.shards[at];
         let schedule = &mut self.schedules[at];
-        assert!(schedule.quiet.is_none(), "a visited shard is not suspended");
+        assert!(schedule.suspension.is_none(), "a visited shard is not suspended");
 
         let last_index = shard.raft().last_index();
         if last_index != schedule.last_index {
@@ -183,13 +183,13 @@ impl Shards {
         schedule.has_work = shard.replica.has_work();
 
         // Suspend a shard whose log has stopped changing. `Shard::quiet` returns the state that
-        // handles its heartbeats meanwhile, or `None` if the shard still has work.
-        if now.since(schedule.last_index_at) >= QUIET_AFTER {
-            schedule.quiet = shard.quiet();
+        // handles heartbeats during the suspension, or `None` if the shard still has work.
+        if now.since(schedule.last_index_at) >= SUSPEND_AFTER {
+            schedule.suspension = shard.quiet();
         }
 
-        // `wake_at_if_suspended` leaves out Raft's timers, which the heartbeat state takes over.
-        let is_suspended = schedule.quiet.is_some();
+        // A suspended shard is not woken for Raft's timers, because `suspension` has its own.
+        let is_suspended = schedule.suspension.is_some();
         schedule.due = if is_suspended { shard.wake_at_if_suspended() } else { shard.wake_at() };
     }
 
@@ -214,7 +214,7 @@ impl Shards {
         message: &Message<'_>,
         out: &mut PeerOutbox,
     ) -> bool {
-        match (&mut self.schedules[at].quiet, message) {
+        match (&mut self.schedules[at].suspension, message) {
             (Some(Quiet::Follows(quiet)), Message::Append(append)) => {
                 let Some(reply) = quiet.on_append(now, from, append) else { return false };
                 let header = Header { shard: group.0, ..Header::new(AppendReply::KIND, 0) };
@@ -231,7 +231,7 @@ impl Shards {
     /// The time at which a leader's read lease ends. This also works while the shard is suspended.
     #[cfg(any(test, feature = "simulator"))]
     pub fn lease_until(&self, at: usize) -> Option<Time> {
-        match &self.schedules[at].quiet {
+        match &self.schedules[at].suspension {
             Some(Quiet::Leads(quiet)) => self.shards[at].raft().quiet_lease_until(quiet),
             _ => self.shards[at].raft().lease_until(),
         }
@@ -241,7 +241,7 @@ impl Shards {
     pub fn status(&self, now: Time) -> Vec<GroupStatus> {
         let each = self.schedules.iter().zip(&self.shards).map(|(schedule, shard)| {
             let mut status = shard.status(now);
-            if let Some(Quiet::Leads(quiet)) = &schedule.quiet {
+            if let Some(Quiet::Leads(quiet)) = &schedule.suspension {
                 status.confirmed = shard.raft().confirmed_ago(now, Some(quiet));
                 for peer in &mut status.peers {
                     let heard_at = quiet.heard_at(peer.node);
@@ -257,7 +257,7 @@ impl Shards {
     /// due.
     pub fn send_quiet_heartbeats(&mut self, now: Time, out: &mut PeerOutbox) {
         for schedule in &mut self.schedules {
-            let Some(Quiet::Leads(quiet)) = &mut schedule.quiet else { continue };
+            let Some(Quiet::Leads(quiet)) = &mut schedule.suspension else { continue };
             if quiet.beat_at() > now {
                 continue;
             }

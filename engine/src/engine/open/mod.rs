@@ -211,7 +211,7 @@ fn shard(
     wal: &Wal,
     recovered: Recovered,
     now: Time,
-    files: &[PageFile],
+    page_files: &[PageFile],
 ) -> Shard {
     let Recovered { group, incarnation, restored, snapshot, state, pages, .. } = recovered;
 
@@ -224,13 +224,14 @@ fn shard(
         raft.suspect_loss();
     }
 
-    let wanted = wanted_for(places.wanted, config.shards, group.0 as usize);
-    let drivers = placement_drivers(config, wanted, group);
+    // The drivers move the group's leadership and its replicas towards the target placement.
+    let target_placement = wanted_for(places.wanted, config.shards, group.0 as usize);
+    let drivers = placement_drivers(config, target_placement, group);
     let machine_config = machine_config(config.cluster, config.cache_bytes_max, config.secret);
     let mut shard = Shard::new(config.node, raft, drivers, state, machine_config, snapshot);
 
-    let own_files = files.iter().filter(|it| it.group == group);
-    shard.replica.open_pages(now, pages, own_files.map(|it| (it.page, it.bytes)));
+    let files_of_group = page_files.iter().filter(|it| it.group == group);
+    shard.replica.open_pages(now, pages, files_of_group.map(|it| (it.page, it.bytes)));
 
     // If a split created this group and the replica is not yet a member of it, the replica copies
     // the start of its log from the parent shard's replica on this node. It may do so even if it

@@ -180,7 +180,8 @@ impl Engine {
         shard.state().meta().filter(|_| shard.raft().is_leader())
     }
 
-    /// Handles a node's announcement of its profile, if this engine leads the meta shard.
+    /// Proposes the profile that a node announces, if this engine leads the meta shard and the
+    /// profile would change its state.
     fn on_profile(
         &mut self,
         now: Time,
@@ -190,8 +191,9 @@ impl Engine {
         let message = NodeProfile::view(body)?;
         let node = NodeId(message.node);
         let profile = Profile::read(&mut Reader::new(message.profile))?;
-        let is_due = self.led_meta().is_some_and(|meta| meta.takes_profile(node, &profile));
-        if !is_due {
+        let would_change_state =
+            self.led_meta().is_some_and(|meta| meta.takes_profile(node, &profile));
+        if !would_change_state {
             return Ok(());
         }
 
@@ -199,6 +201,8 @@ impl Engine {
         meta::write_profile(node, &profile, &mut payload);
 
         // Recording a new node's profile lets it get replicas, so it must have room for them.
+        // `can_host` starts a survey, and is false until the node has replied to it. The node
+        // repeats its announcement, so it is checked again.
         let is_new = self.nodes.profile(node).is_none();
         let is_memory_known = profile.memory_bytes > 0;
         if is_new && is_memory_known {

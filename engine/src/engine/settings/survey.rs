@@ -153,16 +153,18 @@ impl Engine {
 
     /// Starts a survey, or repeats the request to the nodes and shards that have not replied.
     pub(super) fn ask_usage(&mut self, now: Time, effects: &mut Effects) {
+        // Start over if the running survey's findings are too old to use.
         if self.survey.running.as_ref().is_some_and(|it| now.since(it.began) >= STALE_AFTER) {
             self.survey.running = None;
         }
 
         // A survey's start time is also its id. A new survey begins with this node's own reply.
-        let own = self.headroom(now.0);
+        let new_survey_id = now.0;
+        let local_headroom = self.headroom(new_survey_id);
         let findings = self.survey.running.get_or_insert_with(|| Findings {
             began: now,
             ask_at: now,
-            nodes: BTreeMap::from([(self.config.node, own)]),
+            nodes: BTreeMap::from([(self.config.node, local_headroom)]),
             holders: BTreeMap::new(),
             shards: BTreeMap::new(),
         });
@@ -172,6 +174,7 @@ impl Engine {
         }
         findings.ask_at = now + ASK_EVERY;
 
+        // Ask each missing node directly, and each missing shard through its leader.
         let ask = UsageAsk { survey: findings.began.0 };
         let header = Header::new(UsageAsk::KIND, 0);
         for peer in self.shared.peers.linked.iter().filter(|it| !findings.nodes.contains_key(it)) {

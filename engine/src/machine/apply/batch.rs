@@ -91,29 +91,29 @@ impl Machine {
             return Err(Outcome::refused(Code::BadMessage));
         }
 
-        let mut earlier = Earlier::default();
-        for (place, write) in batch.writes().enumerate() {
-            let refuse = |refused| in_batch(refused, place);
-            self.admit_to_batch(caller, batch, &write).map_err(refuse)?;
-            if place >= BATCH_WRITES_MAX {
-                return Err(refuse(Outcome::refused(Code::BadMessage)));
+        let mut earlier_writes = Earlier::default();
+        for (position, write) in batch.writes().enumerate() {
+            let add_position = |refused| in_batch(refused, position);
+            self.check_form_guard_and_shard(caller, batch, &write).map_err(add_position)?;
+            if position >= BATCH_WRITES_MAX {
+                return Err(add_position(Outcome::refused(Code::BadMessage)));
             }
 
             let validated = match &write.op {
-                Op::Cache(op) => self.validate_cache_write(op, &mut earlier),
+                Op::Cache(op) => self.validate_cache_write(op, &mut earlier_writes),
                 Op::Queue(op) => self
-                    .validate_queue_write(caller.session, op, &mut earlier, context)
+                    .validate_queue_write(caller.session, op, &mut earlier_writes, context)
                     .map_err(Outcome::refused),
                 _ => unreachable!("a batch has only cache and queue writes"),
             };
-            validated.map_err(refuse)?;
+            validated.map_err(add_position)?;
         }
         Ok(())
     }
 
     /// Checks that a write is well-formed, that its guard holds, and that it belongs to the batch's
     /// shard.
-    fn admit_to_batch(
+    fn check_form_guard_and_shard(
         &self,
         caller: SessionCall,
         batch: &Batch<'_>,

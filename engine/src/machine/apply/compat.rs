@@ -43,6 +43,8 @@ impl Machine {
         context: &mut ApplyContext<'_>,
     ) -> Option<Code> {
         assert!(!self.registry.rules().bounded_work, "work is bounded from that level on");
+
+        // Nothing is overdue if every due timer has fired and no deferred job is pending.
         if !self.registry.is_overdue(context.now) && !self.registry.has_unfinished() {
             return None;
         }
@@ -58,8 +60,9 @@ impl Machine {
             Op::Queue(
                 QueueOp::Ack(QueueAck { name, id, .. }) | QueueOp::Nack(QueueNack { name, id, .. }),
             ) => {
-                let session = self.queues.outlived(&self.registry, name, id)?;
-                self.expire_session(session, context);
+                // The request proceeds unless the delivery has outlived its consumer's session.
+                let overdue_session = self.queues.outlived(&self.registry, name, id)?;
+                self.expire_session(overdue_session, context);
                 Some(Code::StaleDelivery)
             }
             _ => None,

@@ -189,15 +189,13 @@ impl Machine {
                 }
             }
             kind::EVICT => {
-                if let Some(victims) = payload.get(APPLIED_INDEX_BYTES..) {
+                if let Some(victims) = skip_applied_index(payload) {
                     self.cache.evict_chosen(&mut self.registry, victims);
                 }
             }
             kind::OUTAGE => self.count_outage(payload, context),
             kind::ADOPT => {
-                if let Some(adoption) =
-                    payload.get(APPLIED_INDEX_BYTES..).and_then(Adoption::decode)
-                {
+                if let Some(adoption) = skip_applied_index(payload).and_then(Adoption::decode) {
                     self.cache.adopt(&adoption);
                 }
             }
@@ -237,4 +235,10 @@ impl Machine {
         }
         self.run_due_work(STEPS_PER_TICK_MAX, context);
     }
+}
+
+/// The payload of an `EVICT` or `ADOPT` entry without the leader's applied index, or `None` if it
+/// is truncated.
+fn skip_applied_index(payload: &[u8]) -> Option<&[u8]> {
+    payload.get(APPLIED_INDEX_BYTES..)
 }

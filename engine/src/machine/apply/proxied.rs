@@ -40,7 +40,7 @@ struct Attempt<'a> {
     wait_ms: u32,
     proxy: Proxy,
     /// True if the grant of an earlier attempt was found without the help of an idempotency record.
-    has_grant: bool,
+    has_earlier_grant: bool,
 }
 
 impl Machine {
@@ -126,9 +126,10 @@ impl Machine {
     ) -> Result<Verdict, Code> {
         let owner = self.renew_owner(call, named, context)?;
 
-        // An acquire that stores no record may still have been cancelled, which does store one.
-        let is_recorded = self.needs_record(named, key, acquire);
-        if !is_recorded && self.may_have_late_duplicates(named) && self.is_cancelled(owner, key) {
+        // Refuse a late duplicate of a cancelled acquire. If the acquire needs an idempotency
+        // record, `attempt` does that when it looks the record up.
+        let needs_record = self.needs_record(named, key, acquire);
+        if !needs_record && self.may_have_late_duplicates(named) && self.is_cancelled(owner, key) {
             return Err(Code::KeyUsed);
         }
 
@@ -137,16 +138,16 @@ impl Machine {
         let wait_ms = if named.keep_ms > 0 { acquire.wait_ms.max(1) } else { acquire.wait_ms };
         let acquire = LockAcquireFor { wait_ms, ..*acquire };
 
-        // A single-lock retry finds a grant that is still held by its transaction's number, so it
-        // need not consult its record.
+        // If the transaction takes only this lock, its number identifies the grant of an earlier
+        // attempt. While that grant lasts, `attempt` need not look the record up.
         let name = acquire.name;
         let holder = holder_of(owner, acquire.transaction);
-        let has_grant = is_recorded
+        let has_earlier_grant = needs_record
             && is_single_lock(&acquire)
             && self.locks.live_grant(&self.registry, name, holder).is_some();
 
-        let proxy = Proxy::new(key, is_recorded, named.keep_ms);
-        let attempt = Attempt { call, owner, name, wait_ms, proxy, has_grant };
+        let proxy = Proxy::new(key, needs_record, named.keep_ms);
+        let attempt = Attempt { call, owner, name, wait_ms, proxy, has_earlier_grant };
         self.attempt(attempt, context, |machine, context| {
             let Machine { locks, registry, .. } = machine;
             let caller = SessionCall { session: owner, ..call };
@@ -206,7 +207,7 @@ impl Machine {
 
         let &LockConvert { wait_ms, name, .. } = convert;
         let proxy = Proxy::new(key, key != NO_KEY, 0);
-        let attempt = Attempt { call, owner, name, wait_ms, proxy, has_grant: false };
+        let attempt = Attempt { call, owner, name, wait_ms, proxy, has_earlier_grant: false };
         self.attempt(attempt, context, |machine, context| {
             let caller = SessionCall { session: owner, ..call };
             machine.locks.request(
@@ -230,11 +231,12 @@ impl Machine {
             return Ok(verdict);
         }
 
-        let Attempt { call, owner, name, wait_ms, proxy, has_grant } = attempt;
+        let Attempt { call, owner, name, wait_ms, proxy, has_earlier_grant } = attempt;
         let principal = self.registry.principal(owner);
 
-        // Unless the grant of an earlier attempt was found already, look for that attempt's record.
-        if proxy.is_recorded && !has_grant {
+        // `is_recorded` means that a grant of this request is stored in an idempotency record. Look
+        // for such a record of an earlier attempt, unless its grant was found already.
+        if proxy.is_recorded && !has_earlier_grant {
             match self.registry.recorded(principal, proxy.key) {
                 // The recorded grant is still held, so repeat the result.
                 Some(Outcome::Done { token })
@@ -254,6 +256,8 @@ impl Machine {
         if wait_ms > 0 && proxy.key == NO_KEY {
             return Err(Code::BadMessage);
         }
+
+        // Each owner has a limit on its number of waits.
         if wait_ms > 0 && self.registry.has_all_waits(owner) {
             return Err(Code::WaitersFull);
         }
@@ -301,7 +305,8 @@ impl Machine {
     }
 
     /// Cancels the acquire with the given idempotency key. A grant that was already returned to a
-    /// caller is kept, because the caller may be relying on it.
+    /// caller is kept, because the caller may be relying on it. The result's token is the fence of
+    /// that grant, or 0 if the acquire has left none.
     fn cancel_as(
         &mut self,
         call: SessionCall,
@@ -323,13 +328,15 @@ impl Machine {
             if *self.registry.waiter(waiter).wait.name != *name {
                 return Err(Code::BadMessage);
             }
-            let left = self.end_wait(waiter, Outcome::refused(Code::KeyUsed), context);
-            self.advance(&[left], context);
+
+            // End the wait, and serve the waiters that were behind it.
+            let lock = self.end_wait(waiter, Outcome::refused(Code::KeyUsed), context);
+            self.advance(&[lock], context);
         }
 
-        // It may also have been granted. `held` is the fence of its grant, if that is kept.
+        // It may also have been granted. The grant ends, unless a caller has received it.
         let holder = holder_of(owner, transaction);
-        let held = match self.locks.live_grant(&self.registry, name, holder) {
+        let kept_fence = match self.locks.live_grant(&self.registry, name, holder) {
             Some(grant) => self.locks.cancel_grant(&mut self.registry, grant, key, context),
             None => None,
         };
@@ -337,10 +344,10 @@ impl Machine {
         // Record the cancellation, so that a delayed duplicate of the acquire is refused. If the
         // record table is full, skip this, so that a caller can always leave the wait queue.
         let principal = self.registry.principal(owner);
-        if held.is_none() && !self.registry.are_records_full() {
+        if kept_fence.is_none() && !self.registry.are_records_full() {
             self.registry.record(principal, key, &Outcome::refused(CANCELLED));
         }
-        Ok(Verdict::Now(Outcome::Done { token: held.unwrap_or(0) }))
+        Ok(Verdict::Now(Outcome::Done { token: kept_fence.unwrap_or(0) }))
     }
 
     fn release_as(
@@ -377,12 +384,16 @@ impl Machine {
             return self.write_in_key_session(key, write, context);
         }
 
-        // The outcome needs room for its record. A shortage does not stop a plain delete.
+        // The outcome needs room for its record. A full table of records stops every write. A
+        // logged shortage of records stops every write except a plain delete.
         let is_plain_delete =
             write.guard().is_none() && matches!(write.op, Op::Cache(CacheOp::Delete(_)));
-        if self.registry.are_records_full()
-            || (self.registry.are_records_short() && !is_plain_delete)
-        {
+        let lacks_room = if is_plain_delete {
+            self.registry.are_records_full()
+        } else {
+            self.registry.are_records_short()
+        };
+        if lacks_room {
             return Err(Code::StateFull);
         }
 

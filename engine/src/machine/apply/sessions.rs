@@ -107,9 +107,13 @@ impl Machine {
             return Applied::Done(Outcome::refused(Code::SessionUnknown));
         };
 
-        // Forget the calls whose replies the client has, in the series that this call belongs to.
+        // The session is about to change, so a snapshot in progress must save it first.
         self.registry.save_session(slot);
-        if Call::is_in_wait_window(call.sequence) {
+
+        // Ordinary calls and separately numbered ones, which may wait for long, are two series.
+        // Forget the calls whose replies the client has, in the series that this call belongs to.
+        let is_separate = Call::is_in_wait_window(call.sequence);
+        if is_separate {
             self.forget_answered_separate(slot, call.answered_below, context);
         } else {
             let has_advanced = self.registry.on_answered(slot, call.answered_below);
@@ -118,12 +122,9 @@ impl Machine {
             }
         }
 
-        // Answer a repeated call from the session's record.
+        // Only a new call that has room goes on. A repeated one is answered from its record.
         match self.registry.recall(slot, call.sequence) {
-            CallStatus::New
-                if Call::is_in_wait_window(call.sequence)
-                    && !self.registry.has_room_for_separate_call(slot) =>
-            {
+            CallStatus::New if is_separate && !self.registry.has_room_for_separate_call(slot) => {
                 return Applied::Done(Outcome::refused(Code::Busy));
             }
             CallStatus::New => {}
@@ -236,10 +237,10 @@ impl Machine {
         let steps_for_waiters = context.steps / 2;
         let mut affected = Vec::new();
         while context.steps > steps_for_waiters {
-            let Some((number, thing)) = self.registry.first_owned(slot) else { break };
+            let Some((number, owned)) = self.registry.first_owned(slot) else { break };
             context.step();
 
-            match thing {
+            match owned {
                 // The ended session is a gateway that made this call for another owner. The call
                 // ends, but that owner's wait may keep its place.
                 Owned::Waiter(waiter) if self.registry.waiter(waiter).wait.session != slot => {
@@ -256,6 +257,7 @@ impl Machine {
                     affected.push(Resource::Lock(lock));
                 }
                 Owned::Message => {
+                    // A message is listed under its id.
                     let queue = self.queues.orphan(&mut self.registry, number);
                     affected.push(Resource::Queue(queue));
                 }

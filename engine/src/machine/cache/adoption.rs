@@ -71,7 +71,7 @@ pub(super) struct AdoptionCursor {
 /// The result of one step of the leader's scan.
 struct Scanned {
     /// The namespace's entries that were found, in the format of [`Adoption::entries`].
-    listed: Vec<u8>,
+    found: Vec<u8>,
     /// The slot of the next entry to scan, or `None` at the end of the common pool.
     next: Option<u32>,
 }
@@ -92,22 +92,23 @@ impl Cache {
         let pool = namespace.pool;
         assert!(pool != COMMON, "only a namespace with a budget adopts");
 
-        let Scanned { listed, next } = self.scan_common_pool(namespace);
+        let Scanned { found, next } = self.scan_common_pool(namespace);
 
-        // The scan has reached the version of the next entry. At the end of the pool that is 0,
-        // which completes the adoption.
-        let version = next.map_or(0, |slot| self.entries[slot].version);
-        let has_adoption = !listed.is_empty() || next.is_none();
+        // The adoption lowers the namespace's `pooled_above` to the version of the next entry to
+        // scan. At the end of the pool that is 0, which completes the adoption.
+        let next_version = next.map_or(0, |slot| self.entries[slot].version);
+        let has_adoption = !found.is_empty() || next.is_none();
         if has_adoption {
-            payload.put_u64(version);
+            payload.put_u64(next_version);
             put_key(payload, &namespace.name);
-            payload.put(&listed);
+            payload.put(&found);
         }
 
-        // The cursor stores the threshold that the next scan expects. An adoption lowers the
-        // threshold to `version`, and without one it stays as it is.
-        let above = if has_adoption { version } else { namespace.pooled_above };
-        self.adoption = next.map(|slot| AdoptionCursor { pool, above, slot, version });
+        // Remember where the next scan continues. It does so only if `pooled_above` then equals
+        // `above`, its value once this payload is applied.
+        let above = if has_adoption { next_version } else { namespace.pooled_above };
+        self.adoption =
+            next.map(|slot| AdoptionCursor { pool, above, slot, version: next_version });
         true
     }
 
@@ -122,21 +123,23 @@ impl Cache {
             _ => order.last(),
         };
 
-        let mut listed = Vec::new();
+        // An `ADOPT` entry lists cache entries as an `EVICT` entry lists its victims, so it uses
+        // the same encoding and the same size limit.
+        let mut found = Vec::new();
         for _ in 0..SCANNED_MAX {
             let Some(slot) = next else { break };
-            if listed.len() >= EVICTED_KEYS_BYTES_MAX {
+            if found.len() >= EVICTED_KEYS_BYTES_MAX {
                 break;
             }
 
             let entry = &self.entries[slot];
             if *name::namespace(entry.key()) == *namespace.name {
                 assert!(entry.version <= namespace.pooled_above, "a newer one is in its pool");
-                put_victim(&mut listed, entry);
+                put_victim(&mut found, entry);
             }
             next = order.before(entry.rank);
         }
-        Scanned { listed, next }
+        Scanned { found, next }
     }
 
     /// True if `cursor` belongs to the present scan for `namespace`, and its entry is unchanged.
