@@ -139,15 +139,19 @@ impl Cache {
         })
     }
 
-    /// Each pool with the size above which it is evicted from, in bytes.
+    /// Returns each pool with its present eviction limit, in bytes. That limit depends on what the
+    /// other pools use, and is `u64::MAX` for a pool that never evicts.
     pub(super) fn limits(&self) -> impl Iterator<Item = (&Pool, u64)> {
         let used = PoolUsage::of(&self.pools);
 
-        // The evicting pools share what the never-evicting pools leave of the limit. The bytes that
-        // are not in use within a reservation are contested. Both amounts have a minimum.
-        let left_by = |bytes| self.limit.saturating_sub(bytes).max(self.limit / COMMON_PART);
-        let for_evicting = left_by(used.never_evicted);
-        let contested = left_by(used.never_evicted + used.within_reservations);
+        // However much the other pools use, some of the shard's limit always counts as left.
+        let left_min = self.limit / COMMON_PART;
+        let left_after = |used_bytes| self.limit.saturating_sub(used_bytes).max(left_min);
+
+        // The evicting pools share what the never-evicting pools leave. They compete for the part
+        // of it that no pool uses within its reservation: the contested bytes.
+        let for_evicting = left_after(used.never_evicted);
+        let contested = left_after(used.never_evicted + used.within_reservations);
 
         self.pools.iter().map(move |pool| {
             let limit = match (pool.evicts, pool.reserved) {
@@ -155,8 +159,9 @@ impl Cache {
                 // A pool with a budget gets its reservation, and the contested bytes that no other
                 // pool uses.
                 (true, Some(reserved)) => {
-                    let excess = pool.bytes.saturating_sub(reserved);
-                    let used_by_others = used.unbudgeted + used.above_reservations - excess;
+                    let contested_in_use = used.unbudgeted + used.above_reservations;
+                    let used_by_this_pool = pool.bytes.saturating_sub(reserved);
+                    let used_by_others = contested_in_use - used_by_this_pool;
                     let spare = contested.saturating_sub(used_by_others);
                     (reserved + spare).min(pool.bytes_max).min(for_evicting)
                 }

@@ -6,7 +6,7 @@
 //! - No list of operations, and no read with TTLs, uses the names of a layout that the databases no
 //!   longer have. Otherwise a gateway that has missed a conversion would find a lock free.
 
-use super::{COMMON, Cache, Pool};
+use super::{Cache, Pool};
 use crate::machine::View;
 use crate::machine::sessions::SessionRegistry;
 use crate::time::Elapsed;
@@ -64,11 +64,14 @@ impl Cache {
             return Ok(());
         }
 
-        // Without an epoch, only the key's name shows whether the sender has missed a conversion.
+        // A request without an epoch is stopped by a conversion as well as by a hold.
         for key in keys {
             if self.is_blocked(key) {
                 return Err(Code::Busy);
             }
+
+            // Without an epoch, only the key's name shows that the sender has missed a conversion:
+            // the databases now have the single layout, but the name is in the spread layout.
             let is_outdated = redis::database_of(key).is_some_and(|database| {
                 self.epoch.layout() == KeyLayout::Single
                     && KeyLayout::of_key(database, key) == KeyLayout::Spread
@@ -115,10 +118,12 @@ impl Cache {
         let further_claims = 0;
         let capacity_without_eviction = |pool: &Pool| self.pinned_capacity(pool, further_claims);
 
-        // A database without a pool reports the capacity of the pool that its first write would
-        // create. That pool never evicts, and has no budget.
-        let Some(namespace) = found.filter(|it| it.pool != COMMON) else {
-            let future_pool = Pool { evicts: false, ..Pool::new(0) };
+        // A database without a pool of its own reports the capacity of the pool that its first
+        // write would create. That pool never evicts, and has no budget.
+        let with_own_pool = found.filter(|namespace| namespace.has_own_pool());
+        let Some(namespace) = with_own_pool else {
+            let no_budget = 0;
+            let future_pool = Pool { evicts: false, ..Pool::new(no_budget) };
             usage.capacity = capacity_without_eviction(&future_pool);
             return usage;
         };

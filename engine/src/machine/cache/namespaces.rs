@@ -72,6 +72,11 @@ impl Default for Inherited {
 }
 
 impl Namespace {
+    /// True if the namespace has a pool to itself, and false if it shares the common pool.
+    pub(super) fn has_own_pool(&self) -> bool {
+        self.pool != COMMON
+    }
+
     /// Returns what this row passes on to the row that replaces it.
     fn into_inherited(self, new_policy: Policy) -> Inherited {
         // Only a namespace with its own pool has a limit that somebody may have set.
@@ -162,26 +167,25 @@ impl Cache {
         Some(&self.namespaces[slot])
     }
 
-    /// Sets a namespace's policy. If `on_full` is `None`, the namespace keeps its current `OnFull`
-    /// setting. Older clients cannot send that setting, and must not reset it.
+    /// Sets a namespace's policy. If `requested_on_full` is `None`, the namespace keeps its current
+    /// `OnFull` setting. Older clients cannot send that setting, and must not reset it.
     #[cold]
     pub(super) fn configure(
         &mut self,
         registry: &mut SessionRegistry,
         name: &[u8],
         policy: Policy,
-        on_full: Option<OnFull>,
+        requested_on_full: Option<OnFull>,
         setter: Setter,
     ) -> Outcome {
         let found = self.namespaces.find(name);
-
-        // With lending, the namespace gets its own pool even without a budget, if the request
-        // itself forbids eviction, or sets `OnFull` for a Redis database.
-        let forces_pool = registry.rules().lending
-            && on_full.is_some_and(|it| !evicts(it) || redis::is_database(name));
-
         let present_on_full = found.map_or(OnFull::Evict, |slot| self.namespaces[slot].on_full);
-        let on_full = on_full.unwrap_or(present_on_full);
+        let on_full = requested_on_full.unwrap_or(present_on_full);
+
+        // A namespace normally gets its own pool only with a budget. From `Level::LENDING` on, it
+        // also gets one if this request forbids eviction, or sets `OnFull` for a Redis database.
+        let forces_pool = registry.rules().lending
+            && requested_on_full.is_some_and(|it| !evicts(it) || redis::is_database(name));
         if let Err(code) = self.validate_policy(name, policy, on_full, found, forces_pool) {
             return Outcome::refused(code);
         }
@@ -189,11 +193,14 @@ impl Cache {
         // The namespace's row is replaced as a whole.
         let old_row = found.map(|slot| self.take_namespace(slot));
 
+        // Choose the pool for the entries with versions above `pooled_above`.
+        let needs_own_pool = policy.bytes_max > 0 || forces_pool;
         let (pool, pooled_above) = match &old_row {
             // A namespace never gives up its own pool.
-            Some(old) if old.pool != COMMON => (old.pool, old.pooled_above),
+            Some(old) if old.has_own_pool() => (old.pool, old.pooled_above),
             // A new pool, which `add_namespace` creates, takes the entries written from now on.
-            _ if policy.bytes_max > 0 || forces_pool => (self.pools.len(), registry.issued()),
+            _ if needs_own_pool => (self.pools.len(), registry.issued()),
+            // The common pool takes the entries of every version.
             _ => (COMMON, 0),
         };
 
@@ -368,39 +375,41 @@ impl Cache {
         self.namespaces.iter().map(|(_, it)| it.policy.bytes_max).fold(0, u64::saturating_add)
     }
 
-    /// Derives the pools' budgets from the shard's budget and the namespace policies. If the
-    /// namespaces' budgets exceed `assignable`, they are scaled down to fit.
+    /// Derives the pools' budgets from the shard's budget and the namespace policies. If the sum of
+    /// the namespaces' budgets exceeds its limit, each is scaled down in proportion.
     fn size_pools(&mut self) {
-        let assignable = self.assignable();
-        let assigned = self.assigned();
-        let granted = assignable.min(assigned);
+        let total_max = self.assignable();
+        let total_requested = self.assigned();
+        let total_granted = total_max.min(total_requested);
 
         // Budgets are doubled while the pools contain entries that a split has moved away.
-        let factor: u64 = if self.is_doubled { 2 } else { 1 };
+        let doubling: u64 = if self.is_doubled { 2 } else { 1 };
 
-        // The common pool gets what the namespaces' shares leave.
-        let mut common = self.bytes_max;
-        for (_, namespace) in self.namespaces.iter().filter(|(_, it)| it.pool != COMMON) {
-            // The share is `budget * granted / assigned`: the whole budget, if all budgets fit.
-            let share = scale(namespace.policy.bytes_max, granted, assigned);
-            common = common.saturating_sub(share);
+        let mut left_for_common = self.bytes_max;
+        for (_, namespace) in self.namespaces.iter().filter(|(_, it)| it.has_own_pool()) {
+            // This is `requested * total_granted / total_requested`: the whole budget, if all fit.
+            let requested = namespace.policy.bytes_max;
+            let granted = scale(requested, total_granted, total_requested);
+            left_for_common = left_for_common.saturating_sub(granted);
 
             // Splits have divided the budget by `divisor`, but keys with one hash tag stay in one
-            // shard. So the pool may grow to `divisor` times its share, unless `factor` is larger.
-            let growth_factor = factor.max(namespace.divisor.into());
+            // shard, so the pool may still grow to the undivided budget. That growth and the
+            // doubling do not multiply: the larger one applies.
+            let growth_factor = doubling.max(namespace.divisor.into());
 
             let pool = &mut self.pools[namespace.pool];
-            if namespace.policy.bytes_max == 0 {
-                // A pool without a budget reserves nothing, and may use all that is assignable.
+            if requested == 0 {
+                // A pool without a budget reserves nothing, and may use as much as all budgets
+                // together may.
                 pool.reserved = None;
-                pool.bytes_max = assignable.saturating_mul(growth_factor);
+                pool.bytes_max = total_max.saturating_mul(growth_factor);
             } else {
-                pool.reserved = Some(share * factor);
-                pool.bytes_max = share.saturating_mul(growth_factor);
+                pool.reserved = Some(granted * doubling);
+                pool.bytes_max = granted.saturating_mul(growth_factor);
             }
         }
 
-        self.pools[COMMON].bytes_max = common.saturating_mul(factor);
+        self.pools[COMMON].bytes_max = left_for_common.saturating_mul(doubling);
     }
 
     /// Sets the shard's share. Nothing is evicted here: the leader evicts the excess later, except

@@ -201,31 +201,35 @@ impl Cache {
         // The owner identifies itself by the version of its previous write.
         let found = self.owners.find(key).filter(|slot| self.owners[*slot].version == version);
         let Some(slot) = found else { return Outcome::refused(Code::NotOwner) };
-        let ends = self.owners[slot].ends;
+        let entry_expiry = self.owners[slot].ends;
 
-        // Refuse to renew the lease if the entry expires within one lease period. The leader has
-        // already asked the owner to give the entry up, one period earlier. Leave the current lease
-        // in place, because ending it would let other clients use the entry while the owner still
-        // does.
         let keeps_ownership = action == WriteBackAction::Kept;
-        if keeps_ownership && ends.is_some_and(|ends| !outlasts(registry, ends, 1)) {
+        let writes_value = action != WriteBackAction::Unchanged;
+
+        // Refuse to renew the lease if the entry would not outlast the new lease. The leader has
+        // already asked the owner to give the entry up, one lease period earlier. Leave the current
+        // lease in place, because ending it would let other clients use the entry while the owner
+        // still does.
+        let lease_periods = 1;
+        let expires_too_soon = |expiry| !outlasts(registry, expiry, lease_periods);
+        if keeps_ownership && entry_expiry.is_some_and(expires_too_soon) {
             return Outcome::refused(Code::NotOwner);
         }
 
-        let mut latest_version = version;
-        if action != WriteBackAction::Unchanged {
-            latest_version = match self.put_until(registry, key, value, ends, Precondition::Any) {
-                Outcome::Done { token } => token,
-                refused => return refused,
-            };
-            assert!(latest_version > self.owners[slot].version, "a write-back raises the version");
+        let latest_version = if writes_value {
+            let written = self.put_until(registry, key, value, entry_expiry, Precondition::Any);
+            let Outcome::Done { token: new_version } = written else { return written };
+            assert!(new_version > self.owners[slot].version, "a write-back raises the version");
             self.write_backs += 1;
-        }
+            new_version
+        } else {
+            version
+        };
 
-        // The lease ends in any case. An owner that keeps the entry gets a new one.
+        // End the current lease. An owner that keeps the entry gets a new one.
         let EntryOwner { near_cache, .. } = self.remove_owner(registry, slot);
         if keeps_ownership {
-            self.lease(registry, key, near_cache, latest_version, ends)
+            self.lease(registry, key, near_cache, latest_version, entry_expiry)
         } else {
             UNOWNED
         }

@@ -122,6 +122,26 @@ impl Lap {
     }
 }
 
+/// The slot of an entry that is considered for eviction.
+#[derive(Clone, Copy)]
+enum Candidate {
+    /// The entry was the oldest young entry, and has just become old.
+    Young(u32),
+    /// The clock hand has reached the entry.
+    Old(u32),
+}
+
+/// The limit on the clock hand's movement in the search for a candidate.
+#[derive(Clone, Copy, PartialEq)]
+enum HandMode {
+    /// The hand has finished a probe, and waits for near caches to fetch what they still use.
+    Paused,
+    /// The hand stops at the end of its current lap.
+    WithinLap,
+    /// The hand begins a new lap if the current one is over.
+    MayBeginLap,
+}
+
 /// The leader's replacement state for one pool. Tracking starts when the pool first runs out of
 /// room.
 #[derive(Default)]
@@ -133,7 +153,7 @@ pub(super) struct Replacement {
     /// written recently, and have not yet been considered for eviction.
     last_old_version: u64,
     /// The slot of the first entry, in version order, whose version is above `last_old_version`.
-    young: Option<u32>,
+    oldest_young: Option<u32>,
     young_bytes: u64,
     /// The slot of the old entry that the eviction scan (the clock hand) inspects next.
     hand: Option<u32>,
@@ -165,8 +185,8 @@ impl Replacement {
         self.ghosts = alloc::vec![0; places];
 
         // Pause the eviction scan of old entries, because the leader has not yet seen which of them
-        // are read. `rests` pauses the scan after a lap that has `probes` set, so pretend that such
-        // a lap has just ended.
+        // are read. The scan pauses only after a lap that has `probes` set, so pretend that such a
+        // lap has just ended.
         self.lap.probes = true;
         self.census = self.is_lru.then(Census::new);
 
@@ -197,19 +217,19 @@ impl Replacement {
 
     /// Adds the pool's newest entry to the young (recently written) entries.
     pub(super) fn on_linked(&mut self, slot: u32, cost: u64) {
-        self.young.get_or_insert(slot);
+        self.oldest_young.get_or_insert(slot);
         self.young_bytes += cost;
     }
 
     /// Must be called before an entry is removed from `order`. Subtracts a young entry's cost from
-    /// `young_bytes`, and moves the `young` and `hand` cursors past the entry if they point at it.
+    /// `young_bytes`, and moves `oldest_young` and `hand` past the entry if they point at it.
     pub(super) fn on_unlinked(&mut self, slot: u32, entry: &CacheEntry, order: &EntryOrder) {
         if entry.version > self.last_old_version {
             assert!(self.young_bytes >= entry.cost(), "young entries are counted");
             self.young_bytes -= entry.cost();
         }
 
-        for at in [&mut self.young, &mut self.hand] {
+        for at in [&mut self.oldest_young, &mut self.hand] {
             if *at == Some(slot) {
                 *at = order.after(entry.rank);
             }
@@ -222,7 +242,7 @@ impl Replacement {
 
     /// True if the eviction scan should pause, because it has just finished a lap that invalidated
     /// near-cache copies.
-    fn rests(&self, entries: &EntryTable) -> bool {
+    fn has_finished_probe(&self, entries: &EntryTable) -> bool {
         !self.is_lru && self.lap.probes && self.is_lap_over(entries)
     }
 
@@ -291,47 +311,58 @@ impl Pool {
         inspected_max: usize,
         is_copied: impl Fn(&[u8]) -> bool,
         is_protected: impl Fn(&[u8]) -> bool,
-        choice: &mut EvictionRound,
+        round: &mut EvictionRound,
     ) {
         self.prepare_round(entries);
 
         let mut freed = 0;
         let mut inspected = 0;
         while freed < wanted {
-            if inspected >= inspected_max || choice.victims.len() >= EVICTED_KEYS_BYTES_MAX {
-                choice.is_cut_short = true;
+            if inspected >= inspected_max || round.victims.len() >= EVICTED_KEYS_BYTES_MAX {
+                round.is_cut_short = true;
                 return;
             }
             inspected += 1;
 
-            // The hand pauses at the end of a probe (a lap that invalidates the near caches'
-            // copies), until near caches have fetched again what they use.
-            let awaits_readers = choice.awaits_readers || !choice.probed.is_empty();
-            let is_hand_paused = awaits_readers && self.replacement.rests(entries);
-
-            // Victims stay in the pool until the `EVICT` entry is applied, so another lap in this
-            // round would choose them again.
-            let may_begin_lap = freed == 0;
-            let candidate = self.next_candidate(entries, is_hand_paused, may_begin_lap);
-            let Some((slot, is_young)) = candidate else { return };
-
+            let hand_mode = self.hand_mode(entries, round, freed);
+            let Some(candidate) = self.next_candidate(entries, hand_mode) else { return };
+            let (Candidate::Young(slot) | Candidate::Old(slot)) = candidate;
             let entry = &entries[slot];
-            let is_spared = if is_young {
-                self.spares_young(entry, &is_copied)
-            } else {
-                self.hand_spares(entry, is_copied(entry.key()), choice)
+
+            let is_spared = match candidate {
+                Candidate::Young(_) => self.inspect_young(entry, &is_copied),
+                Candidate::Old(_) => self.inspect_old(entry, is_copied(entry.key()), round),
             };
             if is_spared || is_protected(entry.key()) {
                 continue;
             }
 
             freed += entry.cost();
-            put_victim(&mut choice.victims, entry);
-            if is_young {
-                self.replacement.add_ghost(&entries.probe(entry.key()));
-            } else {
-                self.replacement.lap.without_victim = 0;
+            put_victim(&mut round.victims, entry);
+            match candidate {
+                // Remember the key, so that writing it again counts as a read.
+                Candidate::Young(_) => self.replacement.add_ghost(&entries.probe(entry.key())),
+                // The hand has found a victim, which ends its run of laps without one.
+                Candidate::Old(_) => self.replacement.lap.without_victim = 0,
             }
+        }
+    }
+
+    /// Decides how far the hand may move, once the round has chosen `freed` bytes from this pool.
+    #[inline]
+    fn hand_mode(&self, entries: &EntryTable, round: &EvictionRound, freed: u64) -> HandMode {
+        // Near caches need time to fetch again the copies that a probe has invalidated, whether in
+        // an earlier round or in this one.
+        let awaits_readers = round.awaits_readers || !round.probed.is_empty();
+
+        if awaits_readers && self.replacement.has_finished_probe(entries) {
+            HandMode::Paused
+        } else if freed == 0 {
+            HandMode::MayBeginLap
+        } else {
+            // Victims stay in the pool until the `EVICT` entry is applied, so another lap in this
+            // round would choose them again.
+            HandMode::WithinLap
         }
     }
 
@@ -352,7 +383,7 @@ impl Pool {
 
     /// Inspects an entry that has just stopped being young. Returns true if the entry is kept.
     #[inline]
-    fn spares_young(&self, entry: &CacheEntry, is_copied: impl Fn(&[u8]) -> bool) -> bool {
+    fn inspect_young(&self, entry: &CacheEntry, is_copied: impl Fn(&[u8]) -> bool) -> bool {
         // Under LRU, only the hand evicts.
         if self.replacement.is_lru {
             return true;
@@ -366,11 +397,11 @@ impl Pool {
 
     /// Inspects an old entry that the eviction scan (the clock hand) has reached, and records the
     /// visit. Returns true if the entry is kept.
-    fn hand_spares(
+    fn inspect_old(
         &mut self,
         entry: &CacheEntry,
         is_copied: bool,
-        choice: &mut EvictionRound,
+        round: &mut EvictionRound,
     ) -> bool {
         let Replacement { lap, census, .. } = &mut self.replacement;
 
@@ -379,26 +410,28 @@ impl Pool {
             lap.copied_bytes += entry.cost();
             // A probe invalidates each copy, to see whether a near cache fetches it again.
             if lap.probes {
-                choice.probed.push(entry.key().into());
+                round.probed.push(entry.key().into());
             }
         }
         let spares_copy = is_copied && lap.spares_copies;
 
         match census {
-            // S3-FIFO has no census, and decides by the read count, which each lap lowers by 1.
+            // S3-FIFO has no census of ages. It decides by the read count, which each lap lowers.
             None => {
-                let (reads, is_recent) = self.recency.pass(entry, 1);
-                reads > 0 || spares_copy || (is_recent && lap.spares_recent)
+                let lowered_by = 1;
+                let (reads_before, is_recent) = self.recency.pass(entry, lowered_by);
+                reads_before > 0 || spares_copy || (is_recent && lap.spares_recent)
             }
             // LRU decides by age, and counts a copy in a near cache as a use.
             Some(census) => {
                 if spares_copy {
                     self.ages.on_used(entry);
                 }
-                let is_kept =
-                    spares_copy || (lap.spares_recent && !census.is_due(&self.ages, entry));
+                let is_recent = || !census.is_due(&self.ages, entry);
+                let is_kept = spares_copy || (lap.spares_recent && is_recent());
 
-                // The ages of the kept entries determine the age at which others are evicted.
+                // The census counts the kept entries by age, and derives from those counts the age
+                // at which an entry is due for eviction.
                 if is_kept {
                     census.count(entry);
                 }
@@ -407,56 +440,60 @@ impl Pool {
         }
     }
 
-    /// Returns the slot of the next eviction candidate, and whether it comes from the young
-    /// (recently written) entries. Advances the young cursor or the hand past the candidate.
-    fn next_candidate(
-        &mut self,
-        entries: &EntryTable,
-        is_hand_paused: bool,
-        may_begin_lap: bool,
-    ) -> Option<(u32, bool)> {
-        let state = &mut self.replacement;
+    /// Takes the next eviction candidate: a young entry if the young entries exceed their share or
+    /// no entry is old, and otherwise the old entry at the hand.
+    fn next_candidate(&mut self, entries: &EntryTable, hand_mode: HandMode) -> Option<Candidate> {
+        let state = &self.replacement;
         let first_old =
             self.by_version.first().filter(|slot| entries[*slot].version <= state.last_old_version);
 
-        // While the hand is paused, young entries must supply all victims, so fewer may stay young.
-        // LRU keeps no entry young.
-        let young_bytes_max = if is_hand_paused {
-            self.limit / EVICT_START_DIVISOR
-        } else if state.is_lru {
-            0
-        } else {
-            self.limit / YOUNG
+        let young_bytes_max = match hand_mode {
+            // Young entries must supply all victims, so fewer may stay young.
+            HandMode::Paused => self.limit / EVICT_START_DIVISOR,
+            // LRU keeps no entry young.
+            _ if state.is_lru => 0,
+            _ => self.limit / YOUNG,
         };
-
-        // If young entries exceed their share, or no entry is old, take the oldest young entry. It
-        // counts as old from now on.
         if state.young_bytes > young_bytes_max || first_old.is_none() {
-            let slot = state.young?;
-            let entry = &entries[slot];
-            assert!(entry.version > state.last_old_version, "the young cursor is at a young entry");
-
-            state.last_old_version = entry.version;
-            state.young = self.by_version.after(entry.rank);
-            state.young_bytes -= entry.cost();
-            return Some((slot, true));
+            return self.take_oldest_young(entries).map(Candidate::Young);
         }
 
-        // Otherwise take the entry at the hand. After a lap, it starts again at the oldest entry.
         if state.is_lap_over(entries) {
-            if is_hand_paused || !may_begin_lap {
+            if hand_mode != HandMode::MayBeginLap {
                 return None;
             }
-            state.hand = first_old;
-            state.lap = state.lap.next(state.last_old_version, self.bytes);
-            if let Some(census) = &mut state.census {
-                census.end_lap(&self.ages);
-            }
+            self.begin_lap(first_old);
         }
 
-        let slot = state.hand?;
-        state.hand = self.by_version.after(entries[slot].rank);
-        Some((slot, false))
+        // Take the entry at the hand, and move the hand past it.
+        let slot = self.replacement.hand?;
+        self.replacement.hand = self.by_version.after(entries[slot].rank);
+        Some(Candidate::Old(slot))
+    }
+
+    /// Makes the oldest young entry old, and returns its slot. Returns `None` if no entry is young.
+    #[inline]
+    fn take_oldest_young(&mut self, entries: &EntryTable) -> Option<u32> {
+        let state = &mut self.replacement;
+        let slot = state.oldest_young?;
+        let entry = &entries[slot];
+        assert!(entry.version > state.last_old_version, "the young cursor is at a young entry");
+
+        state.last_old_version = entry.version;
+        state.oldest_young = self.by_version.after(entry.rank);
+        state.young_bytes -= entry.cost();
+        Some(slot)
+    }
+
+    /// Moves the hand back to the slot `first_old`, for a lap over the entries that are old now.
+    #[inline]
+    fn begin_lap(&mut self, first_old: Option<u32>) {
+        let state = &mut self.replacement;
+        state.hand = first_old;
+        state.lap = state.lap.next(state.last_old_version, self.bytes);
+        if let Some(census) = &mut state.census {
+            census.end_lap(&self.ages);
+        }
     }
 
     /// Checks the replacement state against the pool's entries.
@@ -472,7 +509,7 @@ impl Pool {
 
         let young =
             || self.slots(entries).filter(|slot| entries[*slot].version > state.last_old_version);
-        assert_eq!(young().next(), state.young, "the cursor is at the oldest young entry");
+        assert_eq!(young().next(), state.oldest_young, "the cursor is at the oldest young entry");
         assert_eq!(young().map(|slot| entries[slot].cost()).sum::<u64>(), state.young_bytes);
         assert!(state.lap.end <= state.last_old_version, "a lap covers only old entries");
     }
@@ -502,9 +539,10 @@ impl Cache {
     pub(in crate::machine) fn choose(
         &mut self,
         is_copied: impl Fn(&[u8]) -> bool,
-        choice: &mut EvictionRound,
+        round: &mut EvictionRound,
     ) {
-        // Update each pool's limit, and the smallest size that it has had.
+        // Update each pool's limit. Writes do not wait for a pool that exceeds a lowered budget but
+        // is within its `tolerated` size. That size follows the pool down as the pool shrinks.
         let limits = Vec::from_iter(self.limits().map(|(_, limit)| limit));
         for (pool, limit) in self.pools.iter_mut().zip(limits) {
             pool.limit = limit;
@@ -518,17 +556,17 @@ impl Cache {
 
         // The pools that need eviction share the round's work limit equally.
         let inspected_max = INSPECTED_MAX / surpluses.len().max(1);
-        for (pool, wanted) in surpluses {
-            // Until they are adopted, entries of a namespace that forbids eviction can be in the
-            // common pool.
-            let is_protected = |key: &[u8]| pool == COMMON && self.namespaces.protects(key);
-            self.pools[pool].choose(
+        for (pool_index, wanted) in surpluses {
+            // A namespace that forbids eviction can have entries in the common pool, until adoption
+            // has moved them to the namespace's own pool.
+            let is_protected = |key: &[u8]| pool_index == COMMON && self.namespaces.protects(key);
+            self.pools[pool_index].choose(
                 &self.entries,
                 wanted,
                 inspected_max,
                 &is_copied,
                 is_protected,
-                choice,
+                round,
             );
         }
     }

@@ -382,7 +382,9 @@ fn put_lock_header(out: &mut Vec<u8>, lock: &Lock, level: Level) {
     put_count(out, lock.grants.len());
 }
 
-/// Writes a lock's permits, value and minimum hold, after the flags that say which of them it has.
+/// Writes a lock's optional parts, after flags that say which of them it has: a semaphore's
+/// permits, a stored value, and the time until which an ended grant's minimum hold keeps the lock
+/// closed.
 fn put_extras(out: &mut Vec<u8>, lock: &Lock) {
     let extras = lock.extras.as_deref();
     let with_value = extras.filter(|extras| !extras.value.is_empty());
@@ -399,8 +401,8 @@ fn put_extras(out: &mut Vec<u8>, lock: &Lock) {
     if permits > 0 {
         out.put_u32(permits);
     }
-    if let Some(LockExtras { value, written: fence, .. }) = with_value {
-        out.put_u64(*fence);
+    if let Some(LockExtras { value, written: writer_fence, .. }) = with_value {
+        out.put_u64(*writer_fence);
         put_bytes(out, value);
     }
     if let Some(Closed { until, fence }) = closed {

@@ -340,24 +340,30 @@ impl Blocks {
     ) -> u32 {
         // The block has the size that the entry is charged for, or else the smallest that fits.
         let length = key.len() + value.len();
-        let size = charge.size().unwrap_or_else(|| size_for(length));
-        self.on_allocated(Class::of_block(size));
-        if length > INLINE_CAPACITIES[size] {
+        let size_index = charge.size().unwrap_or_else(|| size_for(length));
+        self.on_allocated(Class::of_block(size_index));
+        if length > INLINE_CAPACITIES[size_index] {
             self.on_allocated(Class::of_spilled(length));
         }
 
-        // Take the first free block of the lowest open chunk.
-        let number = self.open[size].first().copied().unwrap_or_else(|| self.open_chunk(size));
-        let taken = &mut self.chunks[number].taken;
+        // A chunk is open while it has a free block. Use the lowest such chunk, or open one.
+        let chunk_index = match self.open[size_index].first() {
+            Some(&lowest) => lowest,
+            None => self.open_chunk(size_index),
+        };
+
+        // Take the chunk's first free block. If that fills the chunk, it is no longer open.
+        let taken = &mut self.chunks[chunk_index].taken;
         assert!(*taken != u64::MAX, "an open chunk has a free block");
-        let at = taken.trailing_ones() as usize;
-        *taken |= 1 << at;
+        let block_index = taken.trailing_ones() as usize;
+        *taken |= 1 << block_index;
         if *taken == u64::MAX {
-            self.open[size].remove(&number);
+            self.open[size_index].remove(&chunk_index);
         }
         self.len += 1;
 
-        let slot = u32::try_from(number * CHUNK + at).expect("limits keep rows under 2^32");
+        let slot =
+            u32::try_from(chunk_index * CHUNK + block_index).expect("limits keep rows under 2^32");
         let entry = &mut self[slot];
         entry.version = version;
         entry.deadline = deadline;
@@ -393,24 +399,26 @@ impl Blocks {
         }
     }
 
-    /// Provides a chunk with a free block of this size, and returns its index. It is called when no
-    /// such chunk is open.
-    fn open_chunk(&mut self, size: usize) -> usize {
-        // Prefer expanding a compacted chunk back to full size over adding a chunk, so that slot
-        // numbers stay bounded.
-        if let Some(&number) = self.packed[size].first() {
-            self.move_chunk(number, size, false);
-            return number;
+    /// Provides a chunk with a free block of the size at `size_index` in [`INLINE_CAPACITIES`], and
+    /// returns the chunk's index. It is called when no chunk has such a block.
+    fn open_chunk(&mut self, size_index: usize) -> usize {
+        // A packed chunk has lost its free blocks to compaction. Prefer giving them back over
+        // adding a chunk, so that slot numbers stay bounded.
+        if let Some(&chunk_index) = self.packed[size_index].first() {
+            let packs = false;
+            self.move_chunk(chunk_index, size_index, packs);
+            return chunk_index;
         }
 
-        let number = match self.unused.pop() {
-            Some(number) => number,
+        // Reuse the index of a freed chunk, or else add one.
+        let chunk_index = match self.unused.pop() {
+            Some(chunk_index) => chunk_index,
             None => {
                 self.chunks.push(EntryChunk::default());
                 self.chunks.len() - 1
             }
         };
-        assert!(self.chunks[number].blocks.is_none(), "an unused chunk has no blocks");
+        assert!(self.chunks[chunk_index].blocks.is_none(), "an unused chunk has no blocks");
 
         // Each block size is a type of its own, and so has its own allocating function.
         let allocators: [fn() -> _; INLINE_CAPACITIES.len()] = [
@@ -419,33 +427,37 @@ impl Blocks {
             free_blocks::<{ INLINE_CAPACITIES[2] }>,
             free_blocks::<{ INLINE_CAPACITIES[3] }>,
         ];
-        self.chunks[number].blocks = Some(allocators[size]());
-        self.open[size].insert(number);
-        number
+        self.chunks[chunk_index].blocks = Some(allocators[size_index]());
+        self.open[size_index].insert(chunk_index);
+        chunk_index
     }
 
     /// Frees an entry's block, and its chunk if that becomes empty.
     pub(super) fn remove(&mut self, slot: u32) {
         let entry = &mut self[slot];
-        let size = entry.size();
+        let size_index = entry.size();
         if let Some(spilled) = entry.spilled.take() {
             self.idle.on_freed(Class::of_spilled(spilled.len()));
         }
-        self.idle.on_freed(Class::of_block(size));
+        self.idle.on_freed(Class::of_block(size_index));
 
-        // A chunk that was full is open again.
-        let number = slot as usize / CHUNK;
-        let chunk = &mut self.chunks[number];
+        // Free the block. A chunk that was full is now open: it has room for a new entry.
+        let chunk_index = slot as usize / CHUNK;
+        let chunk = &mut self.chunks[chunk_index];
         if chunk.taken == u64::MAX {
-            self.open[size].insert(number);
+            self.open[size_index].insert(chunk_index);
         }
         chunk.taken &= !(1 << (slot as usize % CHUNK));
 
+        // Free an empty chunk. It was open, unless compaction had packed it.
         if chunk.taken == 0 {
             chunk.blocks = None;
-            let was_listed = self.open[size].remove(&number) || self.packed[size].remove(&number);
-            assert!(was_listed, "a chunk with a free slot is open or packed");
-            self.unused.push(number);
+            let was_open = self.open[size_index].remove(&chunk_index);
+            if !was_open {
+                let was_packed = self.packed[size_index].remove(&chunk_index);
+                assert!(was_packed, "a chunk with a free slot is open or packed");
+            }
+            self.unused.push(chunk_index);
         }
         self.len -= 1;
     }
