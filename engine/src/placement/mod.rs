@@ -61,35 +61,32 @@ pub fn rebalance(
     settings: &Settings,
 ) -> Vec<Replicas> {
     assert!(nodes.is_sorted_by_key(|(id, _)| *id), "nodes are looked up by id");
-    let has_voters = nodes.iter().any(|(_, profile)| profile.is_voting);
-    let (voting, observing): (Vec<Candidate<'_>>, Vec<_>) =
-        nodes.iter().partition(|(_, profile)| profile.is_voting || !has_voters);
+    let has_voting_node = nodes.iter().any(|(_, profile)| profile.is_voting);
+    let (voting_nodes, observing_nodes): (Vec<Candidate<'_>>, Vec<_>) =
+        nodes.iter().partition(|(_, profile)| profile.is_voting || !has_voting_node);
     let replicas = settings.replicas as usize;
-    let home = settings.leader_zone.as_str();
+    let leader_zone = settings.leader_zone.as_str();
 
-    // List each group's preferred leader first, because `spread` prefers to keep the first replica
-    // of a list. From here on, a node is identified by its index in `voting`.
-    let voters_of = |group: &Replicas| {
-        let others = group.nodes.iter().filter(|id| **id != group.preferred);
-        indexes(&voting, core::iter::once(&group.preferred).chain(others))
-    };
-    let mut voters: Vec<_> = before.iter().map(voters_of).collect();
-    let (meta, shards) = voters.split_at_mut(1);
-    meta_rules(&voting, replicas, home).spread(meta);
-    Rules::new(&voting, replicas, home).spread(shards);
+    // Choose each group's voters, as indexes into `voting_nodes`, starting from its previous ones.
+    // The first group is the meta group, which has rules of its own.
+    let mut voter_indexes: Vec<_> =
+        before.iter().map(|group| voter_indexes_leader_first(&voting_nodes, group)).collect();
+    let (meta_group, data_groups) = voter_indexes.split_at_mut(1);
+    meta_rules(&voting_nodes, replicas, leader_zone).spread(meta_group);
+    Rules::new(&voting_nodes, replicas, leader_zone).spread(data_groups);
 
-    let preferred: Vec<_> = before.iter().map(|group| group.preferred).collect();
-    let leaders = leaders::choose(&voting, &voters, &preferred, home);
+    // Choose each group's preferred leader among those voters.
+    let old_leader_ids: Vec<_> = before.iter().map(|group| group.preferred).collect();
+    let leader_indexes =
+        leaders::choose(&voting_nodes, &voter_indexes, &old_leader_ids, leader_zone);
 
-    let replicas_of = |(group_voters, leader): (&Vec<usize>, usize)| {
-        let mut ids: Vec<_> = group_voters.iter().map(|at| id_of(&voting[*at])).collect();
-        ids.sort_unstable();
-        Replicas { nodes: ids, observers: Vec::new(), preferred: id_of(&voting[leader]) }
-    };
-    let mut after: Vec<_> = voters.iter().zip(leaders).map(replicas_of).collect();
+    // Turn the indexes back into node ids.
+    let groups = voter_indexes.iter().zip(leader_indexes);
+    let mut after: Vec<_> =
+        groups.map(|(voters, leader)| replicas_at(&voting_nodes, voters, leader)).collect();
 
-    // Group 0, the meta group, has no observers.
-    place_observers(&before[1..], &observing, &mut after[1..]);
+    // Only the data groups get observers.
+    place_observers(&before[1..], &observing_nodes, &mut after[1..]);
     after
 }
 
@@ -139,6 +136,21 @@ fn place_observers(before: &[Replicas], observing: &[Candidate<'_>], after: &mut
             shard.observers.extend(chosen.into_iter().map(|at| id_of(&nodes[at])));
         }
     }
+}
+
+/// The indexes in `nodes` of a group's voters. The preferred leader comes first, because
+/// [`Rules::spread`] prefers to keep the first replica of a list.
+fn voter_indexes_leader_first(nodes: &[Candidate<'_>], group: &Replicas) -> Vec<usize> {
+    let others = group.nodes.iter().filter(|id| **id != group.preferred);
+    indexes(nodes, core::iter::once(&group.preferred).chain(others))
+}
+
+/// The placement, without observers, whose voters and preferred leader are at these indexes in
+/// `nodes`.
+fn replicas_at(nodes: &[Candidate<'_>], voter_indexes: &[usize], leader_index: usize) -> Replicas {
+    let mut voter_ids: Vec<_> = voter_indexes.iter().map(|at| id_of(&nodes[*at])).collect();
+    voter_ids.sort_unstable();
+    Replicas { nodes: voter_ids, observers: Vec::new(), preferred: id_of(&nodes[leader_index]) }
 }
 
 /// The index in `nodes` of each of `ids`. Ids that are not in `nodes` are skipped.

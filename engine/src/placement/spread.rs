@@ -133,36 +133,38 @@ impl<'a> Rules<'a> {
             .min_by_key(|node| (loads.next_cost(loads.engine(*node, shard)), lot(*node)))
     }
 
-    /// Moves one replica away from an engine, if the move improves the load balance. `hosted` lists
-    /// the shards of each engine.
+    /// Moves one replica away from `from_engine`, if the move improves the load balance. Returns
+    /// true if it has moved one. `shards` lists the nodes of each shard, and `hosted` the shards of
+    /// each engine.
     fn relieve(
         &self,
-        engine: usize,
+        from_engine: usize,
         shards: &mut [Vec<usize>],
         hosted: &mut [VecDeque<usize>],
         loads: &mut Loads,
     ) -> bool {
-        let from = loads.node(engine);
-        let saved = loads.last_cost(engine);
+        let from_node = loads.node(from_engine);
+        let saved_cost = loads.last_cost(from_engine);
 
-        for _ in 0..hosted[engine].len() {
-            let Some(shard) = hosted[engine].pop_front() else { break };
+        // Try each of the engine's shards at most once.
+        for _ in 0..hosted[from_engine].len() {
+            let Some(shard) = hosted[from_engine].pop_front() else { break };
 
-            // Take the replica off its node, and look for an engine on which it costs less.
-            shards[shard].retain(|node| *node != from);
-            let is_cheaper = |other_engine| loads.next_cost(other_engine) < saved;
-            let Some(to) = self.cheapest(shard, &shards[shard], loads, is_cheaper) else {
-                // The replica stays. Its shard goes to the back of the queue, so that the next call
-                // tries the untried shards first.
-                shards[shard].push(from);
-                hosted[loads.engine(from, shard)].push_back(shard);
+            // Take the replica off its node, and look for a node on whose engine it costs less.
+            shards[shard].retain(|node| *node != from_node);
+            let is_cheaper = |engine| loads.next_cost(engine) < saved_cost;
+            let Some(to_node) = self.cheapest(shard, &shards[shard], loads, is_cheaper) else {
+                // There is none, so put the replica back. Its shard goes to the back of the queue,
+                // so that the next call tries the untried shards first.
+                shards[shard].push(from_node);
+                hosted[loads.engine(from_node, shard)].push_back(shard);
                 continue;
             };
 
-            let to_engine = loads.engine(to, shard);
-            shards[shard].push(to);
+            let to_engine = loads.engine(to_node, shard);
+            shards[shard].push(to_node);
             hosted[to_engine].push_back(shard);
-            loads.remove(engine);
+            loads.remove(from_engine);
             loads.add(to_engine);
             return true;
         }

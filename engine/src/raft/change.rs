@@ -153,7 +153,8 @@ impl Raft {
         let next = self.changed(change)?;
 
         // A change without a majority of reachable voters could be neither committed nor undone.
-        if self.heard(&next) < next.majority() {
+        let reachable_voters = self.heard(&next);
+        if reachable_voters < next.majority() {
             return Err(ChangeError::Silent);
         }
         assert!(next.voters().count() > 0, "a configuration has a voter");
@@ -166,7 +167,7 @@ impl Raft {
             index,
             "a configuration takes effect when appended"
         );
-        self.follow_members();
+        self.rebuild_followers();
 
         if let Role::Leader(leader) = &mut self.role
             && was_sole_voter
@@ -283,7 +284,7 @@ impl Raft {
 
     /// Rebuilds the list of followers from the current configuration, keeping the progress of
     /// existing members.
-    fn follow_members(&mut self) {
+    fn rebuild_followers(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let next = self.log.last_index();
         let stamp = leader.stamp;

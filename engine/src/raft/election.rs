@@ -19,11 +19,11 @@ const REFUSED: u8 = 0;
 
 /// The initiator of an election: the leader, in a leadership transfer, or the candidate itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Asked {
+enum Initiator {
     /// An ordinary election, started because the node has not heard from a leader.
-    No,
+    Candidate,
     /// A leadership transfer, for which the leader has given up its lease.
-    ByLeader,
+    Leader,
 }
 
 impl Raft {
@@ -41,9 +41,9 @@ impl Raft {
 
         self.role = Role::PreCandidate(Tally { granted: self.own_vote() });
         if self.is_sole_voter() {
-            self.campaign(Asked::No, out);
+            self.campaign(Initiator::Candidate, out);
         } else {
-            self.ask_for_votes(self.term.next(), PRE_VOTE, Asked::No, out);
+            self.ask_for_votes(self.term.next(), PRE_VOTE, Initiator::Candidate, out);
         }
     }
 
@@ -68,10 +68,10 @@ impl Raft {
     /// Starts an election without a pre-vote, because the leader gave up its lease to transfer
     /// leadership to this node.
     pub(super) fn campaign_as_transferee(&mut self, out: &mut Output) {
-        self.campaign(Asked::ByLeader, out);
+        self.campaign(Initiator::Leader, out);
     }
 
-    fn campaign(&mut self, asked: Asked, out: &mut Output) {
+    fn campaign(&mut self, initiator: Initiator, out: &mut Output) {
         self.draw_timeout();
         self.set_vote(self.term.next(), Some(self.node), out);
 
@@ -79,10 +79,10 @@ impl Raft {
         // durable.
         self.role = Role::Candidate(Candidate { tally: Tally::default() });
         out.events.push(Event::Campaign { term: self.term });
-        self.ask_for_votes(self.term, REAL_VOTE, asked, out);
+        self.ask_for_votes(self.term, REAL_VOTE, initiator, out);
     }
 
-    fn ask_for_votes(&self, term: Term, pre: u8, asked: Asked, out: &mut Output) {
+    fn ask_for_votes(&self, term: Term, pre: u8, initiator: Initiator, out: &mut Output) {
         let hold = if pre == PRE_VOTE { Hold::Now } else { Hold::AfterSync };
         let vote = peer::Vote {
             term: term.0,
@@ -90,7 +90,7 @@ impl Raft {
             last_term: self.log.last_term().0,
             incarnation: self.incarnation.0,
             pre,
-            transfer: u8::from(asked == Asked::ByLeader),
+            transfer: u8::from(initiator == Initiator::Leader),
         };
 
         for to in self.configuration().voters().filter(|m| m.node != self.node) {
@@ -303,7 +303,8 @@ impl Raft {
             Role::PreCandidate(tally) if m.pre == PRE_VOTE && term == self.term.next() => {
                 tally.granted.insert(slot);
                 if tally.granted.count() >= majority {
-                    self.campaign(Asked::No, out);
+                    // The pre-vote is won, so start the real election.
+                    self.campaign(Initiator::Candidate, out);
                 }
             }
             Role::Candidate(candidate) if m.pre == REAL_VOTE && term == self.term => {

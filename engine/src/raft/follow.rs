@@ -185,6 +185,9 @@ impl Raft {
 
         self.log.extend(run);
         self.emit_entries(out);
+
+        // The new entries may include a configuration with another stickiness period, and the
+        // newest of them carries the time to which this replica sets its replicated clock.
         self.renew_stickiness();
         self.follow_newest_time();
         true

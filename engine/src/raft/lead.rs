@@ -201,7 +201,8 @@ impl Raft {
         let Role::Leader(leader) = &self.role else { return };
         if !self.is_sole_voter() && now >= self.quorum_lost_at(leader) {
             // The quorum is lost, and a new leader may be elected. Step down so that clients look
-            // for it.
+            // for it. The group may have been unable to serve since a majority last replied, so
+            // note that time as the start of a possible pause (see `Pause`).
             self.suspect_pause(self.heard_majority_at(leader));
             self.become_follower(self.term, None);
             self.report_leader(out);
@@ -284,8 +285,9 @@ impl Raft {
         let follower = leader.followers.iter_mut().find(|f| f.node == from);
         let follower = follower.expect("every other member is followed");
 
-        // Ignore the rejection if it answers a message from before `floor`, when the leader last
-        // changed what it sends, or if the follower is getting a snapshot anyway.
+        // The follower's `floor` is the time at which the leader last changed what it sends to it.
+        // Ignore a rejection of an older message, and any rejection while the follower is getting a
+        // snapshot anyway.
         let is_stale = Time(m.sent_at) < follower.floor;
         if is_stale || matches!(follower.state, ProgressState::Snapshot(_)) {
             return;
@@ -295,7 +297,7 @@ impl Raft {
         // the floor just past the newest timestamp that was sent.
         follower.floor = leader.stamp + Duration::from_nanos(1);
 
-        // Find the last index at which the logs can still match.
+        // From the suggested index and term, find the last index at which the logs can still match.
         let index = Index(m.index);
         let match_max = self.log.last_with_term_at_most(index, Term(m.index_term));
 
@@ -369,25 +371,37 @@ impl Raft {
             return;
         }
 
+        self.log.drop_to(self.last_droppable(held_bytes));
+    }
+
+    /// Returns the highest index up to which entries may be dropped from memory. `held_bytes` is
+    /// the size of the log in memory. Each step is one more reason to keep entries.
+    #[inline]
+    fn last_droppable(&self, held_bytes: u64) -> Index {
         // Keep the newest `log_kept` bytes, and all entries that are not yet applied or not yet
-        // handed to the WAL. Each step below can only keep more.
+        // handed to the WAL.
         let emitted = self.durability.emitted();
-        let mut drop_to = self.log.kept_from(self.limits.log_kept).min(index).min(emitted);
+        let mut drop_to = self.log.kept_from(self.limits.log_kept).min(self.applied).min(emitted);
+
+        // A log may be configured to keep a longer run of its newest entries (its *tail*), so that
+        // a change of leader causes no snapshot.
         if let Some(before_tail) = self.index_before_tail() {
             drop_to = drop_to.min(before_tail);
         }
 
-        // Lagging followers and a shard split each pin the log, up to a limit of their own.
-        if held_bytes <= self.limits.log_pinned as u64 {
-            drop_to = drop_to.min(self.pinned_from());
-        }
-        if let Some(pinned_by_split) = self.pinned
-            && held_bytes <= LOG_FORKED_BYTES_MAX as u64
-        {
-            drop_to = drop_to.min(pinned_by_split);
+        // Keep what lagging followers need, unless the log has outgrown the limit for that.
+        let bytes_max_for_followers = self.limits.log_pinned as u64;
+        if held_bytes <= bytes_max_for_followers {
+            drop_to = drop_to.min(self.followers_need_after());
         }
 
-        self.log.drop_to(drop_to);
+        // Keep what a shard split needs, which has a separate limit.
+        if let Some(split_needs_after) = self.pinned
+            && held_bytes <= LOG_FORKED_BYTES_MAX as u64
+        {
+            drop_to = drop_to.min(split_needs_after);
+        }
+        drop_to
     }
 
     /// Returns the index after which a long log, one with a `log_tail` limit, keeps its newest
@@ -407,7 +421,7 @@ impl Raft {
 
     /// Returns the index after which the log must stay in memory, so that responsive followers can
     /// catch up.
-    fn pinned_from(&self) -> Index {
+    fn followers_need_after(&self) -> Index {
         self.needed_after(|f| match self.limits.log_tail.is_some() {
             true => f.heard_at.is_none() || f.is_heard(self.now, LONG_LOG_SILENCE_MAX),
             false => f.is_heard(self.now, self.election_timeout_max),

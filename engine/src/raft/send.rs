@@ -18,7 +18,7 @@ struct Round<'a> {
     commit: Index,
     stamp: Time,
     /// True if every follower gets a heartbeat.
-    beat: bool,
+    is_heartbeat_due: bool,
     offer: Option<Offer>,
     limits: Limits,
 }
@@ -37,7 +37,7 @@ impl Raft {
             term: self.term,
             commit: self.commit,
             stamp: leader.take_stamp(now),
-            beat: core::mem::take(&mut leader.beat),
+            is_heartbeat_due: core::mem::take(&mut leader.beat),
             offer: leader.offer,
             limits: self.limits,
         };
@@ -95,7 +95,7 @@ impl Round<'_> {
         let is_prev_gone = self.log.term_at(follower.next.prev()).is_none();
         if is_prev_gone && !matches!(follower.state, ProgressState::Snapshot(_)) {
             follower.state = ProgressState::Snapshot(Sending::Wanted);
-            self.heartbeat(follower, out);
+            self.send_bare_heartbeat(follower, out);
             return;
         }
 
@@ -104,32 +104,37 @@ impl Round<'_> {
             // it. If that entry is no longer in memory, the next arm sends an empty probe.
             ProgressState::Probe(Due::NowWithEntry) if follower.next > self.log.first_index() => {
                 follower.state = ProgressState::Probe(Due::Later);
-                let last = follower.next.prev();
-                let prev_term = self.log.term_at(last.prev()).expect("the entry is in memory");
-                self.range(follower, last.prev(), prev_term, last, out);
+                let repeated = follower.next.prev();
+                let prev_index = repeated.prev();
+                let prev_term = self.log.term_at(prev_index).expect("the entry is in memory");
+                self.send_range(follower, prev_index, prev_term, repeated, out);
             }
+            // An empty probe is sent when it is due, and again in place of each heartbeat.
             ProgressState::Probe(due) => {
-                if self.beat || due != Due::Later {
+                if self.is_heartbeat_due || due != Due::Later {
                     follower.state = ProgressState::Probe(Due::Later);
-                    self.empty_append(follower, out);
+                    self.send_empty_append(follower, out);
                 }
             }
+            // Here the heartbeat names the last entry sent. A follower that lacks that entry
+            // rejects it, which reveals a lost append.
             ProgressState::Replicate => {
-                self.entries(follower, out);
-                if self.beat {
-                    self.empty_append(follower, out);
+                self.send_entries(follower, out);
+                if self.is_heartbeat_due {
+                    self.send_empty_append(follower, out);
                 }
             }
+            // This follower cannot continue from the log, so its heartbeat names no entry.
             ProgressState::Snapshot(_) => {
-                if self.beat {
-                    self.heartbeat(follower, out);
+                if self.is_heartbeat_due {
+                    self.send_bare_heartbeat(follower, out);
                 }
             }
         }
     }
 
     /// Sends the entries that the follower lacks, up to the limit on bytes in flight.
-    fn entries(&self, follower: &mut Progress, out: &mut Output) {
+    fn send_entries(&self, follower: &mut Progress, out: &mut Output) {
         let last = self.log.last_index();
         while follower.next <= last {
             let after = follower.matched.max(follower.sent_after);
@@ -139,32 +144,33 @@ impl Round<'_> {
             }
 
             let end = self.log.run_end(follower.next, last, self.limits.append);
-            self.append(follower, end, out);
+            self.send_append(follower, end, out);
             follower.next = end.next();
         }
     }
 
     /// Sends one append with the entries from `follower.next` to `last`. The range may be empty.
-    fn append(&self, follower: &Progress, last: Index, out: &mut Output) {
+    fn send_append(&self, follower: &Progress, last: Index, out: &mut Output) {
         let prev_index = follower.next.prev();
         assert!(prev_index <= last, "what is sent begins before it ends");
         let prev_term = self.log.term_at(prev_index).expect("what is gone gets a snapshot");
-        self.range(follower, prev_index, prev_term, last, out);
+        self.send_range(follower, prev_index, prev_term, last, out);
     }
 
     /// Sends an append without entries, which the follower rejects unless it has the entry before
     /// `follower.next`.
-    fn empty_append(&self, follower: &Progress, out: &mut Output) {
-        self.append(follower, follower.next.prev(), out);
+    fn send_empty_append(&self, follower: &Progress, out: &mut Output) {
+        self.send_append(follower, follower.next.prev(), out);
     }
 
     /// Sends a heartbeat: an empty append whose previous index is zero, so that it matches any
     /// follower's log.
-    fn heartbeat(&self, follower: &Progress, out: &mut Output) {
-        self.range(follower, Index::ZERO, Term::ZERO, Index::ZERO, out);
+    fn send_bare_heartbeat(&self, follower: &Progress, out: &mut Output) {
+        self.send_range(follower, Index::ZERO, Term::ZERO, Index::ZERO, out);
     }
 
-    fn range(
+    /// Sends one append with the entries after `prev_index`, up to and including `last`.
+    fn send_range(
         &self,
         to: &Progress,
         prev_index: Index,

@@ -168,14 +168,17 @@ impl Raft {
             return;
         }
 
+        // Accept only the next piece in order. The last one begins the installation.
         let now = self.now;
-        let Some(install) = self.follower().take_piece(now, m) else { return };
-        let is_last_piece = install.offset + m.bytes.len() as u64 == install.total;
+        let Some(piece) = self.follower().take_piece(now, m) else { return };
+        let is_last_piece = piece.offset + m.bytes.len() as u64 == piece.total;
         if is_last_piece {
             self.installing = Some((index, term));
         }
+
+        // Pass the piece to the caller.
         if !m.bytes.is_empty() {
-            out.install = Some(install);
+            out.install = Some(piece);
         }
     }
 

@@ -272,7 +272,7 @@ impl Access {
     pub fn is_gateway_session(&self, conn: ConnId, session: SessionId) -> bool {
         self.logins
             .get(&conn)
-            .is_some_and(|it| it.session == session && !is_counted(&it.credential))
+            .is_some_and(|it| it.session == session && !counts_towards_quota(&it.credential))
     }
 
     /// True if the principal has connected to this engine and is limited to a share of each shared
@@ -303,7 +303,10 @@ impl Access {
         if *credential == Credential::Anonymous {
             return Ok(TenantId::ANONYMOUS);
         }
-        if self.policy_wait > 0 {
+
+        // A credential is not judged while the engine still waits for the current access policy.
+        let awaits_policy = self.policy_wait > 0;
+        if awaits_policy {
             return Err(Rejection::AwaitsPolicy);
         }
 
@@ -315,7 +318,7 @@ impl Access {
             "a connection gets its own principal's rights"
         );
 
-        if is_counted(credential) {
+        if counts_towards_quota(credential) {
             self.check_connection_limits(id, applicant)?;
             self.tenants[id.0 as usize].connections += 1;
         }
@@ -394,7 +397,9 @@ impl Access {
         if let Some(label) = self.labels.remove(&conn) {
             self.anonymous.close(now, &label);
         }
-        if let Some(login) = self.logins.remove(&conn).filter(|it| is_counted(&it.credential)) {
+        if let Some(login) =
+            self.logins.remove(&conn).filter(|it| counts_towards_quota(&it.credential))
+        {
             let tenant = &mut self.tenants[login.tenant.0 as usize];
             assert!(tenant.connections > 0, "the connection was counted");
             tenant.connections -= 1;
@@ -435,17 +440,18 @@ impl Access {
     pub fn on_policy(&mut self, policy: &Policy, unix_ms: u64) -> Vec<Lapsed> {
         // Update each tenant, and extract its principal's part of the policy. A credential is
         // checked against only that part, because there may be thousands of both.
-        let mut parts = BTreeMap::new();
+        let mut updates = BTreeMap::new();
         for (principal, id) in &self.by_principal {
             let part = part_of(policy, *principal);
             let has_shrunk = self.tenants[id.0 as usize].update(policy);
-            parts.insert(*id, (has_shrunk, part));
+            updates.insert(*id, TenantUpdate { has_shrunk, part });
         }
 
-        // A connection lapses if its credential is no longer valid, or if it has lost a right.
+        // A connection lapses if it has lost a right, or if its credential is no longer valid. Only
+        // the second case has an error code.
         let mut lapsed = Vec::new();
         for (&conn, login) in &mut self.logins {
-            let (has_shrunk, part) = &parts[&login.tenant];
+            let TenantUpdate { has_shrunk, part } = &updates[&login.tenant];
             match part.authenticate(&login.credential, unix_ms) {
                 Ok(_) if *has_shrunk => lapsed.push(Lapsed { conn, code: None }),
                 Ok((_, expires_unix_ms)) => login.expires_unix_ms = expires_unix_ms,
@@ -456,7 +462,7 @@ impl Access {
 
         // Vacate the tenants whose principals the policy no longer has.
         self.by_principal.retain(|principal, id| {
-            let (_, part) = &parts[id];
+            let part = &updates[id].part;
             let stays = part.name_of(*principal).is_some();
             if !stays {
                 self.vacant.push(*id);
@@ -483,6 +489,14 @@ impl Access {
     }
 }
 
+/// What a new policy means for one tenant.
+struct TenantUpdate {
+    /// True if the tenant has lost a right.
+    has_shrunk: bool,
+    /// The part of the policy that is needed to authenticate the tenant's principal.
+    part: Policy,
+}
+
 /// Extracts the part of `policy` that is needed to authenticate one principal.
 fn part_of(policy: &Policy, principal: PrincipalId) -> Policy {
     let mut part = Policy::default();
@@ -496,6 +510,6 @@ fn part_of(policy: &Policy, principal: PrincipalId) -> Policy {
 /// True if a connection with this credential counts towards its principal's connection quota. A
 /// gateway's delegated connections do not, because the gateway applies the quota to its own HTTP
 /// clients.
-fn is_counted(credential: &Credential) -> bool {
+fn counts_towards_quota(credential: &Credential) -> bool {
     !matches!(credential, Credential::Delegated(_))
 }

@@ -130,8 +130,9 @@ impl Context<'_> {
         }
     }
 
-    /// Asks the voters for their outage measurements, and proposes an `OUTAGE` entry once a
-    /// majority confirms an outage.
+    /// Runs one round of the poll. Once a majority's measurement is known, the poll ends: at once
+    /// if that shows no outage, and otherwise when an `OUTAGE` entry is proposed. Until then, the
+    /// voters that have not answered are asked again.
     #[cold]
     fn poll_voters(&mut self, step: &mut Step<'_>) {
         assert!(self.replica.group.shard().is_some(), "the meta group has no expiry clock");
@@ -143,17 +144,22 @@ impl Context<'_> {
                 return self.end_outage(step);
             }
 
+            // If the entry is refused, the poll goes on, and its next round proposes it again.
             let mut payload = Vec::new();
             payload.put_u64(time.0);
-            // A refused entry is proposed again in the next round of the poll.
-            if let Some(index) = self.propose_own(step, kind::OUTAGE, &payload) {
+            let proposed = self.propose_own(step, kind::OUTAGE, &payload);
+            if let Some(index) = proposed {
                 step.effects.notes.push(Note::Outage { group: self.replica.group, lasted });
                 self.base.outage = Outage::Committing(index);
                 return;
             }
         }
 
-        // The poll goes on: ask the voters that have not answered yet.
+        self.ask_awaited_voters(step);
+    }
+
+    /// Asks the voters that have not answered the poll yet, at most once per `ASK_EVERY`.
+    fn ask_awaited_voters(&mut self, step: &mut Step<'_>) {
         let Outage::Asking(poll) = &mut self.base.outage else { unreachable!("it is asking") };
         if step.now >= poll.ask_at {
             poll.ask_at = step.now + ASK_EVERY;

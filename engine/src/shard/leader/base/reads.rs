@@ -25,6 +25,11 @@ use wire::command::Read;
 use wire::message::CacheChanges;
 use wire::{Code, Kind};
 
+/// The keep time that forbids a near cache to keep an entry.
+const KEEP_MS_UNCACHEABLE: u64 = 0;
+/// The version that a reply reports for a missing key.
+const VERSION_ABSENT: u64 = 0;
+
 /// A client's validated read.
 #[derive(Clone, Copy)]
 pub struct Query<'a> {
@@ -156,18 +161,21 @@ pub fn serve(
     }
 
     match state.read(probe, read, at) {
+        // A large value must wait if the output budgets have no room for it now.
         View::Entry { value, .. } if !responder.admits_reply(caller, value.len()) => {
             return Served::Deferred;
         }
-        // This path does not record the near cache as a holder of the key, so a later write would
-        // not invalidate its copy. Reply with a keep time of 0, which forbids caching the value.
+        // A `Fill` is a near cache's read. This path does not record the near cache as a holder of
+        // the key, so a later write would not invalidate its copy. So forbid caching the value.
         View::Entry { version, value } if matches!(read, Read::Fill { .. }) => {
-            responder.cacheable_entry(caller, version, 0, value);
+            responder.cacheable_entry(caller, version, KEEP_MS_UNCACHEABLE, value);
         }
+        // A near cache that also caches missing keys gets an entry without a version or a value, in
+        // place of the error. It may not cache that either.
         View::Refused(Code::KeyUnknown)
             if matches!(read, Read::Fill { keeps_absence: true, .. }) =>
         {
-            responder.cacheable_entry(caller, 0, 0, &[]);
+            responder.cacheable_entry(caller, VERSION_ABSENT, KEEP_MS_UNCACHEABLE, &[]);
         }
         View::Entry { version, value } => responder.value(caller, version, value),
         View::Entries { mark, entries } => {
@@ -181,6 +189,7 @@ pub fn serve(
         View::Answer { kind, body } => return answer(state, step, caller, read, kind, body),
         View::Refused(code) => responder.error(caller, code, Hint::NONE),
         View::RefusedFor(code, detail) => responder.detailed_error(caller, code, &detail),
+        // The read is a watch that has nothing to report yet.
         View::Quiet => return Served::Quiet,
         View::Due => return Served::ExpiryPending,
     }
