@@ -208,17 +208,18 @@ struct Notices {
     /// The watches that are backing off after a refusal, by retry time.
     retries: BTreeSet<(Moment, WatchKey)>,
     /// The last number assigned to a guard.
-    guards: u64,
+    last_guard_number: u64,
 }
 
 impl Notices {
     /// Adds a caller to a grant's watch, and starts the watch if necessary.
     fn begin(&mut self, held: &Arc<Held>, event: LockEvent, slot: SlotId, cx: &mut Context<'_>) {
-        let number = held.number.get_or_init(|| {
-            self.guards += 1;
-            self.guards
+        // A guard gets its number, which is part of the key, when it is first watched.
+        let guard_number = held.number.get_or_init(|| {
+            self.last_guard_number += 1;
+            self.last_guard_number
         });
-        let key = WatchKey { guard: *number, event };
+        let key = WatchKey { guard: *guard_number, event };
 
         // Join the running watch, and forget the callers that no longer wait for it.
         if let Some(watch) = self.watches.get_mut(&key) {

@@ -296,7 +296,7 @@ impl<A: ShardRequest> Core<A> {
 
         let why = || Obstacle::refused(&address, &refusal);
         let asked_pause = Duration::from_millis(u64::from(refusal.retry_ms));
-        let superseded = code == Code::SequenceStale && self.was_superseded(now, id);
+        let is_sequence_superseded = code == Code::SequenceStale && self.was_superseded(now, id);
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let Call { shard, attempts, .. } = *call;
         let waited = now.since(call.begun);
@@ -343,16 +343,18 @@ impl<A: ShardRequest> Core<A> {
                 // timer then reports an unknown outcome.
                 self.back_off(now, id, Duration::ZERO, why());
             }
+            // The pop took a message, which became visible again before this client received it.
             Code::MessageUnknown if call.is_pop() => self.repeat_pop(now, id, why()),
+            // This attempt covered only a part of the caller's wait, so request the rest.
             Code::LockTimeout | Code::QueueEmpty if call.has_wait_left() => {
-                self.wait_on(now, id, why())
+                self.continue_wait(now, id, why())
             }
             // The call has given up its sequence number, so `retry` ends it or starts it over.
             Code::SequenceStale if call.freed_early != FreedEarly::No => {
                 self.retry(now, id, Duration::ZERO, why());
             }
             // Another gateway has used later sequence numbers in the shared session.
-            Code::SequenceStale if superseded => self.renumber(now, id, why()),
+            Code::SequenceStale if is_sequence_superseded => self.renumber(now, id, why()),
             Code::OutcomeUnknown | Code::SequenceStale => {
                 self.fail(now, id, Failure::Unknown(UnknownReason::Told(why())));
             }
@@ -449,7 +451,7 @@ impl<A: ShardRequest> Core<A> {
 
     /// Resends a call whose wait time `cap_wait` shortened, with the remaining wait time and a new
     /// sequence number.
-    fn wait_on(&mut self, now: Moment, id: CallId, why: Obstacle) {
+    fn continue_wait(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let Call { session, shard, .. } = *call;
         let slot = call.slot.take();
@@ -460,7 +462,8 @@ impl<A: ShardRequest> Core<A> {
         self.free_slot(now, session, shard, slot.expect("it waited under a number"));
     }
 
-    /// Handles a reply saying that the shard does not know the call's session.
+    /// Handles a reply saying that the shard does not know the call's session. If the session has
+    /// not been opened there yet, the call is retried. Otherwise the session has ended.
     fn on_session_unknown(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = &self.calls[id.0];
         let session = call.session;
@@ -480,13 +483,15 @@ impl<A: ShardRequest> Core<A> {
 
         // The shard knew the session, so it has ended there. A gateway's waiting call does not
         // fail: `end_session` resends it in the new session.
-        if self.waits.repeats(call) {
+        let is_gateway_wait = self.waits.repeats(call);
+        if is_gateway_wait {
             return self.end_session(now, session, SessionEnd::Told(why));
         }
 
-        // An earlier attempt may have been applied. That no longer matters if its effects have
-        // ended with the session.
-        let failure = match call.ambiguous && !self.proxied.only_holds(session) {
+        // An earlier attempt may have been applied. That no longer matters in a proxied session
+        // whose calls affect only its own locks and messages, because these ended with the session.
+        let may_have_lasting_effect = call.ambiguous && !self.proxied.only_holds(session);
+        let failure = match may_have_lasting_effect {
             true => Failure::Unknown(UnknownReason::Told(why.clone())),
             false => Failure::SessionLost(SessionLoss::Told(why.clone())),
         };

@@ -126,24 +126,29 @@ pub(in crate::core) struct ShardSession {
 impl ShardSession {
     /// Creates a session's state in a shard that it uses for the first time.
     fn new(origin: Origin, now: Moment) -> ShardSession {
-        let (opening, until, beat_at, first) = match origin {
+        let (opening, until, beat_at) = match origin {
             // The lease end, `until`, starts at `Moment::MAX`. A lock or message can be granted
             // before the reply to `SessionOpen` arrives, and must not look expired then.
             // `holds_until` limits such a grant to one lease period.
-            Origin::Own => (Opening::Due { since: None }, Moment::MAX, Moment::MAX, 1),
+            Origin::Own => (Opening::Due { since: None }, Moment::MAX, Moment::MAX),
             // The remaining lease of a resumed session is unknown, so a heartbeat is due now.
-            Origin::Resumed(first) => (Opening::Resumed { since: now }, Moment(0), now, first),
+            Origin::Resumed(_) => (Opening::Resumed { since: now }, Moment(0), now),
             // The session's owner opens and renews it, so it never expires or is due here.
-            Origin::Proxied => (Opening::Confirmed, Moment::MAX, Moment::MAX, 1),
+            Origin::Proxied => (Opening::Confirmed, Moment::MAX, Moment::MAX),
         };
+        let first_sequence = match origin {
+            Origin::Resumed(sequence) => sequence,
+            Origin::Own | Origin::Proxied => 1,
+        };
+
         ShardSession {
             opening,
             until,
             last_error: None,
             beat_at,
-            window: Window::new(first),
+            window: Window::new(first_sequence),
             wait_window: None,
-            first,
+            first: first_sequence,
             run: None,
             waiting: VecDeque::new(),
             waiting_long: VecDeque::new(),
@@ -200,33 +205,35 @@ impl ShardSession {
         if self.queue_for(class).is_empty() { self.reserve(call, class) } else { None }
     }
 
-    /// Assigns the next sequence number to `call`, if the window has room.
+    /// Assigns the next sequence number to `call`, if a window has room for a call of its class. A
+    /// long wait prefers `wait_window`, whose numbers have the bit `WAIT_WINDOW_START` set. Every
+    /// other call uses the ordinary window.
     #[inline]
     pub fn reserve(&mut self, call: CallId, class: CallClass) -> Option<u64> {
-        let index = u32::try_from(call.0.index()).expect("a key's index has 32 bits");
+        let call_index = u32::try_from(call.0.index()).expect("a key's index has 32 bits");
 
-        // In a session that gateways share, a window that has used up its block of sequence numbers
-        // moves to the next one.
-        if let Some(run) = self.run {
-            self.window.renew_exhausted_run(run);
+        // In a session that gateways share, each gateway takes its sequence numbers from a block of
+        // its own, called a run. A window that has used up its run starts the next one.
+        if let Some(next_run_start) = self.run {
+            self.window.renew_exhausted_run(next_run_start);
             if let Some(wait_window) = &mut self.wait_window {
-                wait_window.renew_exhausted_run(wire::Call::WAIT_WINDOW_START | run);
+                wait_window.renew_exhausted_run(wire::Call::WAIT_WINDOW_START | next_run_start);
             }
         }
 
         if class == CallClass::LongWait {
-            let first = wire::Call::WAIT_WINDOW_START | self.first;
-            let wait_window = self.wait_window.get_or_insert_with(|| Window::new(first));
+            let first_sequence = wire::Call::WAIT_WINDOW_START | self.first;
+            let wait_window = self.wait_window.get_or_insert_with(|| Window::new(first_sequence));
             // Fall back to the ordinary window if `wait_window` is full. A single very long wait
             // can fill it, because a window assigns only numbers within a fixed distance of its
             // oldest open call.
-            return match wait_window.take(index, class.room()) {
-                None => self.window.take(index, CallClass::Call.room()),
+            return match wait_window.take(call_index, class.room()) {
+                None => self.window.take(call_index, CallClass::Call.room()),
                 sequence => sequence,
             };
         }
 
-        self.window.take(index, class.room())
+        self.window.take(call_index, class.room())
     }
 
     /// Returns the window to which a sequence number belongs.

@@ -152,12 +152,13 @@ impl<A: ShardRequest> Core<A> {
         for id in calls {
             let Some(call) = self.calls.get(id.0) else { continue };
             if call.shard == child.shard && call.anchor.is_some() {
-                // The request contains no name, so the parent cannot tell that it has moved.
+                // Only a request that contains no name has an anchor. Without the name, the parent
+                // cannot tell that the call has moved, so it would not redirect the call.
                 self.resend(now, id);
             } else if call.ask.kind() == SessionClose::KIND && call.caller == Caller::Nobody {
                 // The child has inherited the session, so it must be closed there too.
-                let order = background(call.ask.clone(), call.session, call.deadline.since(now));
-                self.register(now, child.shard, order);
+                let close = background(call.ask.clone(), call.session, call.deadline.since(now));
+                self.register(now, child.shard, close);
             }
         }
 

@@ -62,31 +62,33 @@ pub(crate) async fn recount(guard: LockGuard, asked: Lock, lease: Duration) -> L
 }
 
 /// Returns the time until which the guard's lease certainly lasts, or `None` if the grant has
-/// ended.
-async fn lease_end(guard: &LockGuard, asked: Lock) -> Result<Option<Moment>, Error> {
-    let sent = Moment::now();
+/// ended. `request` is the acquire that obtained the guard, with its owner set.
+async fn lease_end(guard: &LockGuard, request: Lock) -> Result<Option<Moment>, Error> {
+    let sent_at = Moment::now();
     let show = Op::new(LockShow { name: guard.name() }).at_present_level();
-    let seen = guard
+    let info = guard
         .handle
         .call(show, Duration::ZERO, None, |_, outcome| Ok(LockInfo::of(outcome?.reply)));
-    let seen = seen.await?;
+    let info = info.await?;
 
-    if let Some(grant) = seen.held.iter().find(|party| party.number == guard.fence()) {
+    // A holder's `number` is its fencing token.
+    if let Some(grant) = info.held.iter().find(|party| party.number == guard.fence()) {
         // Subtract 1 ms, because the cluster rounds the remaining time up to whole milliseconds.
         let end =
-            |left: Duration| sent + minus_drift(left.saturating_sub(Duration::from_millis(1)));
+            |left: Duration| sent_at + minus_drift(left.saturating_sub(Duration::from_millis(1)));
         return Ok(Some(grant.left.map_or(Moment::MAX, end)));
     }
 
-    let lists_all_holders = seen.held.len() == seen.holders as usize;
+    let lists_all_holders = info.held.len() == info.holders as usize;
     if lists_all_holders {
         return Ok(None);
     }
 
     // `LockShow` lists only the first holders, and this guard is not among them. Acquire the lock
-    // again instead, which restarts the lease at a known time.
-    let again = Lock { permits: seen.permits, ..asked }.try_once().acquire().await?;
-    let until = (again.fence() == guard.fence()).then(|| again.held.until());
-    again.release().await?;
+    // again instead, which restarts the lease at a known time. If the grant still exists, the
+    // second guard shares it and has the same fencing token.
+    let second_guard = Lock { permits: info.permits, ..request }.try_once().acquire().await?;
+    let until = (second_guard.fence() == guard.fence()).then(|| second_guard.held.until());
+    second_guard.release().await?;
     Ok(until)
 }

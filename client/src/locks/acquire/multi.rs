@@ -33,20 +33,20 @@ pub(crate) fn all(
     locks: Vec<Lock>,
     wait: Duration,
 ) -> Operation<Vec<LockGuard>> {
-    let wrong = check(&locks).err();
+    let invalid = check(&locks).err();
     Operation::new(async move {
-        if let Some(error) = wrong {
+        if let Some(error) = invalid {
             return Err(error);
         }
 
         let names: Vec<&[u8]> = locks.iter().map(Lock::name).collect();
-        let mut together = MultiLock::new(&names, Moment::now() + wait);
-        while let Some((at, wait)) = together.next(Moment::now()) {
-            match locks[at].clone().within(&transaction).wait(wait).acquire().await {
-                Ok(guard) => together.on_granted(guard),
+        let mut acquisition = MultiLock::new(&names, Moment::now() + wait);
+        while let Some((at, wait_left)) = acquisition.next(Moment::now()) {
+            match locks[at].clone().within(&transaction).wait(wait_left).acquire().await {
+                Ok(guard) => acquisition.on_granted(guard),
                 Err(error) => {
                     // Dropping the guards releases the locks acquired so far.
-                    drop(together.give_back());
+                    drop(acquisition.give_back());
                     return Err(error);
                 }
             }
@@ -54,18 +54,18 @@ pub(crate) fn all(
 
         // Check that all guards are still valid. If the session ended during a later wait, the
         // earlier locks are lost.
-        match together.held().iter().find_map(LockGuard::lost) {
+        match acquisition.held().iter().find_map(LockGuard::lost) {
             Some(lost) => Err(lost),
-            None => Ok(together.finish()),
+            None => Ok(acquisition.finish()),
         }
     })
 }
 
 /// Acquires one of `locks` within `wait`. `first` selects the lock that is tried first.
 pub(crate) fn any(mut locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<LockGuard> {
-    let wrong = check(&locks).err();
+    let invalid = check(&locks).err();
     Operation::new(async move {
-        if let Some(error) = wrong {
+        if let Some(error) = invalid {
             return Err(error);
         }
 

@@ -138,8 +138,9 @@ pub(super) async fn explain_timeout(
 
     // Search while the acquire continues. A search that fails leaves the timeout unexplained.
     let search = async {
-        let turn = take_turn(&handle)?;
-        handle.sleep(turn).await.ok()?;
+        // The searches of one client start at least `SEARCHES_APART` after each other.
+        let start_at = reserve_search_time(&handle)?;
+        handle.sleep(start_at).await.ok()?;
         find_cycle(&handle, &name, Waits::All).await.unwrap_or(None)
     };
     let cycle = match during(&mut acquire, search).await {
@@ -156,9 +157,9 @@ pub(super) async fn explain_timeout(
     acquired
 }
 
-/// Returns the time at which a search for the cause of a timeout may begin, or `None` if too many
-/// are due already.
-fn take_turn(handle: &Handle) -> Option<Moment> {
+/// Reserves and returns the time at which a search for the cause of a timeout may begin. Returns
+/// `None` if too many searches are due already.
+fn reserve_search_time(handle: &Handle) -> Option<Moment> {
     let now = Moment::now();
     handle.with_extension(|next: &mut NextSearch| {
         let turn = next.0.map_or(now, |next| next.max(now));

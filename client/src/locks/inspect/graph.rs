@@ -106,6 +106,8 @@ impl Graph {
     /// Lays out the graph, returning a column and a row for each party. Where possible, a waiter is
     /// to the left of the holders that it waits for, and edges do not cross.
     pub fn layout(&self) -> BTreeMap<PartyId, (usize, usize)> {
+        // A party's depth is the length of the longest chain of waits that starts at it, not
+        // counting waits in a cycle. A party that waits for nobody has depth 0.
         let mut depths: BTreeMap<PartyId, usize> =
             self.parties().keys().map(|node| (*node, 0)).collect();
 
@@ -113,13 +115,13 @@ impl Graph {
         // cycle are skipped, because the depths would never converge.
         for _ in 0..depths.len().min(LAYOUT_ROUNDS_MAX) {
             let before = depths.clone();
-            for (waits, holds, _) in self.waits() {
-                if self.is_in_cycle(waits, holds) {
+            for (waiter, holder, _) in self.waits() {
+                if self.is_in_cycle(waiter, holder) {
                     continue;
                 }
-                let behind = before[&holds.id()] + 1;
-                let depth = depths.get_mut(&waits.id()).expect("every party has a depth");
-                *depth = behind.max(*depth);
+                let depth_min = before[&holder.id()] + 1;
+                let depth = depths.get_mut(&waiter.id()).expect("every party has a depth");
+                *depth = depth_min.max(*depth);
             }
             if depths == before {
                 break;
@@ -136,9 +138,9 @@ impl Graph {
     /// of one holder stay together, so the edges of a tree never cross.
     fn rows(&self, depths: &BTreeMap<PartyId, usize>) -> BTreeMap<PartyId, usize> {
         let mut neighbours: BTreeMap<PartyId, BTreeSet<PartyId>> = BTreeMap::new();
-        for (waits, holds, _) in self.waits() {
-            neighbours.entry(waits.id()).or_default().insert(holds.id());
-            neighbours.entry(holds.id()).or_default().insert(waits.id());
+        for (waiter, holder, _) in self.waits() {
+            neighbours.entry(waiter.id()).or_default().insert(holder.id());
+            neighbours.entry(holder.id()).or_default().insert(waiter.id());
         }
 
         // Start each connected part at its shallowest party.

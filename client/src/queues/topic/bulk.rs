@@ -61,12 +61,14 @@ impl Topic {
 
             encoded.clear();
             message.draft().write(&mut encoded);
-            last_batch_bytes += encoded.len();
 
             // Add the message to the last batch if it fits, and start a new batch otherwise.
-            let fits = last_batch_bytes <= VALUE_BYTES_MAX;
+            let fits = last_batch_bytes + encoded.len() <= VALUE_BYTES_MAX;
             match batches.last_mut() {
-                Some(batch) if fits && batch.len() < SEND_MESSAGES_MAX => batch.push(message),
+                Some(batch) if fits && batch.len() < SEND_MESSAGES_MAX => {
+                    last_batch_bytes += encoded.len();
+                    batch.push(message);
+                }
                 _ => {
                     last_batch_bytes = encoded.len();
                     batches.push(vec![message]);

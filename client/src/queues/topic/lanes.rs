@@ -41,12 +41,12 @@ pub(super) struct Lanes {
     lanes: Vec<Lane>,
     /// The round-robin position, modulo the number of lanes.
     rotation: usize,
-    /// The `Topic::reconcile` call in progress, which refreshes the topic's policy. The next one is
-    /// due at `reconcile_at`.
-    reconciling: Option<Operation<u64>>,
-    reconcile_at: Moment,
+    /// The refresh of the topic's policy that is in progress; see `new_refresh`. The next one is
+    /// due at `refresh_at`.
+    policy_refresh: Option<Operation<u64>>,
+    refresh_at: Moment,
     /// The last policy version that needed no reconciliation.
-    reconciled: u64,
+    reconciled_version: u64,
     /// The deadline of the application's most recent receive. If `poll` is given a different
     /// deadline, a new receive has started. Lanes are not polled between receives, so a reply found
     /// then may have arrived long ago, and does not prove that its partition is still empty.
@@ -90,9 +90,9 @@ impl Lanes {
             how,
             lanes: Vec::new(),
             rotation,
-            reconciling: None,
-            reconcile_at: Moment(0),
-            reconciled: 0,
+            policy_refresh: None,
+            refresh_at: Moment(0),
+            reconciled_version: 0,
             polled_until: Moment(0),
             alarm: None,
             last_error: None,
@@ -207,22 +207,22 @@ impl Lanes {
 
     /// Refreshes the topic's policy periodically, and maintains one lane per partition.
     fn refresh_policy(&mut self, now: Moment, context: &mut Context<'_>) -> Result<(), Error> {
-        if self.reconciling.is_none() && now >= self.reconcile_at {
-            self.reconcile_at = now + POLICY_READ_EVERY;
-            self.reconciling = Some(self.new_refresh());
+        if self.policy_refresh.is_none() && now >= self.refresh_at {
+            self.refresh_at = now + POLICY_READ_EVERY;
+            self.policy_refresh = Some(self.new_refresh());
         }
 
-        let Some(refresh) = &mut self.reconciling else { return Ok(()) };
+        let Some(refresh) = &mut self.policy_refresh else { return Ok(()) };
         match Pin::new(refresh).poll(context) {
             // No lane can be created before the partition count is known.
             Poll::Pending if self.lanes.is_empty() => return Ok(()),
             Poll::Pending => {}
             Poll::Ready(Ok(version)) => {
-                self.reconciling = None;
-                self.reconciled = version;
+                self.policy_refresh = None;
+                self.reconciled_version = version;
             }
             Poll::Ready(Err(error)) => {
-                self.reconciling = None;
+                self.policy_refresh = None;
                 return self.tolerate(error);
             }
         }
@@ -234,17 +234,17 @@ impl Lanes {
     }
 
     /// Returns an operation that refreshes the cached policy. Its result is the next value of
-    /// `self.reconciled`.
+    /// `self.reconciled_version`.
     fn new_refresh(&self) -> Operation<u64> {
         let is_first = self.lanes.is_empty();
-        let reconciled = self.reconciled;
+        let reconciled_version = self.reconciled_version;
         self.topic.steps(|topic| async move {
             if is_first {
                 // Creating the lanes needs only the partition count, so a cached policy is enough.
                 topic.known().await?;
-                Ok(reconciled)
+                Ok(reconciled_version)
             } else {
-                topic.reconcile(reconciled).await
+                topic.reconcile(reconciled_version).await
             }
         })
     }
@@ -502,7 +502,7 @@ impl Lanes {
             | Lane::Receiving(ReceiveKind::Take { until, .. }, _) => Some(*until),
             _ => None,
         });
-        let ahead = lanes.chain([demand.until, self.reconcile_at]).filter(|at| *at > now);
+        let ahead = lanes.chain([demand.until, self.refresh_at]).filter(|at| *at > now);
         let due = ahead.fold(now + POLICY_READ_EVERY, Moment::min);
 
         if self.alarm.as_ref().is_some_and(|(at, _)| *at > due) {

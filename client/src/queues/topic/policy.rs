@@ -202,11 +202,14 @@ impl Topic {
                 after.policy.settled = before.policy.settled;
                 topic.validate_names(before.policy.partitions..after.policy.partitions).await?;
 
-                let set = if after == before { Ok(()) } else { topic.set(after).await };
-                if !is_outdated(&set) {
-                    set?;
-                    return topic.publish().await;
+                let written = if after == before { Ok(()) } else { topic.set(after).await };
+                if is_outdated(&written) {
+                    continue;
                 }
+                written?;
+
+                // Only partition 0 was written, so copy its policy to the other partitions.
+                return topic.publish().await;
             }
             Err(topic.refused("configure topic", 0, Code::TopicChanged))
         })
@@ -483,30 +486,30 @@ impl Topic {
     /// - If partitions were added, and no partition still holds a key that belongs in a new one,
     ///   marks the growth as complete by setting `settled`.
     ///
-    /// Returns the latest policy version that is known to need no such work. Pass it as `done` to
-    /// the next call, which skips the checks if the version is unchanged.
-    pub(super) async fn reconcile(&self, done: u64) -> Result<u64, Error> {
+    /// Returns the latest policy version that is known to need no such work. Pass it as
+    /// `reconciled` to the next call, which skips the checks if the version is unchanged.
+    pub(super) async fn reconcile(&self, reconciled: u64) -> Result<u64, Error> {
         if self.named_subscription().is_none() {
-            return self.reconcile_topic(done).await;
+            return self.reconcile_topic(reconciled).await;
         }
 
         let policy = self.read().await?.policy;
         if policy.settled == policy.partitions {
-            return Ok(done);
+            return Ok(reconciled);
         }
 
         // The topic may have no other consumer to complete its growth. This one may lack the
         // permission to do so.
-        Ok(self.whole_topic().reconcile_topic(done).await.unwrap_or(done))
+        Ok(self.whole_topic().reconcile_topic(reconciled).await.unwrap_or(reconciled))
     }
 
-    /// Implements [`Topic::reconcile`] for the topic itself. `done` is the last policy version that
-    /// needed no work. Returns the current version if it leaves this client no work, and otherwise
-    /// `done`, so that the next call checks again.
-    async fn reconcile_topic(&self, done: u64) -> Result<u64, Error> {
+    /// Implements [`Topic::reconcile`] for the topic itself. `reconciled` is the last policy
+    /// version that needed no work. Returns the current version if it leaves this client no work,
+    /// and otherwise `reconciled`, so that the next call checks again.
+    async fn reconcile_topic(&self, reconciled: u64) -> Result<u64, Error> {
         let KnownPolicy { version, policy } = self.read().await?;
         let is_plain_queue = version == 0;
-        if version == done || is_plain_queue {
+        if version == reconciled || is_plain_queue {
             return Ok(version);
         }
 
@@ -514,9 +517,10 @@ impl Topic {
         let partition_states = self.partition_states(policy.partitions).await?;
         if partition_states.iter().any(|it| it.version != version) {
             self.propagate().await?;
-            return Ok(done);
+            return Ok(reconciled);
         }
 
+        // `settled` is the partition count at the last completed growth.
         let is_growing = policy.settled != policy.partitions;
         if !is_growing {
             return Ok(version);
@@ -524,7 +528,7 @@ impl Topic {
 
         // The growth cannot be completed while a partition has keys that belong in another.
         if partition_states.iter().any(|it| it.has_strays) {
-            return Ok(done);
+            return Ok(reconciled);
         }
 
         // Mark the growth as complete.
@@ -532,13 +536,13 @@ impl Topic {
         match self.set(KnownPolicy { version, policy }).await {
             Ok(()) => {
                 self.propagate().await?;
-                Ok(done)
+                Ok(reconciled)
             }
             // This client may not change the policy, so leave `settled` to a consumer that may. The
             // topic works correctly in the meantime.
             Err(Error::Refused { code: Code::NotAllowed, .. }) => Ok(version),
             // Another client has changed the policy first.
-            Err(Error::Refused { code: Code::TopicChanged, .. }) => Ok(done),
+            Err(Error::Refused { code: Code::TopicChanged, .. }) => Ok(reconciled),
             Err(error) => Err(error),
         }
     }

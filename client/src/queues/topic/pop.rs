@@ -62,6 +62,16 @@ enum Timeout {
     Passed,
 }
 
+/// How an attempt to take the ready messages has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    /// No time limit cut the attempt short. It may still have met a transient error, which is saved
+    /// in `Pop::last_error`.
+    Finished,
+    /// The time limit passed while the backlogs were read, so a partition may have been skipped.
+    TimedOut,
+}
+
 pub(super) async fn run(
     topic: Topic,
     how: ConsumerOptions,
@@ -89,8 +99,8 @@ impl Pop {
         // that do not reply within `TAKE_TIMEOUT`. If it timed out and found no message, try again
         // without a time limit.
         if self.is_empty() {
-            let is_in_time = self.take_ready(Some(TAKE_TIMEOUT)).await?;
-            if !is_in_time && self.is_empty() {
+            let attempt = self.take_ready(Some(TAKE_TIMEOUT)).await?;
+            if attempt == Attempt::TimedOut && self.is_empty() {
                 self.take_ready(None).await?;
             }
         }
@@ -121,31 +131,33 @@ impl Pop {
         Ok(None)
     }
 
-    /// Takes the messages that are ready. Returns false if `limit` passed while the backlogs were
-    /// read, so that a partition may have been skipped. Returns true in all other cases, also after
-    /// a transient error, which is saved in `last_error`.
-    async fn take_ready(&mut self, limit: Option<Duration>) -> Result<bool, Error> {
+    /// Takes the messages that are ready. `limit` is the time allowed for reading the partitions'
+    /// backlogs, which is needed only if the topic has several partitions.
+    async fn take_ready(&mut self, limit: Option<Duration>) -> Result<Attempt, Error> {
         let known = self.topic.known().await;
-        let Some(known) = self.tolerate(known)? else { return Ok(true) };
+        let Some(known) = self.tolerate(known)? else { return Ok(Attempt::Finished) };
 
         // With one partition there is nothing to choose, so take from it directly.
         if known.policy.partitions == 1 {
             self.take_only(0, self.demand.most).await?;
             if !self.is_empty() || self.last_error.is_some() {
-                return Ok(true);
+                return Ok(Attempt::Finished);
             }
 
             // The cached policy may omit partitions that were added since.
             let has_grown = self.has_several_partitions().await?;
             if !has_grown {
-                return Ok(true);
+                return Ok(Attempt::Finished);
             }
         }
 
         let mut timeout = limit.map_or(Timeout::Never, |it| self.timeout(Moment::now() + it));
         let backlogs = self.read_backlogs(&mut timeout).await?;
         self.take_most_urgent(backlogs).await?;
-        Ok(!matches!(timeout, Timeout::Passed))
+        match timeout {
+            Timeout::Passed => Ok(Attempt::TimedOut),
+            Timeout::Never | Timeout::At(_) => Ok(Attempt::Finished),
+        }
     }
 
     /// Reads the current policy, and returns whether it has several partitions. Returns false after

@@ -126,17 +126,19 @@ impl Source {
         let Selection { sub_queue, states, ref group, ref tag, id } = self.which;
         let name = &self.topic.partition(partition);
         let reader = &self.name;
-        let most = if id.is_some() { 1 } else { most };
 
-        // Start after the last message that this reader has returned. A page's cursor is the id at
-        // which to continue, or 0 at the partition's end.
-        let (first, last) = match id {
+        // The selection is either one message, or any message of the partition.
+        let most = if id.is_some() { 1 } else { most };
+        let (id_min, id_max) = match id {
             Some(only) => (only.id, only.id),
             None => (1, u64::MAX),
         };
+
+        // Start after the last message that this reader has returned. A page's cursor is the id at
+        // which to continue, or 0 at the partition's end.
         let first_unread = self.place().passed.get(&partition).map_or(1, |passed| passed + 1);
-        let mut from = first.max(first_unread);
-        while from != 0 && from <= last {
+        let mut from = id_min.max(first_unread);
+        while from != 0 && from <= id_max {
             // `within_ms` limits the messages' age, and 0 means no limit.
             let within_ms =
                 self.since.map_or(0, |it| millis(it.elapsed().unwrap_or_default()).max(1));
@@ -156,10 +158,10 @@ impl Source {
             let messages = NewMessage::all_of(&page, partition)?;
 
             // If the selected message is gone, the page can have a later one instead.
-            if let Some(end) = messages.last()
-                && end.id.id <= last
+            if let Some(last_message) = messages.last()
+                && last_message.id.id <= id_max
             {
-                self.place().passed.insert(partition, end.id.id);
+                self.place().passed.insert(partition, last_message.id.id);
                 return Ok(messages);
             }
             from = page.cursor;

@@ -105,8 +105,10 @@ impl Topic {
     /// schedule cannot be parsed.
     pub fn schedule(&self, label: impl Into<Vec<u8>>, schedule: Schedule) -> Operation<()> {
         let label = label.into();
+
+        // A stored schedule has an empty zone for UTC.
         let zone = if schedule.zone == "UTC" { String::new() } else { schedule.zone };
-        let rule = rule_of(&zone);
+        let posix_rule = rule_of(&zone);
         let schedule = Schedule { zone, ..schedule };
 
         self.steps(|topic| async move {
@@ -120,11 +122,11 @@ impl Topic {
 
             // Looking up the policy creates the topic, if it is missing and may be created.
             topic.known().await?;
-            match (topic.set_schedule(&label, &schedule).await, rule) {
+            match (topic.set_schedule(&label, &schedule).await, posix_rule) {
                 // Retry with this host's POSIX rule in place of the zone's name. The cluster's
                 // feature level may be too low for zone names, or the nodes may not know this name.
-                (Err(Error::Refused { code: Code::BadSchedule, .. }), Some(zone)) => {
-                    topic.set_schedule(&label, &Schedule { zone, ..schedule }).await
+                (Err(Error::Refused { code: Code::BadSchedule, .. }), Some(posix_rule)) => {
+                    topic.set_schedule(&label, &Schedule { zone: posix_rule, ..schedule }).await
                 }
                 (outcome, _) => outcome,
             }

@@ -36,7 +36,7 @@ struct Sending {
     batch: Option<BatchKey>,
     /// The maximum number of messages in one request. It shrinks if the topic has too many
     /// subscriptions for that many.
-    width: usize,
+    request_messages_max: usize,
 }
 
 /// The routing key that the ungrouped messages of [`Topic::send_all_once`] share.
@@ -126,8 +126,8 @@ impl Topic {
             let known = topic.known().await?;
 
             let results = vec![None; messages.len()];
-            let width = messages.len();
-            let mut sending = Sending { topic, messages, results, batch, width };
+            let request_messages_max = messages.len();
+            let mut sending = Sending { topic, messages, results, batch, request_messages_max };
             let stopped = sending.run(known).await.err();
 
             let results =
@@ -181,13 +181,13 @@ impl Sending {
             // Route each message without a result to its first partition.
             let mut round = Round::new();
             for at in (0..self.messages.len()).filter(|at| self.results[*at].is_none()) {
-                round.entry(self.first(at, &known, rotation)).or_default().push(at);
+                round.entry(self.first_partition(at, &known, rotation)).or_default().push(at);
             }
 
             // Follow the redirects, and collect the partitions whose policy is outdated.
-            let mut behind = Vec::new();
+            let mut outdated_partitions = Vec::new();
             while !round.is_empty() {
-                round = self.round(round, &known, &mut behind).await;
+                round = self.send_round(round, &known, &mut outdated_partitions).await;
             }
             if self.results.iter().all(Option::is_some) {
                 return Ok(());
@@ -198,20 +198,20 @@ impl Sending {
             if tried > 1 {
                 self.topic.handle.sleep(Moment::now() + BACKOFF_MAX).await?;
             }
-            known = self.topic.repair(&behind).await?;
+            known = self.topic.repair(&outdated_partitions).await?;
         }
         Err(self.topic.refused(SEND, 0, Code::TopicChanged))
     }
 
     /// Returns the batch's shared routing key, or `None` if the message at index `at` is routed by
     /// its own key.
-    fn batch_of(&self, at: usize) -> Option<&BatchKey> {
+    fn batch_key_of(&self, at: usize) -> Option<&BatchKey> {
         self.batch.as_ref().filter(|it| self.messages[at].draft().follows_batch_key(&it.prefix))
     }
 
     /// The partition that a message is sent to first.
-    fn first(&self, at: usize, known: &KnownPolicy, rotation: u64) -> u32 {
-        match self.batch_of(at) {
+    fn first_partition(&self, at: usize, known: &KnownPolicy, rotation: u64) -> u32 {
+        match self.batch_key_of(at) {
             Some(batch) => partition::first(&batch.key, &known.policy),
             None => self.messages[at].first(&known.policy, rotation),
         }
@@ -224,8 +224,12 @@ impl Sending {
     /// - The batch's first message is a duplicate, so the batch was sent before. If that was below
     ///   level 15, each message was routed by its own id, and only the partition that received it
     ///   can detect it as a duplicate.
-    fn must_spread(&self, places: &[usize], receipts: &Result<Vec<Receipt>, Error>) -> bool {
-        let Some(row) = places.iter().position(|at| self.batch_of(*at).is_some()) else {
+    fn must_give_up_batch_key(
+        &self,
+        indexes: &[usize],
+        receipts: &Result<Vec<Receipt>, Error>,
+    ) -> bool {
+        let Some(row) = indexes.iter().position(|at| self.batch_key_of(*at).is_some()) else {
             return false;
         };
 
@@ -233,7 +237,7 @@ impl Sending {
         match receipts {
             Ok(all) => {
                 all[row].send_status() == Some(SendStatus::Duplicate)
-                    && is_first(self.messages[places[row]].draft())
+                    && is_first(self.messages[indexes[row]].draft())
             }
             Err(error) => matches!(error.code(), Some(Code::LevelTooLow | Code::UnknownKind)),
         }
@@ -241,61 +245,71 @@ impl Sending {
 
     /// Sends one request to each partition of `round`, all at once. Returns the next round: the
     /// messages that were redirected or are still unsent. Adds partitions with an outdated policy
-    /// to `behind`.
-    async fn round(&mut self, round: Round, known: &KnownPolicy, behind: &mut Vec<u32>) -> Round {
-        // `places` are the indexes of a partition's messages. A request has the first `width`.
-        let width = self.width;
-        let send = |(partition, places): (&u32, &Vec<_>)| {
-            self.call(*partition, &places[..places.len().min(width)], known)
+    /// to `outdated_partitions`.
+    async fn send_round(
+        &mut self,
+        round: Round,
+        known: &KnownPolicy,
+        outdated_partitions: &mut Vec<u32>,
+    ) -> Round {
+        // A partition's request has as many of its messages as the limit allows.
+        let request_messages_max = self.request_messages_max;
+        let send = |(partition, indexes): (&u32, &Vec<_>)| {
+            self.call(*partition, &indexes[..indexes.len().min(request_messages_max)], known)
         };
         let calls: Vec<_> = round.iter().map(send).collect();
 
         let mut next_round = Round::new();
-        for ((partition, mut places), call) in round.into_iter().zip(calls) {
-            let count = places.len().min(width);
+        for ((partition, mut indexes), call) in round.into_iter().zip(calls) {
+            let count = indexes.len().min(request_messages_max);
             let receipts = call.await.and_then(|page| page.exactly::<Receipt>(count));
             match receipts.as_ref().map_err(Error::code) {
                 // The messages stay without a result, so `run` sends them again after the repair.
-                Err(Some(Code::TopicBehind)) => behind.push(partition),
+                Err(Some(Code::TopicBehind)) => outdated_partitions.push(partition),
                 // Retry with half as many messages per request. That is impossible for a keyed
                 // batch, whose messages must stay in one request.
                 Err(Some(Code::SendTooWide)) if self.batch.is_none() && count > 1 => {
-                    self.width = self.width.min(count / 2);
-                    next_round.entry(partition).or_default().extend(places);
+                    self.request_messages_max = self.request_messages_max.min(count / 2);
+                    next_round.entry(partition).or_default().extend(indexes);
                 }
                 // Any other error also applies to the messages that did not fit in the request.
-                Err(_) => self.record(partition, places, &receipts, known, &mut next_round),
+                Err(_) => self.record(partition, indexes, &receipts, known, &mut next_round),
                 Ok(_) => {
                     // The messages that did not fit in the request go in the next round.
-                    if count < places.len() {
-                        next_round.entry(partition).or_default().extend(places.drain(count..));
+                    if count < indexes.len() {
+                        next_round.entry(partition).or_default().extend(indexes.drain(count..));
                     }
-                    self.record(partition, places, &receipts, known, &mut next_round);
+                    self.record(partition, indexes, &receipts, known, &mut next_round);
                 }
             }
         }
 
         // Restore the caller's order among messages that come from different partitions.
-        for places in next_round.values_mut() {
-            places.sort_unstable();
+        for indexes in next_round.values_mut() {
+            indexes.sort_unstable();
         }
         next_round
     }
 
-    /// Records a partition's reply for the messages at the indexes `places`. Each message either
-    /// gets its result, or must be sent again and is routed into `next_round`.
+    /// Records a partition's reply for the messages at `indexes`. Each message gets its result,
+    /// unless it is routed into `next_round` for one of two reasons:
+    ///
+    /// - The partition has redirected the message.
+    /// - The shard has refused the whole request, because it does not support a `BatchKey`.
     fn record(
         &mut self,
         partition: u32,
-        places: Vec<usize>,
+        indexes: Vec<usize>,
         receipts: &Result<Vec<Receipt>, Error>,
         known: &KnownPolicy,
         next_round: &mut Round,
     ) {
-        let gives_up_batch_key = self.must_spread(&places, receipts);
+        // The batch key is given up after an error if the shard does not support it, and after a
+        // success if the batch turns out to have been sent before.
+        let gives_up_batch_key = self.must_give_up_batch_key(&indexes, receipts);
         let is_batch_key_refused = gives_up_batch_key && receipts.is_err();
 
-        for (row, at) in places.into_iter().enumerate() {
+        for (row, at) in indexes.into_iter().enumerate() {
             let receipt = receipts.as_ref().map(|all| &all[row]);
             let is_redirected = receipt.is_ok_and(|it| it.send_status() == Some(SendStatus::Moved));
             if !is_redirected && !is_batch_key_refused {
@@ -304,8 +318,10 @@ impl Sending {
             }
 
             let message_key = self.messages[at].draft().key();
-            let next = match self.batch_of(at) {
+            let next = match self.batch_key_of(at) {
+                // The message was routed by the batch key, and now starts over with its own key.
                 Some(_) if gives_up_batch_key => Some(partition::first(message_key, &known.policy)),
+                // The message was redirected, so it follows the route of the key that it uses.
                 Some(batch) => partition::next(&batch.key, &known.policy, partition),
                 None if is_redirected => partition::next(message_key, &known.policy, partition),
                 // The message was refused only because others in its request use the batch key.
@@ -318,7 +334,7 @@ impl Sending {
             }
         }
 
-        // Clear the key only now, because `batch_of` needs it in the loop.
+        // Clear the key only now, because `batch_key_of` needs it in the loop.
         if gives_up_batch_key {
             self.batch = None;
         }
@@ -335,17 +351,18 @@ impl Sending {
         }
     }
 
-    fn call(&self, partition: u32, places: &[usize], known: &KnownPolicy) -> Pending<Page> {
+    fn call(&self, partition: u32, indexes: &[usize], known: &KnownPolicy) -> Pending<Page> {
         let name = &self.topic.partition(partition);
         let mut drafts = Vec::new();
-        for at in places {
+        for at in indexes {
             self.messages[*at].draft().write(&mut drafts);
         }
 
         let call = Call::NONE;
         let version = known.version;
         let drafts = &drafts;
-        let Some(BatchKey { prefix, key }) = places.iter().find_map(|at| self.batch_of(*at)) else {
+        let Some(BatchKey { prefix, key }) = indexes.iter().find_map(|at| self.batch_key_of(*at))
+        else {
             return self.topic.ask(QueueSend { call, version, name, drafts });
         };
         let op = Op::new(QueueSendKeyed { call, version, name, prefix, key, drafts });

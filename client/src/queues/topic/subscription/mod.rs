@@ -67,7 +67,8 @@ impl Topic {
                     options.take_inherited(&known.policy);
                     known.policy.partitions
                 }
-                // The rights on an existing subscription are enough to declare it again.
+                // The rights on an existing subscription are enough to declare it again, unless it
+                // must inherit the topic's policy, which this client may not read.
                 Err(denied) if denied.code() == Some(Code::NotAllowed) && !options.inherits => {
                     subscription.read().await.map_err(|_| denied)?.policy.partitions
                 }
@@ -145,6 +146,7 @@ impl Topic {
 
         // Read, change and write the settings, and start over if another client has written first.
         for _ in 0..POLICY_CHANGES_MAX {
+            // Read from partition 0, which decides about subscriptions.
             let page = self.show_subscription(0).await?;
             let stored = page.rows::<SubscriptionState<'_>>()?.pop();
             let before = match (stored, intent) {
@@ -167,10 +169,13 @@ impl Topic {
             self.validate_change(&before, &after)?;
 
             let written = self.write_subscription(stored.as_ref(), &after).await;
-            if !is_outdated(&written) {
-                let version = written?;
-                return self.await_change(version, &self).await;
+            if is_outdated(&written) {
+                continue;
             }
+            let version = written?;
+
+            // Wait for the other partitions, and read their count through this same handle.
+            return self.await_change(version, &self).await;
         }
         Err(self.refused(CHANGE, 0, Code::TopicChanged))
     }
