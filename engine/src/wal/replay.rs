@@ -62,10 +62,11 @@ impl Replayed {
         for batch in chain(head) {
             let batch = batch?;
 
-            // Skip the gap check for the oldest segment's first batch, because its predecessors
-            // were freed.
-            let oldest = segment == 0 && batch.offset == 0;
-            if !oldest && self.lacks(&batch.header) {
+            // A batch's header says which earlier batches were synced, and replay must have seen
+            // those. The oldest live batch is exempt, because its predecessors were freed.
+            let is_oldest_batch = segment == 0 && batch.offset == 0;
+            let follows_gap = !is_oldest_batch && self.lacks(&batch.header);
+            if follows_gap {
                 return Err(head.damaged(batch.offset, "a synced batch before this one is missing"));
             }
             if batch.header.number <= self.last {
@@ -81,13 +82,13 @@ impl Replayed {
         }
 
         self.ends.push(end);
-        self.check_rest(head, end)
+        self.scan_after_last_batch(head, end)
     }
 
     /// Scans the pages after a segment's last valid batch, and records the highest batch number
     /// found there in `torn`. Fails if the header of an intact batch in those pages proves that
     /// replay has missed a synced batch.
-    fn check_rest(&mut self, head: &Head<'_>, end: usize) -> Result<(), WalError> {
+    fn scan_after_last_batch(&mut self, head: &Head<'_>, end: usize) -> Result<(), WalError> {
         for page in (end..head.bytes.len()).step_by(PAGE_BYTES) {
             let Some(claim) = batch::claim(head.bytes, page) else { continue };
             if claim.seed != head.batch.header.seed || claim.wal != head.batch.header.wal {
@@ -169,7 +170,7 @@ impl Replayed {
     /// Applies a record to the group that it names. `place` is the location of the record's body.
     fn apply_to_group(&mut self, header: &RecordHeader, place: Extent) -> Result<(), &'static str> {
         let at = match header.kind {
-            RecordKind::Replica => self.admit(header.group),
+            RecordKind::Replica => self.find_or_add_group(header.group),
             _ => self.groups.find(header.group),
         };
         self.groups.apply(at.ok_or("a record is of an unknown group")?, header, place)
@@ -178,7 +179,7 @@ impl Replayed {
     /// Returns the position of `group` in `self.groups`. Adds the group if it is unknown, because a
     /// split may have created it. Returns `None` for an unknown group whose id is above
     /// `SHARDS_MAX`.
-    fn admit(&mut self, group: GroupId) -> Option<usize> {
+    fn find_or_add_group(&mut self, group: GroupId) -> Option<usize> {
         if group.0 <= SHARDS_MAX { Some(self.groups.admit(group)) } else { self.groups.find(group) }
     }
 
@@ -191,13 +192,15 @@ impl Replayed {
 
         let mut previous_group = None;
         for (group, row) in record::rows(body) {
-            let at = self.admit(group).ok_or("a checkpoint is of an unknown group")?;
+            let at = self.find_or_add_group(group).ok_or("a checkpoint is of an unknown group")?;
             if previous_group.is_some_and(|previous| previous >= group) {
                 return Err("a checkpoint names its groups out of order");
             }
             previous_group = Some(group);
 
-            if row.last < row.snapshot_index || row.commit > row.last || row.last.0 > COUNTED_MAX {
+            let log_ends_too_early = row.last < row.snapshot_index || row.last < row.commit;
+            let is_index_implausible = row.last.0 > COUNTED_MAX;
+            if log_ends_too_early || is_index_implausible {
                 return Err("a checkpoint contradicts itself");
             }
 

@@ -102,6 +102,9 @@ impl Room {
         // With small segments, the two reserves shrink to 1/8 and 1/16 of the batch.
         let urgent_reserve = URGENT_BYTES_MAX.min(all / 8);
         let internal_reserve = INTERNAL_BYTES_MAX.min(all / 16);
+
+        // The urgent reserve is for votes, truncations and snapshots, so a leader's own (internal)
+        // entries stop before it. Carried entries stop before both reserves.
         let own = all - urgent_reserve;
         let carry = own - internal_reserve;
 

@@ -19,6 +19,8 @@ use wire::bytes::put_u64_at;
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// The timeout of one append.
 const APPEND_MAX: Duration = Duration::from_secs(10);
+/// The ring token of every write. It is never read back, because only one write is in flight.
+const WRITE_TOKEN: u64 = 1;
 
 /// Measures durable appends for the duration `length`, and returns the latency of each. Each append
 /// follows a sleep of `pause`, and writes `bytes` bytes, rounded up to whole pages. The WAL segment
@@ -69,12 +71,12 @@ pub fn measure(
     Ok(latencies)
 }
 
-/// Writes `page` to the WAL, and waits until it is durable.
-fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, page: &MmapMut) -> io::Result<()> {
-    // SAFETY: `page` stays borrowed and unchanged until the loop below receives the write's
+/// Writes `bytes` to the WAL, and waits until it is durable.
+fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, bytes: &MmapMut) -> io::Result<()> {
+    // SAFETY: `bytes` stays borrowed and unchanged until the loop below receives the write's
     // completion. Each early return from the loop first calls `cancel_all`, after which the write's
     // memory may be freed.
-    unsafe { wal.start(ring, write, page, 1) }.map_err(io::Error::other)?;
+    unsafe { wal.start(ring, write, bytes, WRITE_TOKEN) }.map_err(io::Error::other)?;
 
     let since = Instant::now();
     let mut completions = Vec::with_capacity(1);
@@ -83,7 +85,11 @@ fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, page: &MmapMut) -> io::
             ring.cancel_all(APPEND_MAX);
             return Err(io::Error::other("an append took more than 10 s"));
         }
-        if let Err(error) = ring.wait(Park::Block, 0, APPEND_MAX) {
+
+        // This ring has no sockets, so no sends complete during submission.
+        let inline_sends = 0;
+        let waited = ring.wait(Park::Block, inline_sends, APPEND_MAX);
+        if let Err(error) = waited {
             ring.cancel_all(APPEND_MAX);
             return Err(error);
         }

@@ -92,21 +92,8 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
     let timeout = if has_cluster { RESTART_ANSWER_WITHIN } else { ANSWER_WITHIN };
     let security = driver.security.as_deref();
 
-    let greet = || {
-        let mut exchange = Exchange::open(security, address, timeout)?;
-        let answer = exchange.hello(hello)?;
-        // A member follows its hello with the announcement, if this node is to join it.
-        if !has_cluster && answer.cluster != ClusterId::NONE.0 {
-            exchange.engines = answer.engines;
-            // Ignore a missing or truncated announcement, because the peer sends it again when this
-            // node next asks.
-            let _ = exchange.receive_announcement(driver);
-        }
-        Ok(answer)
-    };
-
-    let answer = match greet() {
-        Ok(hello) => PeerAnswer::Hello(hello),
+    let answer = match greet(driver, address, hello, timeout) {
+        Ok(peer_hello) => PeerAnswer::Hello(peer_hello),
         Err(ExchangeError::Unreachable(_)) => return (PeerAnswer::Silent, None),
         Err(ExchangeError::Refused { code, text }) => {
             // A new node may have been refused for its engine count, so find out which count the
@@ -122,6 +109,30 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
         None => None,
     };
     (answer, reply)
+}
+
+/// Sends `own_hello` to the peer at `address`, and returns the peer's hello. If only the peer
+/// belongs to a cluster, also waits for its announcement, and passes that to `driver`.
+fn greet(
+    driver: &Arc<Driver>,
+    address: &str,
+    own_hello: &PeerHello,
+    timeout: Duration,
+) -> Result<PeerHello, ExchangeError> {
+    let mut exchange = Exchange::open(driver.security.as_deref(), address, timeout)?;
+    let peer_hello = exchange.hello(own_hello)?;
+
+    // A member follows its hello with the announcement, if this node is to join it.
+    let has_cluster = own_hello.cluster != ClusterId::NONE.0;
+    let peer_has_cluster = peer_hello.cluster != ClusterId::NONE.0;
+    if peer_has_cluster && !has_cluster {
+        // The driver gets the peer's engine count together with the announcement.
+        exchange.engines = peer_hello.engines;
+        // Ignore a missing or truncated announcement, because the peer sends it again when this
+        // node next asks.
+        let _ = exchange.receive_announcement(driver);
+    }
+    Ok(peer_hello)
 }
 
 /// Returns the engine count that this node needs in order to join the cluster of the member at

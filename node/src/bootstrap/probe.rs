@@ -45,12 +45,13 @@ impl Prober {
             return;
         }
 
-        let running = Arc::clone(&self.running);
+        // This probe counts as running until it drops this reference, just before it replies.
+        let running_ref = Arc::clone(&self.running);
         let security = self.security.clone();
         let probe = move || {
             let identified =
                 exchange::identify(security.as_deref(), &address, &NOBODY, PROBE_TIMEOUT);
-            drop(running);
+            drop(running_ref);
             let _ = match identified {
                 Ok(hello) => asker.answer_hello(request, &hello),
                 Err(why) => asker.refuse_with(request, Code::Unavailable, &why.to_string()),

@@ -221,18 +221,22 @@ async fn serve<F: Future>(
     yield_now: impl Fn() -> F,
 ) -> Result<(), Fatal> {
     let common = Arc::clone(&setup.common);
-    let (report, worker) = match Worker::open(setup) {
-        Ok(worker) => (Ok(()), Some(worker)),
-        Err(error) => (Err(error), None),
+    let mut worker = match Worker::open(setup) {
+        Ok(worker) => worker,
+        Err(error) => {
+            // `start_with` returns the error, so the thread itself ends normally.
+            let _ = ready.send(Err(error));
+            return Ok(());
+        }
     };
 
     // `start_with` waits until every thread has dropped its sender.
-    let _ = ready.send(report);
+    let _ = ready.send(Ok(()));
     drop(ready);
 
-    let Some(mut worker) = worker else { return Ok(()) };
     loop {
         match worker.run() {
+            // Another thread has rung the mailbox's doorbell.
             Ok(Pause::Rung) => _ = yield_now().await,
             Ok(Pause::Stopped) => return Ok(()),
             Err((engine, reason)) => {

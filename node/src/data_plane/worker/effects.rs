@@ -73,11 +73,15 @@ impl Worker {
             if !self.engines[at].effects.timings.is_empty() {
                 self.forward_timings(at);
             }
+
+            // An engine whose state may have grown much asks for the node's footprint, which is the
+            // sum of what all of its engines use.
             let wants_footprint = std::mem::take(&mut self.engines[at].effects.wants_footprint);
             if wants_footprint {
-                let used = &self.share_footprints();
-                self.engines[at].on(now, Input::Footprint { used });
+                let node_footprint = self.share_footprints();
+                self.engines[at].on(now, Input::Footprint { used: &node_footprint });
             }
+
             self.forward_effects(now, at).map_err(|error| self.ring_failed(error))?;
         }
 
@@ -161,7 +165,8 @@ impl Worker {
     /// Queues the replies of `self.engines[at]` on their connections, or passes them to the front.
     /// Closes each connection whose output buffer has no room for its replies.
     fn queue_clients(&mut self, now: Time, at: usize) -> std::io::Result<()> {
-        let mut slow = std::mem::take(&mut self.indices);
+        // `self.indices` is a reused buffer, which avoids an allocation.
+        let mut too_slow = std::mem::take(&mut self.indices);
         let Worker { net, front, .. } = self;
         let Hosted { engine, effects, .. } = &mut self.engines[at];
 
@@ -169,8 +174,10 @@ impl Worker {
         let mut clients = std::mem::take(&mut effects.clients);
         clients.drain(|index, bytes| {
             match (net.role(index), &mut *front) {
-                (Role::Client { local }, _) if local == at => {}
-                (Role::Local { local }, Some(front)) if local == at => {
+                // A client with a socket gets its replies through the output buffer, below.
+                (Role::Client { local: engine_at }, _) if engine_at == at => {}
+                // The front's connection has no socket, so the front gets its replies directly.
+                (Role::Local { local: engine_at }, Some(front)) if engine_at == at => {
                     front.on_input(now, net.id(index), bytes);
                     return;
                 }
@@ -180,7 +187,7 @@ impl Worker {
 
             let queued = net.queue(now, index, bytes, CLIENT_OUTBOX_BYTES_MAX);
             if queued.is_err() {
-                slow.push(index);
+                too_slow.push(index);
                 return;
             }
 
@@ -192,13 +199,13 @@ impl Worker {
         assert!(effects.clients.is_empty(), "`Input::Filled` produces no replies");
         effects.clients = clients;
 
-        for index in slow.drain(..) {
+        for index in too_slow.drain(..) {
             self.counters.connections_slow.add(1);
             tracing::info!("closing a connection that reads too slowly");
             self.close_now(now, index)?;
             self.again = true;
         }
-        self.indices = slow;
+        self.indices = too_slow;
         Ok(())
     }
 

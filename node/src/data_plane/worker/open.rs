@@ -29,11 +29,14 @@ pub(super) struct Opened {
 
 /// Opens an engine. If its WAL is damaged and repair is allowed, resets its data and opens an empty
 /// engine.
-pub(super) fn open(plan: &Plan, index: u32) -> Result<Opened, StartError> {
-    let opening = Opening { plan, index, dir: segments::engine_dir(&plan.data_dir, index) };
+pub(super) fn open(plan: &Plan, engine_number: u32) -> Result<Opened, StartError> {
+    let opening =
+        Opening { plan, engine_number, dir: segments::engine_dir(&plan.data_dir, engine_number) };
     loop {
         match (opening.open_as_is(), &plan.repair) {
-            (Err(StartError::Damaged { error, .. }), Some(repair)) => repair.reset(index, error)?,
+            (Err(StartError::Damaged { error, .. }), Some(repair)) => {
+                repair.reset(engine_number, error)?
+            }
             (opened, _) => return opened,
         }
     }
@@ -41,7 +44,7 @@ pub(super) fn open(plan: &Plan, index: u32) -> Result<Opened, StartError> {
 
 struct Opening<'a> {
     plan: &'a Plan,
-    index: u32,
+    engine_number: u32,
     dir: PathBuf,
 }
 
@@ -56,21 +59,23 @@ struct Segments {
 impl Opening<'_> {
     /// Opens the engine without repairing it.
     fn open_as_is(&self) -> Result<Opened, StartError> {
-        let Opening { plan, index, ref dir } = *self;
-        let marks = high_water::load(&plan.data_dir, index)
+        let Opening { plan, engine_number, ref dir } = *self;
+        let marks = high_water::load(&plan.data_dir, engine_number)
             .map_err(self.failed("reading the WAL's high-water mark"))?;
         self.check_wal_not_lost(&marks)?;
 
         // A new engine gets its first segment files here.
         segments::ensure_sparse(dir, plan.segment_bytes, plan.writer)
             .map_err(self.failed("creating WAL segments"))?;
-        let Segments { maps, short } = self.map_segments(&marks)?;
+        let Segments { maps, short: short_files } = self.map_segments(&marks)?;
 
         let mut effects = Effects::default();
         let mut engine = self.recover(&maps, &marks, &mut effects)?;
         // The replay may have moved message bodies to page files, whose names are not durable yet.
         pages::sync(dir).map_err(self.failed("saving pages"))?;
-        feed_start(&mut engine, dir, &mut effects);
+
+        // Give the engine what earlier runs have recorded outside the WAL.
+        feed_clock_readings(&mut engine, dir, &mut effects);
         self.feed_conflicts(&mut engine, &mut effects)?;
 
         self.log_losses(&engine, &maps);
@@ -78,8 +83,9 @@ impl Opening<'_> {
             self.save_log(replica, &maps).map_err(self.failed("saving a damaged replica's log"))?;
         }
 
+        // The clean-up changes the segment files, and requires that they are no longer mapped.
         drop(maps);
-        self.clean_up_segments(&short, engine.torn())?;
+        self.clean_up_segments(&short_files, engine.torn())?;
         let wal = self.open_for_writing(&engine)?;
         Ok(Opened { engine, effects, wal })
     }
@@ -87,13 +93,14 @@ impl Opening<'_> {
     /// Succeeds if the engine has a WAL, or is new. Otherwise it has lost its data, and must not
     /// start.
     fn check_wal_not_lost(&self, marks: &high_water::Found) -> Result<(), StartError> {
-        let Opening { plan, index, ref dir } = *self;
+        let Opening { plan, engine_number, ref dir } = *self;
         let has_wal = segments::list(dir).is_ok_and(|segments| !segments.is_empty());
-        let repair_allows_new = plan.repair.as_ref().is_none_or(|repair| repair.may_be_new(index));
+        let repair_allows_new =
+            plan.repair.as_ref().is_none_or(|repair| repair.may_be_new(engine_number));
         if has_wal || (repair_allows_new && marks.allow_new()) {
             return Ok(());
         }
-        Err(StartError::Missing { engine: index, dir: dir.clone(), peers: self.peers() })
+        Err(StartError::Missing { engine: engine_number, dir: dir.clone(), peers: self.peers() })
     }
 
     /// Passes the engine the conflicts that earlier runs have recorded in marker files. In a
@@ -120,11 +127,12 @@ impl Opening<'_> {
     /// the WAL is known to be durable. The mark can safely include everything that recovery found,
     /// because the segments were synced before they were read.
     fn open_for_writing(&self, engine: &Engine) -> Result<Wal, StartError> {
-        let Opening { plan, index, ref dir } = *self;
+        let Opening { plan, engine_number, ref dir } = *self;
         let mut wal = Wal::open(dir, plan.writer, plan.segment_bytes)
             .map_err(self.failed("opening WAL segments"))?;
-        let mark_files = high_water::create(&plan.data_dir, index, engine.high_water_mark())
-            .map_err(self.failed("writing the WAL's high-water mark"))?;
+        let mark_files =
+            high_water::create(&plan.data_dir, engine_number, engine.high_water_mark())
+                .map_err(self.failed("writing the WAL's high-water mark"))?;
         wal.set_high_water_files(mark_files);
         Ok(wal)
     }
@@ -144,7 +152,7 @@ impl Opening<'_> {
                     return Err(damaged(length, "the file was cut short"));
                 }
                 tracing::warn!(
-                    engine = self.index,
+                    engine = self.engine_number,
                     "{path:?} was cut short, and counts as missing"
                 );
                 found.short.push(path);
@@ -169,12 +177,12 @@ impl Opening<'_> {
         marks: &high_water::Found,
         effects: &mut Effects,
     ) -> Result<Engine, StartError> {
-        let Opening { plan, index, .. } = *self;
-        let mut config = (plan.make_config)(index);
+        let Opening { plan, engine_number, .. } = *self;
+        let mut config = (plan.make_config)(engine_number);
 
         // An engine that a repair has reset has forgotten its votes. Without an incarnation, it
         // does not create its initial Raft groups again.
-        if plan.repair.as_ref().is_some_and(|repair| repair.was_reset(index)) {
+        if plan.repair.as_ref().is_some_and(|repair| repair.was_reset(engine_number)) {
             config.incarnation = Incarnation::NONE;
         }
 
@@ -187,8 +195,9 @@ impl Opening<'_> {
 
     /// Replays the WAL, and loads the snapshots that it names.
     ///
-    /// The engine learns only that a snapshot did not load, and not why. If the file may be intact,
-    /// it must not be treated as damaged, so the first such error overrides the engine's result.
+    /// The engine learns only that a snapshot did not load, and not why. A file that has another
+    /// version's format or cannot be read may be intact, and must not be treated as damaged. The
+    /// first such error is therefore fatal, and overrides the engine's result.
     fn replay(
         &self,
         config: EngineConfig,
@@ -196,21 +205,23 @@ impl Opening<'_> {
         marks: &high_water::Found,
         effects: &mut Effects,
     ) -> Result<Engine, StartError> {
-        let Opening { plan, index, ref dir } = *self;
-        let mut snapshot_error = None;
-        let mut load_snapshot =
-            |group: GroupId, at: Index, each: &mut dyn FnMut(&[u8])| match (plan.load_snapshot)(
-                index, group, at, each,
-            ) {
+        let Opening { plan, engine_number, ref dir } = *self;
+
+        // `Engine::open` calls this closure for each snapshot that it needs.
+        let mut fatal_load_error = None;
+        let mut load_snapshot = |group: GroupId, index: Index, on_piece: &mut dyn FnMut(&[u8])| {
+            let loaded = (plan.load_snapshot)(engine_number, group, index, on_piece);
+            match loaded {
                 Ok(exists) => exists,
                 Err(error) => {
                     tracing::error!("{error}");
-                    if snapshot_error.is_none() {
-                        snapshot_error = self.unless_damage(group, at, error);
+                    if fatal_load_error.is_none() {
+                        fatal_load_error = self.fatal_if_maybe_intact(group, index, error);
                     }
                     false
                 }
-            };
+            }
+        };
 
         let disk = Disk {
             segments: &slices(maps),
@@ -222,21 +233,26 @@ impl Opening<'_> {
         };
         let opened = Engine::open(config, clock::now(), disk, effects);
 
-        match (snapshot_error, opened) {
+        match (fatal_load_error, opened) {
             (Some(error), _) => Err(error),
             (None, Ok(engine)) => Ok(engine),
             (None, Err(OpenError::Wal(damage))) if damage.is_damage() => Err(self.damaged(damage)),
-            (None, Err(error)) => Err(StartError::Open { engine: index, error }),
+            (None, Err(error)) => Err(StartError::Open { engine: engine_number, error }),
         }
     }
 
     /// Returns the reason not to start, if a snapshot that could not be loaded may be intact.
-    fn unless_damage(&self, group: GroupId, index: Index, error: LoadError) -> Option<StartError> {
+    fn fatal_if_maybe_intact(
+        &self,
+        group: GroupId,
+        index: Index,
+        error: LoadError,
+    ) -> Option<StartError> {
         match error {
             LoadError::Damaged { .. } => None,
             LoadError::OtherVersion { .. } => {
                 let error = OpenError::UnsupportedSnapshot { group, index };
-                Some(StartError::Open { engine: self.index, error })
+                Some(StartError::Open { engine: self.engine_number, error })
             }
             LoadError::Io { path, why } => {
                 let what = format!("reading the snapshot {}", path.display());
@@ -269,7 +285,7 @@ impl Opening<'_> {
 
     /// Logs the replicas and the WAL batches without which the engine starts.
     fn log_losses(&self, opened: &Engine, maps: &[(u32, Mmap)]) {
-        let engine = self.index;
+        let engine = self.engine_number;
         for replica in opened.damaged() {
             let group = replica.group;
             tracing::error!(%group, shard = %group.label(), engine, "{replica}. {REBUILDS}");
@@ -292,7 +308,7 @@ impl Opening<'_> {
     }
 
     fn damaged(&self, error: impl Into<Damage>) -> StartError {
-        StartError::Damaged { engine: self.index, error: error.into(), peers: self.peers() }
+        StartError::Damaged { engine: self.engine_number, error: error.into(), peers: self.peers() }
     }
 
     fn failed(&self, what: &str) -> impl FnOnce(io::Error) -> StartError + use<> {
@@ -307,7 +323,7 @@ fn slices(maps: &[(u32, Mmap)]) -> Vec<(u32, &[u8])> {
 
 /// Gives a newly opened engine the wall-clock time and the clock readings in its `stamp` file. The
 /// engine compares them to compute how long it was down.
-fn feed_start(engine: &mut Engine, dir: &Path, effects: &mut Effects) {
+fn feed_clock_readings(engine: &mut Engine, dir: &Path, effects: &mut Effects) {
     let boot = stamps::boot_id();
     let stamp = &stamps::load(dir);
 

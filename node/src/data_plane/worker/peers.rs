@@ -93,15 +93,15 @@ impl Worker {
         }
     }
 
-    /// Handles a peer's hello, on a connection that either side has dialled. `used` is the length
-    /// of the hello's frame.
+    /// Handles a peer's hello, on a connection that either side has dialled. `hello_bytes` is the
+    /// length of the hello's frame.
     pub(super) fn on_hello(
         &mut self,
         now: Time,
         index: u32,
         header: &Header,
         hello: &PeerHello,
-        used: usize,
+        hello_bytes: usize,
     ) -> io::Result<()> {
         let dialed_link = match self.net.role(index) {
             Role::Dialed { link } => Some(link),
@@ -115,8 +115,12 @@ impl Worker {
             dialed_link.or_else(|| self.links.find(self.engines[0].index, NodeId(hello.node)));
 
         match (self.identity.check_hello(hello), dialed_link) {
-            (Verdict::Welcome(_), Some(link)) => self.on_answer(now, index, link, hello, used),
-            (Verdict::Welcome(_), None) => self.on_call(now, index, header, hello, used),
+            (Verdict::Welcome(_), Some(link)) => {
+                self.on_hello_answer(now, index, link, hello, hello_bytes)
+            }
+            (Verdict::Welcome(_), None) => {
+                self.on_incoming_hello(now, index, header, hello, hello_bytes)
+            }
             // The peer is a member, but is still bootstrapping and does not know that yet.
             (Verdict::Uninformed(node), _) => {
                 let is_news =
@@ -167,13 +171,13 @@ impl Worker {
     }
 
     /// Handles a member's hello on a connection that this node dialled.
-    fn on_answer(
+    fn on_hello_answer(
         &mut self,
         now: Time,
         index: u32,
         link: usize,
         hello: &PeerHello,
-        used: usize,
+        hello_bytes: usize,
     ) -> io::Result<()> {
         let Link { peer, peer_engine, pairing, .. } = *self.links.get(link);
         if peer.0 == hello.node && pairing.peer_engines() != hello.engines {
@@ -186,17 +190,17 @@ impl Worker {
         }
 
         self.link_up(now, index, link)?;
-        self.resume(now, index, used)
+        self.resume(now, index, hello_bytes)
     }
 
     /// Handles a member's hello on a connection that the member dialled.
-    fn on_call(
+    fn on_incoming_hello(
         &mut self,
         now: Time,
         index: u32,
         header: &Header,
         hello: &PeerHello,
-        used: usize,
+        hello_bytes: usize,
     ) -> io::Result<()> {
         let Some(engine) = self.identity.dialled_engine(header, hello) else {
             // The hello selects none of this node's engines, as when the peer assumes an outdated
@@ -213,18 +217,20 @@ impl Worker {
             return Ok(());
         }
 
-        // The hello may give a new engine count for the peer, which replaces this engine's links to
-        // it.
+        // If the hello gives a new engine count for the peer, `resize` replaces all of this
+        // engine's links to the peer. Any one of those links identifies them.
         let peer = NodeId(hello.node);
         let any_link =
             self.links.find(engine, peer).expect("every engine has links to every member");
-        let gone = self.links.resize(any_link, hello.engines);
-        self.close_links(now, gone, RESIZED)?;
+        let replaced = self.links.resize(any_link, hello.engines);
+        self.close_links(now, replaced, RESIZED)?;
 
+        // Answer with this node's hello, establish the link, and process the input that has arrived
+        // after the peer's hello.
         let link = self.links.find_to(engine, peer, hello.engine).expect("linking is symmetric");
         self.queue_handshake(now, index, |identity, out| identity.write_hello(engine, out));
         self.link_up(now, index, link)?;
-        self.resume(now, index, used)
+        self.resume(now, index, hello_bytes)
     }
 
     /// Passes a peer's `RollCall` message and its socket to the control plane. If the control plane

@@ -260,7 +260,8 @@ impl Worker {
             return Ok(());
         }
 
-        let (greeting, used) = match self.net.greeting(index, 0) {
+        let first_frame_offset = 0;
+        let (greeting, frame_bytes) = match self.net.greeting(index, first_frame_offset) {
             Ok(None) => return Ok(()),
             Ok(Some(frame)) => (self.read_greeting(index, &frame), frame.used),
             Err(error) => {
@@ -271,13 +272,16 @@ impl Worker {
 
         match greeting {
             Greeting::Client(hello) => {
+                // `validate_hello` omits the name if the client is an operator's tool.
                 let is_operator = hello.name.is_none();
-                let is_admitted = self.admit_client(now, index, is_operator);
+                let is_admitted = self.admit_or_refuse_client(now, index, is_operator);
                 if !is_admitted {
                     return Ok(());
                 }
+
+                // Open the connection, and process the input that has arrived after the hello.
                 self.open_client(now, index, &hello);
-                self.resume(now, index, used)
+                self.resume(now, index, frame_bytes)
             }
             Greeting::Elsewhere(thread) => {
                 self.move_to_thread(now, index, thread);
@@ -288,7 +292,9 @@ impl Worker {
                 self.deny(now, index, Cause::Identity, &refusal);
                 Ok(())
             }
-            Greeting::Peer(header, hello) => self.on_hello(now, index, &header, &hello, used),
+            Greeting::Peer(header, hello) => {
+                self.on_hello(now, index, &header, &hello, frame_bytes)
+            }
             Greeting::Reach(question) => {
                 match self.control.probe_permit() {
                     None => self.net.refuse(now, index, Code::Busy, Code::Busy.advice()),
@@ -322,7 +328,7 @@ impl Worker {
     }
 
     /// Returns whether the thread has room for one more client, and refuses the client if not.
-    fn admit_client(&mut self, now: Time, index: u32, is_operator: bool) -> bool {
+    fn admit_or_refuse_client(&mut self, now: Time, index: u32, is_operator: bool) -> bool {
         if !self.net.is_full() || (is_operator && !self.net.is_full_for_operators()) {
             return true;
         }
