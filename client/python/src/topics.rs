@@ -253,14 +253,15 @@ impl Manager {
         // Each row has the fields of the Python class `DeadLetter`, in their order.
         let row = |message: NewMessage| {
             let body = Binary(message.payload);
-            let id = message.first.to_string();
+            let id_when_sent = message.first.to_string();
             let reason =
                 message.history.last().map_or_else(String::new, |last| kebab_case(last.event));
             let headers =
                 message.headers.into_iter().map(|(name, value)| (Text(name), Binary(value)));
             let headers = Vec::from_iter(headers);
-            let position = message.id.to_string();
-            (body, id, Text(message.group), message.failures, reason, headers, position)
+            let dead_letter_id = message.id.to_string();
+            let group = Text(message.group);
+            (body, id_when_sent, group, message.failures, reason, headers, dead_letter_id)
         };
 
         Ok(Call::new(async move {

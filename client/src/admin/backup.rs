@@ -161,7 +161,8 @@ fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
             }
             opened => {
                 let opened = opened?;
-                // Clear `NONBLOCK`, which was needed only for opening, so that writes block.
+                // Replace the status flags with `APPEND` alone. That clears `NONBLOCK`, which was
+                // needed only for opening, so that writes block.
                 fcntl_setfl(&opened, OFlags::APPEND)?;
                 return Ok(File::from(opened));
             }

@@ -98,6 +98,8 @@ impl Transport {
             decoded(tried, |body| State::decode(ClusterState::decode(body)?.state))
         };
 
+        // Ask every node once, and take the newest state, because a node may lag behind. If none
+        // returns a state, retry them in turn until one does or the error is final.
         let answers = in_parallel(addresses, |address| read(address));
         let states = answers.into_iter().filter_map(|tried| match tried {
             Tried::Done(state) => Some(state),

@@ -239,7 +239,8 @@ impl Transport {
 
         // The peer handshake failed, so connect as a client. A node that has joined a cluster
         // accepts peer handshakes only from that cluster, but identifies itself to any client.
-        match open(self, address, 0) {
+        let first_engine = 0;
+        match open(self, address, first_engine) {
             Ok(Open { welcome: Welcome { node, cluster, engines, .. }, .. }) => {
                 Ok(NodeIdentity { node, incarnation: None, engines, cluster: Some(cluster) })
             }

@@ -140,8 +140,11 @@ impl Keys {
         // An invalid key is read on its own, so that it fails alone.
         let results = Vec::from_iter(self.ranges.iter().map(|_| Ok(None)));
         let mut progress = ReadProgress { results, singles: invalid_keys };
-        while !groups.is_empty() {
-            groups = self.read_groups(&mut pipeline, groups, &mut progress).await;
+
+        // A reply has a size limit, so each round returns the keys that did not fit, as new groups.
+        let mut unread_groups = groups;
+        while !unread_groups.is_empty() {
+            unread_groups = self.read_groups(&mut pipeline, unread_groups, &mut progress).await;
         }
 
         // Read the invalid keys and those of failed groups one by one.

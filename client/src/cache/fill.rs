@@ -229,20 +229,25 @@ impl Fill {
         Ok(Fill { cache, key, lock: Lock::new(handle, lock_name, None), note, marker })
     }
 
-    /// Waits for the running filler, and for its standby if it fails.
+    /// Waits for the running filler, and then returns its result or the duty to fill the key.
+    ///
+    /// One waiting caller is the *standby*, which takes over the lock from the filler. The others
+    /// wait for both of them, and compute the value themselves if it is still missing then.
     async fn await_filler(self, until: Moment) -> Result<Filled, Error> {
         // Wait for at least 1 ms, because a wait of zero would not end in a timeout.
         let left = || until.since(Moment::now()).clamp(Duration::from_millis(1), LOCK_WAIT_MAX);
 
-        // Queue as the standby: the one caller that takes over the lock from the filler.
-        let waited = match self.lock_exclusively(left()).await {
+        // Try to queue as the standby. The result is `Ok` if the filler has finished and this
+        // caller has not taken over from it.
+        let filler_finished = match self.lock_exclusively(left()).await {
             Ok(guard) => {
-                let was_value_refused = self.is_marked().await;
-                if !was_value_refused {
+                let has_last_store_failed = self.has_failure_marker().await;
+                if !has_last_store_failed {
                     return self.begin(Some(guard)).await;
                 }
 
-                // Stand aside, so that the other callers need not wait for a second failure.
+                // The filler's value could not be stored, and this caller's would probably fail
+                // too. Release the lock, so that the other callers need not wait for that attempt.
                 drop(guard);
                 Ok(())
             }
@@ -251,7 +256,7 @@ impl Fill {
             Err(error) => Err(error),
         };
 
-        match waited {
+        match filler_finished {
             Ok(()) => self.read_or_compute().await,
             // The lock is still taken, but the value may have been written meanwhile.
             Err(error) if is_taken(&error) => self.read_or(error).await,
@@ -313,7 +318,7 @@ impl Fill {
     }
 
     /// True if the last filler's value could not be stored.
-    async fn is_marked(&self) -> bool {
+    async fn has_failure_marker(&self) -> bool {
         matches!(self.cache.get(&self.marker).await, Ok(Some(_)))
     }
 

@@ -89,6 +89,8 @@ impl List {
 
             let mut entries = Vec::new();
             for row in read_rows(&rows).expect(VALIDATED) {
+                // After a split, a key can appear in both the parent and the child. `is_new`
+                // records the key, so that the listing returns it only once.
                 let is_new = self.pages.is_new(row.key);
                 if is_new {
                     entries.push(Listed {
@@ -104,6 +106,8 @@ impl List {
             Ok(Page { lines: entries, rest: continues.then_some(self) })
         };
 
+        // A listing that was resumed from a saved position must check for splits that this client
+        // has missed, or it could end before the last shard.
         match needs_layout_check {
             true => paging::ask_resumed(handle, op, shard, finish),
             false => handle.call_shard(op, shard, Duration::ZERO, finish),

@@ -41,7 +41,7 @@ type Fetched = Option<Result<Option<Entry>, Error>>;
 #[derive(Default)]
 pub(super) struct Fetches {
     /// The pending result of each fetch. Lock order: the entry table's mutex first, then this one.
-    open: Mutex<BTreeMap<FillId, Arc<Promise<Fetched>>>>,
+    promises: Mutex<BTreeMap<FillId, Arc<Promise<Fetched>>>>,
     /// The [`Moment`] until which fetches avoid [`CacheLookup`], because a node did not support it.
     fallback_until: AtomicU64,
 }
@@ -96,15 +96,15 @@ impl NearCache {
         }
 
         let begun = Moment::now();
-        // The first `plan` sets `miss`, which identifies the fetches that began after this read.
+        // `miss` separates the fetches that began before this read from the later ones. The first
+        // `plan` sets it, under the entry table's mutex, and later attempts keep it.
         let mut miss = None;
 
-        // An attempt has no result if, for example, it joined a fetch that began before this read.
         loop {
             let now = Moment::now();
             let plan = near.plan(now, key, &mut miss);
 
-            let fetched = if now <= begun + DEADLINE_SLACK {
+            let result_if_usable = if now <= begun + DEADLINE_SLACK {
                 // The request's own deadline is close enough to the read's, so no timer is needed.
                 self.try_read(plan, miss, key, caller).await
             } else {
@@ -114,13 +114,16 @@ impl NearCache {
                 let timer = sleep(&near.shared, begun + near.shared.config.deadline);
                 before(timer, attempt).await.ok_or_else(|| timed_out(near, key, begun))?
             };
-            if let Some(result) = fetched {
+
+            // Without a usable result, for example after joining an earlier fetch, plan again.
+            if let Some(result) = result_if_usable {
                 return result;
             }
         }
     }
 
-    /// Carries out `plan`. Returns `None` if the read must be planned again.
+    /// Carries out `plan`. Returns `None` if the read must be planned again: either the fetch ended
+    /// without a result, or it began before `miss`, the start of this read.
     async fn try_read(
         &self,
         plan: Plan,
@@ -147,8 +150,13 @@ impl NearCache {
             near.table.counters.count(Counter::Miss);
             let is_lookup = op.facts().kind() == CacheLookup::KIND;
             let fill = Fill { near: Arc::clone(near), id, result: None };
+
+            // Poll the shard for invalidations, because its entries are valid only under the lease
+            // that the polls obtain.
             near.follow(shard);
 
+            // `finish` passes the result to `promise`. It needs `is_lookup` to detect a node that
+            // is too old for `CacheLookup`.
             let sent = near.shared.call_for_buffer(op, Duration::ZERO, |outcome| outcome);
             match caller {
                 Caller::Blocking => fill.finish(sent.wait(), is_lookup),
@@ -158,8 +166,8 @@ impl NearCache {
 
         // A fetch that began before this read may have returned a stale value.
         let fetched = promise.get().await;
-        let is_usable = miss.is_some_and(|miss| miss.may_use(id));
-        if is_usable { fetched } else { None }
+        let began_after_read = miss.is_some_and(|miss| miss.may_use(id));
+        if began_after_read { fetched } else { None }
     }
 
     /// Reads a key from the cluster without caching it.
@@ -183,38 +191,40 @@ impl Near {
             }
 
             // Join a fetch of the key that is in flight.
-            let mut open = self.fetches.open();
-            let joined = entries.fill_in_flight(key).and_then(|id| open.get_key_value(&id));
+            let mut promises = self.fetches.promises();
+            let joined = entries.fill_in_flight(key).and_then(|id| promises.get_key_value(&id));
             if let Some((id, promise)) = joined {
                 return Plan::Fetch { id: *id, promise: Arc::clone(promise), request: None };
             }
 
-            let is_admitted = entries.admits_key(key, || self.table.counters.sum(Counter::Shared));
-            if !is_admitted {
+            // Bypass the near cache if it is closed, or if caching costs more than its hits save.
+            let count_hits = || self.table.counters.sum(Counter::Shared);
+            let should_cache = entries.admits_key(key, count_hits);
+            if !should_cache {
                 return Plan::Uncached;
             }
 
             // Begin a new fetch. Use the older `CacheFill` if a node has recently rejected
             // `CacheLookup`.
             let shard = layout.shard(key);
-            let (id, fill) = entries.begin_fill(now, shard, key);
-            let CacheFill { agent: near_cache_id, epoch, key } = fill;
+            let (id, fill_request) = entries.begin_fill(now, shard, key);
+            let CacheFill { agent: near_cache_id, epoch, key } = fill_request;
             let falls_back = now.0 < self.fetches.fallback_until.load(Ordering::Relaxed);
             let op = match falls_back {
-                true => Op::new(fill),
+                true => Op::new(fill_request),
                 false => Op::new(CacheLookup { agent: near_cache_id, epoch, key }),
             };
 
             let promise = Promise::new();
-            open.insert(id, Arc::clone(&promise));
+            promises.insert(id, Arc::clone(&promise));
             Plan::Fetch { id, promise, request: Some((op, shard)) }
         })
     }
 }
 
 impl Fetches {
-    fn open(&self) -> MutexGuard<'_, BTreeMap<FillId, Arc<Promise<Fetched>>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    fn promises(&self) -> MutexGuard<'_, BTreeMap<FillId, Arc<Promise<Fetched>>>> {
+        self.promises.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -245,7 +255,7 @@ impl Drop for Fill {
     fn drop(&mut self) {
         let promise = self.near.table.with(|entries| {
             entries.end_fill(self.id);
-            self.near.fetches.open().remove(&self.id)
+            self.near.fetches.promises().remove(&self.id)
         });
         if let Some(promise) = promise {
             promise.set(self.result.take());

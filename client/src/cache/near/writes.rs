@@ -180,15 +180,15 @@ impl NearCache {
         loop {
             // Prefer a local copy: an owned entry, or a cached one, which may record that the key
             // is missing.
-            let local = match self.near.admit(key, intent).await? {
-                Some(owned) => Some(Some(owned)),
-                None => self.near.table.lookup(key),
-            };
-            let before = match local {
-                Some(entry) => entry,
+            let owned = self.near.admit(key, intent).await?;
+            let before = if let Some(owned) = owned {
+                Some(owned)
+            } else if let Some(cached) = self.near.table.lookup(key) {
+                cached
+            } else {
                 // Do not cache this read: the write that follows would invalidate the entry at
                 // once.
-                None => self.read_uncached(key, caller).await?,
+                self.read_uncached(key, caller).await?
             };
 
             let value = Bytes::from(next(before.as_ref().map(|entry| &entry.value[..])));

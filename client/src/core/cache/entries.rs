@@ -620,12 +620,13 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             self.admission.on_invalidated(key, had_hit);
             self.drop_entry(key);
             if let Some(in_flight) = self.key_fills.get_mut(key) {
-                // The key was invalidated while being read from the shard, so the result must not
-                // be cached.
+                // The key is being read from the shard, and the results may be stale. Void all its
+                // fills up to the newest id in use, `self.number`, so that they are not cached.
                 in_flight.void_to = self.number;
             }
         }
 
+        // Record the last invalidation, for the next poll to acknowledge, and extend the lease.
         let followed = self.shard(shard);
         followed.tenure = invalidations.tenure;
         followed.dropped = invalidations.last;

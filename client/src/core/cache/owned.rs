@@ -246,10 +246,10 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         let replaced = self.entries.get(key);
         let is_new_key = replaced.is_none();
 
-        // `bytes` is the total size of all values if this write is kept in memory.
+        // Write through if the values would no longer fit in memory.
         let replaced_bytes = replaced.map_or(0, |entry| entry.value.as_ref().len());
-        let bytes = self.bytes - replaced_bytes + value.as_ref().len();
-        if bytes > self.bytes_max {
+        let bytes_after_write = self.bytes - replaced_bytes + value.as_ref().len();
+        if bytes_after_write > self.bytes_max {
             return self.write_through(key);
         }
 
@@ -266,9 +266,10 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
 
         let entry = self.entries.get_mut(key).expect("it is owned, or was just made");
         entry.value = value.clone();
-        self.bytes = bytes;
+        self.bytes = bytes_after_write;
 
-        match self.step(now, key, Event::Write) {
+        // A new key must be claimed from the shard. The write to an owned key stays in memory.
+        match self.apply_event(now, key, Event::Write) {
             Action::Claim => WriteOutcome::Claims,
             Action::Keep => WriteOutcome::Here,
             other => unreachable!("no write is followed by {other:?}"),
@@ -343,7 +344,7 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
 
         // Treat a reply that is invalid in the entry's current state as a refusal.
         let event = if entry.state.on(event).is_some() { event } else { Event::Refused };
-        self.step(now, key, event);
+        self.apply_event(now, key, event);
     }
 
     /// Starts the write-backs that are due, and returns all write-backs that the caller must now
@@ -352,7 +353,7 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         let due = self.entries.iter().filter(|(_, entry)| entry.due_at() <= now);
         let due: Vec<_> = due.map(|(key, entry)| (Arc::clone(key), entry.is_wanted)).collect();
         for (key, is_wanted) in due {
-            self.step(now, &key, if is_wanted { Event::Wanted } else { Event::Due });
+            self.apply_event(now, &key, if is_wanted { Event::Wanted } else { Event::Due });
         }
 
         core::mem::take(&mut self.sends)
@@ -379,24 +380,29 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         Some(core::mem::take(&mut self.lost))
     }
 
-    /// Applies an event to an entry according to the transition table.
-    fn step(&mut self, now: Moment, key: &[u8], event: Event) -> Action {
+    /// Applies an event to an entry according to the transition table, and returns the table's
+    /// action. It queues a write-back or records a loss itself, and leaves a claim to the caller.
+    /// An event that the table does not list for the entry's state causes no transition.
+    fn apply_event(&mut self, now: Moment, key: &[u8], event: Event) -> Action {
         let entry = self.entries.get_mut(key).expect("the caller found it");
-        let (next, action) = entry.state.on(event).unwrap_or((entry.state, Action::Nothing));
-        entry.state = next;
+        let (next_state, action) = entry.state.on(event).unwrap_or((entry.state, Action::Nothing));
+        entry.state = next_state;
 
         match action {
             Action::Nothing | Action::Keep | Action::Claim => {}
-            Action::Send(back) => {
+            // Queue a write-back. A lease that it renews counts from now.
+            Action::Send(kind) => {
                 entry.asked = now;
                 let version = entry.version;
                 let value = entry.value.clone();
-                self.sends.push(WriteBack { key: key.into(), version, back, value });
+                self.sends.push(WriteBack { key: key.into(), version, back: kind, value });
             }
-            // Buffered writes may be lost. Record that for `take_lost` and `take_loss`.
+            // Buffered writes may be lost. Add the entry to the application's report (`lost`), and
+            // make the key's next access fail (`unreported`).
             Action::Mourn => {
                 self.lost.lines += 1;
-                self.unreported.insert(key.into(), false);
+                let is_reported_by_read = false;
+                self.unreported.insert(key.into(), is_reported_by_read);
                 if self.lost.keys.len() < ENTRIES_MAX {
                     self.lost.keys.push(key.into());
                 }
@@ -404,7 +410,7 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         }
 
         // An unowned entry stays until its cooldown ends, which keeps the key from being claimed.
-        if next == State::Unowned && entry.cooldown_until <= now {
+        if next_state == State::Unowned && entry.cooldown_until <= now {
             self.bytes -= entry.value.as_ref().len();
             self.entries.remove(key);
         }

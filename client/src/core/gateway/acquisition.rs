@@ -158,15 +158,18 @@ impl Acquisition {
     pub fn request(&self) -> Request<'_> {
         let call = Call::NONE;
         let name = &self.name;
-        let LockOrder { owner, ttl_ms, key, keep_ms } = self.order;
-        let is_callers_key = u8::from(key.is_some());
+        let LockOrder { owner, ttl_ms, key: callers_key, keep_ms } = self.order;
+        let is_callers_key = u8::from(callers_key.is_some());
 
+        // A call that waits must have an idempotency key. A single try needs none, which is encoded
+        // as a key of all zeros.
         let (key, wait_ms) = match self.stage {
-            Stage::Try => (key.unwrap_or_default(), 0),
+            Stage::Try => (callers_key.unwrap_or_default(), 0),
             Stage::Wait => {
                 // Wait for the remaining time, but at least 1 ms, because 0 means a single try.
-                let left = self.wait_ms.saturating_sub(millis(self.sent.since(self.begun)));
-                (key.unwrap_or(self.random), left.max(1))
+                let elapsed_ms = millis(self.sent.since(self.begun));
+                let left_ms = self.wait_ms.saturating_sub(elapsed_ms);
+                (callers_key.unwrap_or(self.random), left_ms.max(1))
             }
             Stage::Renew(_) => return OwnerRenew { call, owner }.into(),
         };

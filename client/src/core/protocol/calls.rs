@@ -297,8 +297,8 @@ impl<A: ShardRequest> Core<A> {
 
         assert!(self.map.is_some(), "calls are made once the topology is known");
 
-        // `patience` lets the sessions outlast an outage. A lock must end with its session's lease,
-        // so the first request for one ends the patience.
+        // `patience` is the time by which sessions may outlast their leases, to survive an outage.
+        // A lock must end with its session's lease, so the first request for a lock sets it to 0.
         if !self.patience.is_zero() && asks_for_lock(order.ask.facts()) {
             self.end_patience(now);
         }

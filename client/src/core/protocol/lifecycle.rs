@@ -143,17 +143,20 @@ impl<A: ShardRequest> Core<A> {
         let in_shard = session.in_shard_or_insert(shard, now);
 
         // The lease counts from the first `SessionOpen`, so a repeated one keeps that time.
-        let since = match in_shard.opening {
+        let first_sent_at = match in_shard.opening {
             Opening::Confirmed | Opening::Resumed { .. } => return,
             Opening::Sent { on, .. } if on == link => return,
             Opening::Due { since } => since.unwrap_or(now),
             Opening::Sent { since, .. } => since,
         };
 
-        in_shard.opening = Opening::Sent { since, on: link };
-        if !self.patience.is_zero() {
-            // The session outlasts the call that opens it here, so it must repeat a lost request by
-            // itself.
+        in_shard.opening = Opening::Sent { since: first_sent_at, on: link };
+
+        // A lost `SessionOpen` is normally resent with its call. A session that outlasts its lease
+        // may outlast that call too, so schedule a heartbeat: `beat_for` sends `SessionOpen` in its
+        // place if the shard still does not know the session.
+        let outlasts_lease = !self.patience.is_zero();
+        if outlasts_lease {
             in_shard.beat_at = now + self.lease;
         }
 
@@ -163,7 +166,9 @@ impl<A: ShardRequest> Core<A> {
         self.send_prompt(now, link, header, purpose, |out| {
             SessionOpen { session: id, ttl_ms }.encode(out);
         });
-        self.session_due(since + self.lease_of(key));
+
+        // Check the session when its lease ends, in case the shard has not replied by then.
+        self.session_due(first_sent_at + self.lease_of(key));
     }
 
     /// Schedules a check for due heartbeats and expired sessions no later than `at`.
@@ -309,30 +314,33 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Sends one session's due heartbeats, one per connection, and schedules the next ones.
+    /// Sends one session's due heartbeats, one per connection, and schedules the next ones. A shard
+    /// that does not know the session yet gets `SessionOpen` instead.
     fn beat_for(&mut self, now: Moment, key: SessionKey) {
         let lease = self.lease_of(key);
         let by_shard = self.sessions[key.0 as usize].by_shard();
-        let due = by_shard.filter(|(_, in_shard)| in_shard.beat_at <= now);
-        let due: Vec<_> =
-            due.map(|(shard, in_shard)| (shard, in_shard.opening.is_known())).collect();
+        let due_shards: Vec<_> = by_shard
+            .filter(|(_, in_shard)| in_shard.beat_at <= now)
+            .map(|(shard, in_shard)| (shard, in_shard.opening.is_known()))
+            .collect();
 
         // Group the due shards by the connection to their leader.
         let mut by_link = BTreeMap::<LinkId, Vec<u32>>::new();
-        for (shard, is_open) in due {
+        for (shard, shard_knows_session) in due_shards {
             let next_beat_at = match self.leader_link(now, shard) {
-                // The shard has not confirmed the session, so send `SessionOpen` instead of a
-                // heartbeat. This happens only after a split; see `Session::inherit`.
-                Ok(link) if self.links[link.0].up && !is_open => {
-                    self.open_ahead(now, link, key, shard);
-                    now + lease / BEAT_AGAIN_DIVISOR
-                }
                 Ok(link) if self.links[link.0].up => {
-                    by_link.entry(link).or_default().push(shard);
-                    now + lease / HEARTBEATS_PER_TTL
+                    if shard_knows_session {
+                        by_link.entry(link).or_default().push(shard);
+                        now + lease / HEARTBEATS_PER_TTL
+                    } else {
+                        // `Session::inherit` (after a split) or `open_ahead` has scheduled this
+                        // heartbeat, because there may be no call to resend `SessionOpen` with.
+                        self.open_ahead(now, link, key, shard);
+                        now + lease / BEAT_AGAIN_DIVISOR
+                    }
                 }
-                // The connection is not up yet, so try again later. `on_connected` makes the
-                // heartbeat due as soon as it is up.
+                // The connection is not up yet, so try again later. If the shard knows the session,
+                // `on_connected` makes the heartbeat due as soon as the connection is up.
                 Ok(_) => now + lease / BEAT_AGAIN_DIVISOR,
                 // The leader is unknown, or its address is in backoff.
                 Err((_, backoff_until)) => {

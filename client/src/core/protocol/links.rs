@@ -757,9 +757,13 @@ impl<A: ShardRequest> Call<A> {
             epoch,
             trace: ask.trace(),
         };
-        let prompt = ask.wait_ms() == 0;
-        let long_wait = ask.facts().apart;
-        let sent = link.send(&header, now, prompt, long_wait, |out| ask.encode(identity, out));
+
+        // The two flags are independent. The kind of request selects the flow-control limit, even
+        // if this attempt does not wait.
+        let is_reply_due_at_once = ask.wait_ms() == 0;
+        let uses_long_wait_limit = ask.facts().apart;
+        let body = |out: &mut Vec<u8>| ask.encode(identity, out);
+        let sent = link.send(&header, now, is_reply_due_at_once, uses_long_wait_limit, body);
 
         self.sent = Some(sent);
         self.place = Place::InFlight(to);
