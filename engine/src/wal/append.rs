@@ -13,17 +13,18 @@ use crate::ids::{GroupId, Index, Position};
 /// must be synced for the record to be durable.
 pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
     let (header, body) = lay_out(record);
-    let at = match wal.groups.find(header.group) {
-        Some(at) => at,
-        None => admit(wal, &header),
+    let row_at = match wal.groups.find(header.group) {
+        Some(row_at) => row_at,
+        None => add_group(wal, &header),
     };
 
     // A snapshot that is no newer than the recorded one needs no record.
-    let row = wal.groups.rows[at];
+    let row = wal.groups.rows[row_at];
     if header.kind == RecordKind::Snapshot && Index(header.first) <= row.snapshot_index {
         return wal.appended();
     }
 
+    // Carry records, which copy entries from the oldest segment, may fill only a part of a batch.
     let batch_bytes_max = match header.kind {
         RecordKind::Carry => wal.room.carry,
         _ => wal.room.all,
@@ -31,15 +32,16 @@ pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
     let batch_bytes = wal.pending.len() + RECORD_HEADER_BYTES + body.len();
     assert!(batch_bytes <= batch_bytes_max, "the caller has checked for room");
 
-    if let Err(what) = wal.groups.apply(at, &header, PENDING) {
+    if let Err(what) = wal.groups.apply(row_at, &header, PENDING) {
         panic!("a record of group {} contradicts the WAL: {what}", header.group);
     }
 
     if matches!(header.kind, RecordKind::Entries | RecordKind::Carry) {
         assert!(opens_with(body, header.group, Index(header.first)), "entries are verbatim");
-        // The entries' segment is not known yet. `start_flight` fills it in for these groups.
-        if !wal.touched.contains(&at) {
-            wal.touched.push(at);
+        // The entries' segment is not known yet, so their place is `PENDING`. `start_flight` fills
+        // in the segment for each group in `touched`.
+        if !wal.touched.contains(&row_at) {
+            wal.touched.push(row_at);
         }
     }
 
@@ -81,9 +83,10 @@ pub(super) fn store_commits(wal: &mut Wal) {
     }
 }
 
-/// Adds a group that a split has created. Checkpoints have a row for it from now on.
+/// Adds a group that a split has created. Checkpoints have a row for it from now on. Returns the
+/// position of that row.
 #[cold]
-fn admit(wal: &mut Wal, record: &RecordHeader) -> usize {
+fn add_group(wal: &mut Wal, record: &RecordHeader) -> usize {
     assert!(record.kind == RecordKind::Replica, "a group's first record creates its replica");
     let at = wal.groups.admit(record.group);
     wal.base.insert(at, GroupRow::NEW);
@@ -140,32 +143,35 @@ fn push(wal: &mut Wal, header: &RecordHeader, body: &[u8]) {
 /// Completes the pending batch, places it in a segment, and returns the write to carry out. Returns
 /// `None` if there is nothing to write, or the batch must wait for the previous write or for space.
 pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
-    // An empty batch proves to recovery that the one before was synced, so it can be requested.
+    // An empty batch is written only on request. It proves to recovery that the batch before it was
+    // synced.
     let has_nothing_to_write = wal.records == 0 && !wal.is_empty_batch_requested;
     if wal.in_flight.is_some() || has_nothing_to_write {
         return None;
     }
 
-    // `free` and `make_space` may add records, so note first whether the batch has any of its own.
+    // The next two steps may add a free record and a checkpoint. A batch with only those still
+    // counts as empty.
     let was_empty = wal.records == 0;
-    free(wal);
+    free_oldest_segments(wal);
     let has_space = make_space(wal);
     if !has_space {
         return None;
     }
 
     let mut write = place(wal);
-    // One empty batch in a row is enough, so `Wal::mark` requests no other after it.
+    // Note an empty batch, so that no second one is requested as a proof of the same sync.
     wal.ends_with_empty_batch = was_empty;
 
-    // Recovery must find this batch, unless it is empty and opens no segment.
+    // `wal.needed` is the last batch that recovery must find. An empty batch may be lost, because
+    // it has no group's records, unless it opens a segment.
     let opens_segment = write.offset == 0;
     if !was_empty || opens_segment {
         wal.needed = write.position;
     }
 
-    // Raise the high-water mark on request, and with each new segment, so that recovery detects
-    // the loss of that segment.
+    // Recovery refuses a WAL that ends below the high-water mark. Raise the mark on request, and
+    // with each new segment, so that recovery detects the loss of that segment.
     let is_raise_requested = core::mem::take(&mut wal.raises_high_water);
     if is_raise_requested || opens_segment {
         wal.high_water = wal.needed;
@@ -257,7 +263,7 @@ pub(super) fn begin(wal: &mut Wal) {
 }
 
 /// Adds a record that frees the oldest segments, if they contain no live entries.
-fn free(wal: &mut Wal) {
+fn free_oldest_segments(wal: &mut Wal) {
     if !wal.freeing {
         return;
     }

@@ -41,6 +41,8 @@ const IDLE_MAX: Duration = Duration::from_millis(BACKUP_IDLE_MS_MAX);
 /// The retry delay, in milliseconds, sent to a client that requests a backup while another is in
 /// progress.
 const BUSY_RETRY_MS: u32 = 500;
+/// The retry delay, in milliseconds, for a pending read of a page file that a newer read replaces.
+const REPLACED_READ_RETRY_MS: u32 = 5;
 
 /// A snapshot for a backup.
 pub(in crate::shard) struct Backup {
@@ -59,7 +61,7 @@ struct BackupFiles {
     open: Option<(u64, Vec<u8>)>,
     /// The caller that waits for a file to be loaded, and the offset that it asked for. Only a
     /// backup that is `Ready` has one.
-    asked: Option<(Caller, u64)>,
+    pending_read: Option<(Caller, u64)>,
 }
 
 impl BackupFiles {
@@ -180,11 +182,14 @@ impl Replica {
         };
         *touched = step.now;
 
-        // An offset before the snapshot lies in a page file, which may have to be read from disk.
-        // Only one request waits for that, so an earlier one must retry.
+        // A backup consists of the page files followed by the snapshot.
         let Some(snapshot_offset) = offset.checked_sub(files.total()) else {
-            if let Some((replaced, _)) = files.asked.replace((caller, offset)) {
-                step.responder().error(replaced, Code::Busy, Hint::retry(5));
+            // The offset lies in a page file, which may have to be read from disk, so the request
+            // becomes pending. Only one can be pending, so an earlier one must retry.
+            let earlier_read = files.pending_read.replace((caller, offset));
+            if let Some((earlier_caller, _)) = earlier_read {
+                let hint = Hint::retry(REPLACED_READ_RETRY_MS);
+                step.responder().error(earlier_caller, Code::Busy, hint);
             }
             return self.advance_backup_pages(step);
         };
@@ -293,7 +298,7 @@ impl Replica {
     /// in memory, starts to read it instead, and the request stays pending.
     fn answer_from_backup_file(&mut self, step: &mut Step<'_>) {
         let Some(Backup { files, .. }) = &mut self.backup else { return };
-        let Some((caller, offset)) = files.asked else { return };
+        let Some((caller, offset)) = files.pending_read else { return };
         let (page, bytes_left) = files.at(offset).expect("it lies before the snapshot");
         let Some((_, file)) = files.open.as_ref().filter(|(open, _)| *open == page) else {
             return self.pages.read(step, self.group, page, FileWork::Lend);
@@ -306,14 +311,14 @@ impl Replica {
         let length = bytes_left.min(SNAPSHOT_PIECE_BYTES_MAX);
         let piece = BackupPiece { offset, bytes: &file[from..][..length] };
         step.responder().reply(caller, BackupPiece::KIND, |b| piece.encode(b));
-        files.asked = None;
+        files.pending_read = None;
     }
 
     /// Keeps a copy of a page file that was just read, if the backup client's pending request is
     /// for a piece of that file.
     pub(in crate::shard) fn back_up_file(&mut self, page: u64, file: &[u8]) {
         if let Some(Backup { files, .. }) = &mut self.backup
-            && let Some((_, offset)) = files.asked
+            && let Some((_, offset)) = files.pending_read
             && files.at(offset).is_some_and(|(asked, _)| asked == page)
         {
             files.open = Some((page, file.to_vec()));
@@ -353,7 +358,7 @@ impl Replica {
 
     fn drop_backup(&mut self, step: &mut Step<'_>) {
         let Some(Backup { state, files, .. }) = self.backup.take() else { return };
-        if let Some((caller, _)) = files.asked {
+        if let Some((caller, _)) = files.pending_read {
             step.responder().error(caller, Code::BackupGone, Hint::NONE);
         }
         if let BackupState::Ready { snapshot, .. } | BackupState::AwaitingFiles { snapshot, .. } =

@@ -185,32 +185,44 @@ impl Replica {
     pub fn footprint(&self) -> Footprint {
         let State::Data(machine) = &self.state else { return Footprint::default() };
 
-        // The room of an unloaded state stays reserved for the state that replaces it.
+        // An unloaded state has been freed, but it still counts with its earlier size. That
+        // reserves the space for the state that replaces it.
         let of_machine = if self.is_unloaded { self.unloaded } else { machine.footprint() };
-        let (bodies, unsaved) = self.pages.memory();
-        let rest = Footprint {
-            bodies,
+        let (page_bytes, unsaved_page_bytes) = self.pages.memory();
+        let besides_machine = Footprint {
+            bodies: page_bytes,
             logs: self.raft.log().bytes_after(Index::ZERO),
             snapshots: self.snapshots.kept_bytes(),
-            // Entries that are not applied yet may all add to the state.
-            disk: of_machine.state() + unsaved + self.raft.log().bytes_after(self.applied),
+            // The disk needs space for a snapshot of the state, for the pages that have no file,
+            // and for the entries that are not applied yet, which may all add to the state.
+            disk: of_machine.state()
+                + unsaved_page_bytes
+                + self.raft.log().bytes_after(self.applied),
             awaited: self.awaited_memory(),
             ..Footprint::default()
         };
 
-        // Until its split has ended, the new shard is a copy of the old one, for which the split's
-        // check has found room. So it counts as a snapshot, and not as state.
-        let is_in_split = machine.phase() != machine::Phase::Serving;
-        let is_child = is_in_split
-            && machine.cut().is_some_and(|cut| Some(cut.range.shard) != self.group.shard());
-        if is_child || self.is_forming() {
+        // The child of a split copies its parent's state up to the cut (the `SPLIT` entry), which
+        // names the parent's range.
+        let is_parent = |cut: &machine::Cut| Some(cut.range.shard) == self.group.shard();
+        let is_finishing_split = machine.phase() != machine::Phase::Serving;
+        let is_child_after_cut =
+            is_finishing_split && machine.cut().is_some_and(|cut| !is_parent(cut));
+
+        // Until the split has ended, the child is only a copy, for which the parent has checked
+        // the free memory. So its machine counts as a snapshot, and not as state.
+        if is_child_after_cut || self.is_forming() {
             let copy_bytes = if self.is_unloaded { 0 } else { of_machine.state() };
-            return Footprint { snapshots: rest.snapshots + copy_bytes, ..rest };
+            return Footprint {
+                snapshots: besides_machine.snapshots + copy_bytes,
+                ..besides_machine
+            };
         }
 
-        // A split ends with a compaction of the cache.
-        let compacts = machine.is_compacting() || is_in_split;
-        of_machine + Footprint { compacting: if compacts { of_machine.cache } else { 0 }, ..rest }
+        // A compaction may have the cache in memory twice, and a split ends with one.
+        let is_compaction_due = machine.is_compacting() || is_finishing_split;
+        let compacting = if is_compaction_due { of_machine.cache } else { 0 };
+        of_machine + Footprint { compacting, ..besides_machine }
     }
 
     /// Sets the limits, in bytes, that the WAL's size imposes on one append and on the uncommitted

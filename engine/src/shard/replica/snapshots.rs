@@ -55,7 +55,7 @@ pub struct Snapshots {
     /// The snapshot that is being made.
     making: Option<Making>,
     /// True if a snapshot for followers must be started after the snapshot in progress is finished.
-    wanted: bool,
+    is_wanted_by_followers: bool,
     /// The snapshot that is being written to disk.
     saving: Option<Saving>,
     /// A snapshot that is on disk but whose WAL record is not durable yet, with that record's
@@ -65,8 +65,9 @@ pub struct Snapshots {
     outgoing: Option<OutgoingSnapshot>,
     /// The snapshot that is being received from the leader.
     incoming: Option<IncomingSnapshot>,
-    /// The snapshot from the leader that is being restored, if any.
-    installing: Option<Installing>,
+    /// The snapshot from the leader that is being decoded, which is the first step of installing
+    /// it.
+    decoding: Option<Decoding>,
     /// Snapshot pieces and state machines that are no longer needed. They are freed incrementally.
     discarded: Vec<Vec<u8>>,
     replaced: Vec<State>,
@@ -125,7 +126,8 @@ struct IncomingSnapshot {
     pieces: Vec<Vec<u8>>,
 }
 
-struct Installing {
+/// A complete snapshot from the leader, while it is decoded into a second state machine.
+struct Decoding {
     point: Point,
     configuration: Configuration,
     restoring: Restoring,
@@ -135,7 +137,7 @@ struct Installing {
     /// state is usable.
     last_fed: Vec<u8>,
     /// The size of the earlier pieces, which have been passed to the disk, in bytes.
-    saved: u64,
+    saved_bytes: u64,
 }
 
 impl Snapshots {
@@ -145,12 +147,12 @@ impl Snapshots {
             durable,
             is_damaged: false,
             making: None,
-            wanted: false,
+            is_wanted_by_followers: false,
             saving: None,
             recording: None,
             outgoing: None,
             incoming: None,
-            installing: None,
+            decoding: None,
             discarded: Vec::new(),
             replaced: Vec::new(),
         }
@@ -163,11 +165,11 @@ impl Snapshots {
         index
     }
 
-    /// True if a snapshot that will be stored on disk is being built, restored, written to its
+    /// True if a snapshot that will be stored on disk is being built, decoded, written to its
     /// file, or recorded in the WAL.
     pub fn is_busy(&self) -> bool {
         let making = self.making.as_ref().is_some_and(|making| making.goal == Goal::Disk);
-        making || self.installing.is_some() || self.saving.is_some() || self.recording.is_some()
+        making || self.decoding.is_some() || self.saving.is_some() || self.recording.is_some()
     }
 
     /// True if a snapshot is being made to initialize the child shard of a split.
@@ -191,12 +193,12 @@ impl Snapshots {
         self.recording.is_some()
     }
 
-    /// True if a snapshot is being made, restored or freed, all of which happen in slices.
+    /// True if a snapshot is being made, decoded or freed, all of which happen in slices.
     pub fn has_work(&self) -> bool {
         let making = self.making.is_some();
-        let installing = self.installing.is_some();
+        let decoding = self.decoding.is_some();
         let discarded = !self.replaced.is_empty() || !self.discarded.is_empty();
-        making || self.wanted || installing || discarded
+        making || self.is_wanted_by_followers || decoding || discarded
     }
 
     /// Frees the in-memory snapshots that Raft no longer uses. `offered` is the snapshot that Raft
@@ -356,17 +358,22 @@ impl Replica {
             || self.checks.is_running()
     }
 
-    /// Does a bounded amount of the replica's background work: checking the state's hash, or
-    /// making, installing or freeing a snapshot.
+    /// Does one slice of the replica's background work. The first of these jobs that is due runs:
+    ///
+    /// 1. Continue the hash of the state, or the snapshot that is being made.
+    /// 2. Start a snapshot for followers, for a backup, or for the child of a split.
+    /// 3. Decode the leader's snapshot, or reload this replica's own after an unload.
+    /// 4. Compact the cache.
+    /// 5. Free discarded snapshot pieces and state machines.
     pub fn work(&mut self, step: &mut Step<'_>, slice: Slice) {
-        // The branches are in order of priority. A hash or a snapshot that is in progress comes
-        // first, because no other snapshot can begin before it ends.
+        // No snapshot can begin while a hash or another snapshot is being made, so those two
+        // come first.
         if self.checks.is_running() {
             self.continue_check(step, slice);
         } else if self.snapshots.making.is_some() {
             self.continue_making(step, slice);
-        } else if self.snapshots.wanted {
-            self.snapshots.wanted = false;
+        } else if self.snapshots.is_wanted_by_followers {
+            self.snapshots.is_wanted_by_followers = false;
             if self.raft.is_leader() {
                 self.snapshots.make(Goal::Followers);
             }
@@ -374,15 +381,16 @@ impl Replica {
             self.snapshots.make(Goal::Backup);
         } else if self.is_seed_due() {
             self.snapshots.make(Goal::Seed);
-        } else if self.snapshots.installing.is_some() {
-            self.continue_restoring(step, slice);
+        } else if self.snapshots.decoding.is_some() {
+            self.continue_decoding(step, slice);
         } else if self.can_reload() {
             self.continue_reload(step, slice);
         } else if self.is_compacting
             && let State::Data(machine) = &mut self.state
         {
-            self.is_compacting =
-                machine.compact(slice.bytes, !step.shared.rooms.own.is_exhausted());
+            let may_use_more_memory = !step.shared.rooms.own.is_exhausted();
+            let has_more_to_compact = machine.compact(slice.bytes, may_use_more_memory);
+            self.is_compacting = has_more_to_compact;
         } else {
             self.snapshots.free(slice);
         }
@@ -659,13 +667,15 @@ impl Replica {
     #[inline(never)]
     fn on_record_durable(&mut self, step: &mut Step<'_>, point: Point) {
         let (index, term) = point;
-        let (replaced, _) = core::mem::replace(&mut self.snapshots.durable, point);
-        assert!(replaced <= index, "a newer snapshot replaces an older one");
+        let (previous_index, _) = core::mem::replace(&mut self.snapshots.durable, point);
+        assert!(previous_index <= index, "a newer snapshot replaces an older one");
         self.snapshots.is_damaged = false;
 
-        // A damaged snapshot may have been written again, under the same name.
-        if replaced > Index::ZERO && replaced < index {
-            step.effects.drops.push((self.group, replaced));
+        // Delete the previous snapshot's file, if there is one. If the indexes are equal, a damaged
+        // snapshot was written again under the same name, so that file is the new one and stays.
+        let has_older_file = previous_index > Index::ZERO && previous_index < index;
+        if has_older_file {
+            step.effects.drops.push((self.group, previous_index));
         }
 
         self.raft.snapshot_made(index, term);
@@ -710,7 +720,7 @@ impl Replica {
         // A snapshot that is already being made for followers will serve this one too.
         let goal = self.snapshots.making.as_ref().map(|making| making.goal);
         if goal == Some(Goal::Followers) {
-            self.snapshots.wanted = false;
+            self.snapshots.is_wanted_by_followers = false;
             return;
         }
 
@@ -721,7 +731,7 @@ impl Replica {
 
         // Make a snapshot in memory, after any other one that is in progress.
         match goal {
-            Some(_) => self.snapshots.wanted = true,
+            Some(_) => self.snapshots.is_wanted_by_followers = true,
             None => self.snapshots.make(Goal::Followers),
         }
     }
@@ -785,78 +795,79 @@ impl Replica {
             }
         };
 
-        self.snapshots.installing = Some(Installing {
+        self.snapshots.decoding = Some(Decoding {
             point: incoming.point,
             configuration,
             restoring: self.state.restore_begin(&self.machine),
             unread: incoming.pieces.into(),
             last_fed: Vec::new(),
-            saved: 0,
+            saved_bytes: 0,
         });
     }
 
     /// Decodes the next slice of the leader's snapshot, and feeds the decoder another piece once it
     /// has used up its input.
-    fn continue_restoring(&mut self, step: &mut Step<'_>, slice: Slice) {
-        let Some(mut installing) = self.snapshots.installing.take() else { return };
+    fn continue_decoding(&mut self, step: &mut Step<'_>, slice: Slice) {
+        let Some(mut decoding) = self.snapshots.decoding.take() else { return };
         let lacks_memory = self.is_forming() && step.shared.rooms.own.is_exhausted();
-        if lacks_memory && installing.unread.len() > 1 {
-            // Give up the copy of a shard that splits: `finish_restoring` refuses an incomplete
+        if lacks_memory && decoding.unread.len() > 1 {
+            // Give up the copy of a shard that splits: `finish_decoding` refuses an incomplete
             // state. The parent starts another copy once there is memory for it.
-            return self.finish_restoring(step, installing);
+            return self.finish_decoding(step, decoding);
         }
 
-        let restored = installing.restoring.slice(slice);
+        let restored = decoding.restoring.slice(slice);
         // Feed a complete state too: the checksum that follows it may lie in a further piece.
         if matches!(restored, Ok(Restored::NeedsInput | Restored::Whole))
-            && let Some(piece) = installing.unread.pop_front()
+            && let Some(piece) = decoding.unread.pop_front()
         {
-            self.feed_piece(step, &mut installing, piece);
-            self.snapshots.installing = Some(installing);
+            self.feed_piece(step, &mut decoding, piece);
+            self.snapshots.decoding = Some(decoding);
         } else if restored == Ok(Restored::More) {
-            self.snapshots.installing = Some(installing);
+            self.snapshots.decoding = Some(decoding);
         } else {
-            self.finish_restoring(step, installing);
+            self.finish_decoding(step, decoding);
         }
     }
 
     /// Feeds a piece of the leader's snapshot to the decoder, and passes the previous piece to the
     /// disk. So the last piece is held back until the state proves usable.
-    fn feed_piece(&self, step: &mut Step<'_>, installing: &mut Installing, piece: Vec<u8>) {
+    fn feed_piece(&self, step: &mut Step<'_>, decoding: &mut Decoding, piece: Vec<u8>) {
         // Skip the Raft configuration at the start of the first piece, which is already decoded.
-        let is_first = installing.last_fed.is_empty();
+        let is_first = decoding.last_fed.is_empty();
         let state_bytes = match Configuration::split(&piece) {
             Some((_, rest)) if is_first => rest,
             _ => &piece,
         };
-        installing.restoring.feed(state_bytes);
+        decoding.restoring.feed(state_bytes);
 
-        let previous = core::mem::replace(&mut installing.last_fed, piece);
-        let offset = installing.saved;
-        installing.saved += previous.len() as u64;
+        let previous = core::mem::replace(&mut decoding.last_fed, piece);
+        let offset = decoding.saved_bytes;
+        decoding.saved_bytes += previous.len() as u64;
         if !is_first {
-            self.save(step, installing.point, offset, previous, false);
+            self.save(step, decoding.point, offset, previous, false);
         }
     }
 
     /// Completes the file of the leader's snapshot. The restored state replaces the current one
     /// once that is on disk. Refuses the snapshot if its state is incomplete, or needs a newer
     /// feature level.
-    fn finish_restoring(&mut self, step: &mut Step<'_>, installing: Installing) {
-        let Installing { point, configuration, restoring, unread, last_fed, saved } = installing;
+    fn finish_decoding(&mut self, step: &mut Step<'_>, decoding: Decoding) {
+        let Decoding { point, configuration, restoring, unread, last_fed, saved_bytes } = decoding;
         let group = self.group;
         let (index, _) = point;
-        let total_bytes = saved + last_fed.len() as u64;
+        let total_bytes = saved_bytes + last_fed.len() as u64;
 
         let state = match restoring.finish() {
             Ok(state) if state.level() <= self.raft.level_max() => state,
-            unfit => {
+            failed_or_too_new => {
                 // Delete the partial file, and free the pieces and any decoded state in slices.
-                if saved > 0 {
+                if saved_bytes > 0 {
                     step.effects.drops.push((group, index));
                 }
                 self.snapshots.discarded.extend(unread);
-                self.snapshots.replaced.extend(unfit.ok());
+                let too_new_state = failed_or_too_new.ok();
+                self.snapshots.replaced.extend(too_new_state);
                 return self.raft.on_snapshot_refused();
             }
         };
@@ -870,7 +881,9 @@ impl Replica {
             self.pages.save_below(bodies.open_page());
         }
 
-        self.save(step, point, saved, last_fed, true);
+        // The state is usable, so complete the file with the piece that was held back.
+        let is_last = true;
+        self.save(step, point, saved_bytes, last_fed, is_last);
         let installs = Some((configuration, state));
         self.snapshots.saving = Some(Saving { point, installs, is_written: false });
     }

@@ -52,7 +52,7 @@ impl Replica {
     pub(super) fn defers(&mut self, step: &mut Step<'_>, message: &Message<'_>) -> bool {
         match message {
             Message::Snapshot(_) if self.is_unloaded => self.defers_pieces(),
-            Message::Snapshot(piece) => self.unload_for(step, piece),
+            Message::Snapshot(piece) => self.advance_unload(step, piece),
             Message::Append(append)
                 if append.term >= self.raft.term().0 && !append.entries.is_empty() =>
             {
@@ -69,16 +69,21 @@ impl Replica {
         }
     }
 
-    /// Takes the next step towards unloading. Returns false if the state stays.
-    fn unload_for(&mut self, step: &Step<'_>, piece: &Snapshot<'_>) -> bool {
+    /// Takes the next step towards unloading the state, to make room for the snapshot that `piece`
+    /// belongs to. Returns true if it did, and the piece must then be ignored. Returns false if the
+    /// state stays in memory, because it is not outdated, is in use, or is small, or because a
+    /// snapshot is already being received.
+    fn advance_unload(&mut self, step: &Step<'_>, piece: &Snapshot<'_>) -> bool {
         let State::Data(machine) = &self.state else { return false };
 
         // The state is outdated if the current leader's snapshot ends with an entry that this log
-        // lacks. It stays while something else needs it, or once the snapshot has begun to arrive.
-        let index = Index(piece.index);
+        // lacks.
+        let snapshot_index = Index(piece.index);
         let is_outdated = piece.term == self.raft.term().0
-            && index > self.raft.commit()
-            && self.raft.log().term_at(index) != Some(Term(piece.index_term));
+            && snapshot_index > self.raft.commit()
+            && self.raft.log().term_at(snapshot_index) != Some(Term(piece.index_term));
+
+        // The state is in use during a split or a backup, and is kept if Raft has found a conflict.
         let is_in_use = self.feeder.is_some()
             || self.is_forming()
             || self.has_backup()
@@ -88,7 +93,7 @@ impl Replica {
             return false;
         }
 
-        // A small state may be in memory twice.
+        // A small state may stay in memory beside the one from the snapshot.
         if !step.shared.rooms.own.is_large(machine.footprint().state()) {
             return false;
         }
@@ -110,6 +115,8 @@ impl Replica {
         }
     }
 
+    /// Unloads the state if it can be reloaded from the durable snapshot, and no other snapshot is
+    /// on its way to the disk. Otherwise tries to start a snapshot, so that a later call can.
     fn save_or_unload(&mut self) {
         let is_saved = self.snapshots.durable() == self.applied && !self.has_damaged_snapshot();
         if is_saved && !self.snapshots.is_busy() {

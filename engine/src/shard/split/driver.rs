@@ -52,15 +52,17 @@ impl Driver {
 
         // Propose nothing until an entry of this term is applied. Before that, the log may have
         // split entries from earlier leaders that the applied state does not reflect yet.
-        let is_current = replica.raft.log().term_at(replica.applied) == Some(replica.raft.term());
-        if !may_propose || !is_current || self.proposed > replica.applied {
+        let has_applied_this_term =
+            replica.raft.log().term_at(replica.applied) == Some(replica.raft.term());
+        if !may_propose || !has_applied_this_term || self.awaits_last_proposal(replica) {
             return;
         }
 
+        // Each arm writes the next entry's payload and returns its kind, or `None` if none is due.
         let mut payload = Vec::new();
         let kind = match replica.state.machine().phase() {
-            Phase::Serving => self.cut(replica, step.now, &mut payload),
-            Phase::Frozen => self.take(replica, step, &mut payload),
+            Phase::Serving => self.encode_cut_if_ready(replica, step.now, &mut payload),
+            Phase::Frozen => self.encode_take_or_ask_child(replica, step, &mut payload),
             // Dropping the other half's rows takes many steps, so continue in the next loop
             // iteration.
             Phase::Clearing | Phase::Sweeping => {
@@ -73,7 +75,19 @@ impl Driver {
         }
     }
 
-    fn cut(&self, replica: &Replica, now: Time, payload: &mut Vec<u8>) -> Option<Kind> {
+    /// True if the last entry that this driver proposed is not applied yet.
+    fn awaits_last_proposal(&self, replica: &Replica) -> bool {
+        self.proposed > replica.applied
+    }
+
+    /// Writes to `payload` the `SPLIT` entry, which names the child's replicas. Returns `None` if
+    /// the shard may not split now, its members are changing, or those replicas are not ready.
+    fn encode_cut_if_ready(
+        &self,
+        replica: &Replica,
+        now: Time,
+        payload: &mut Vec<u8>,
+    ) -> Option<Kind> {
         assert!(replica.state.machine().phase() == Phase::Serving, "one split at a time");
         let range = replica.feeder.as_ref()?.range;
         if !replica.state.machine().may_split() || replica.raft.change_in_flight().is_some() {
@@ -89,7 +103,7 @@ impl Driver {
     /// Writes to `payload` the `SPLIT_TAKE` entry, which narrows the shard to its half of the hash
     /// range. In the child shard, this succeeds at once. In the parent, it returns `None` until the
     /// child has applied its own `SPLIT_TAKE`.
-    fn take(
+    fn encode_take_or_ask_child(
         &mut self,
         replica: &Replica,
         step: &mut Step<'_>,

@@ -78,8 +78,12 @@ impl Shard {
         }
     }
 
+    /// Takes this replica's next steps in a split: it feeds the child or copies the parent, and
+    /// pauses or resumes the shard as the applied state requires. A leader also proposes the
+    /// split's next entry.
     #[cold]
     fn advance_split(&mut self, step: &mut Step<'_>) {
+        // Remember the stage, so that `update_split` notices its next change.
         self.stage = self.state().split_stage();
 
         // Announce the new layout to this engine's clients as soon as `SPLIT` is applied, without
@@ -88,6 +92,8 @@ impl Shard {
             step.shared.raise_layout(layout, step.effects);
         }
 
+        // The feed copies the parent to the child. A parent sends it, and a forming child asks for
+        // it. Each call does nothing on any other replica.
         self.replica.advance_feed(step);
         self.replica.advance_forming(step);
 
@@ -107,9 +113,11 @@ impl Shard {
             self.process_output(step);
         }
 
-        // Create the leader state and the driver if they are due, and propose the split's next
-        // entry.
+        // Create the leader state and the split's driver if they are due.
         self.lead(step);
+
+        // Propose the split's next entry, unless a new leader is still measuring how long the shard
+        // was down.
         let may_propose = self.leader.as_ref().is_none_or(|it| !it.base.outage.is_pending());
         if let Some(driver) = &mut self.driver {
             driver.drive(&mut self.replica, step, may_propose);

@@ -268,35 +268,42 @@ impl Replica {
         }
     }
 
-    /// Sends the child its next entries, up to `last`, or the next piece of the seed.
-    fn send_answer(&mut self, step: &mut Step<'_>, ask: &FeedAsk, last: Index) {
+    /// Sends the child its next entries, up to `last_to_send`, or the next piece of the seed.
+    fn send_answer(&mut self, step: &mut Step<'_>, ask: &FeedAsk, last_to_send: Index) {
         let Some(feeder) = &mut self.feeder else { return };
-        let follows = feeder.follows_since.is_some();
 
         // Ignore a request for a position that was just answered. If the child still asks for it
         // `ASK_EVERY / 2` after the answer, the answer was probably lost and is sent again.
         let position = [ask.last, ask.seed, ask.received];
-        let is_answered = |(answered, answered_at)| {
-            answered == position && feeder.heard_at < answered_at + ASK_EVERY / 2
+        let asked_at = feeder.heard_at;
+        let was_just_answered = |(answered_position, answered_at)| {
+            answered_position == position && asked_at < answered_at + ASK_EVERY / 2
         };
-        if feeder.answered.is_some_and(is_answered) {
+        if feeder.answered.is_some_and(was_just_answered) {
             return;
         }
 
         let child = feeder.child();
         let envelopes = &mut step.shared.envelopes;
         assert!(ask.child == child.0, "the answer goes to the child that asked");
+
+        // Each answer says whether this replica leads the parent shard, or is campaigning to.
         let leads = u8::from(self.raft.role() != RoleName::Follower);
 
-        if follows && Index(ask.last) < last {
+        let child_follows_log = feeder.follows_since.is_some();
+        let child_last = Index(ask.last);
+        if child_follows_log && child_last < last_to_send {
             let log = self.raft.log();
-            let first = Index(ask.last).next();
-            let entries = log.bytes(first, log.run_end(first, last, ask.room as usize));
+            let first = child_last.next();
+            let entries = log.bytes(first, log.run_end(first, last_to_send, ask.room as usize));
             assert!(!entries.is_empty(), "an answer has an entry, however little room there is");
             let feed = FeedEntries { leads, entries };
             envelopes.put_local(child, FeedEntries::KIND, |b| feed.encode(b));
         } else if let Seed::Made(seed) = &mut feeder.seed {
-            assert!(!follows && ask.accepts == ACCEPTS_ALL, "the child needs and accepts a seed");
+            assert!(
+                !child_follows_log && ask.accepts == ACCEPTS_ALL,
+                "the child needs and accepts a seed"
+            );
             let (Index(index), Term(term)) = seed.point();
             let total = seed.total();
             let offset = next_offset(seed, ask);
@@ -340,14 +347,17 @@ impl Replica {
 
     /// Tells the parent's leader whether this node's replica of the child is ready for the split.
     /// If that replica has not asked for data yet, sends a `FeedOffer` instead, which creates it.
-    /// Neither is sent once the `SPLIT` entry is applied.
+    /// Both are sent only before the cut, which is the `SPLIT` entry.
     fn report_to_leader(&mut self, step: &mut Step<'_>) {
         let Some(feeder) = &self.feeder else { return };
         let range = feeder.range;
-        let is_before_cut = self.covers_exactly(range) && self.cut_of(range).is_none();
-        let is_offer_needed = is_before_cut && feeder.ask.is_none();
+
+        // The state awaits the cut once any previous split has narrowed it to `range`, and until
+        // this split's `SPLIT` entry is applied.
+        let awaits_cut = self.covers_exactly(range) && self.cut_of(range).is_none();
+        let is_offer_needed = awaits_cut && feeder.ask.is_none();
         let report = match &feeder.ask {
-            Some(ask) if is_before_cut => Some(self.report_of(feeder, ask, step)),
+            Some(ask) if awaits_cut => Some(self.report_of(feeder, ask, step)),
             _ => None,
         };
 

@@ -272,17 +272,23 @@ impl Replica {
         } else {
             // Several pages are requested at once, so the disk may have filled since. If so, or if
             // the file is damaged, ignore it. The request then times out.
-            let due_bytes = pages.unsaved_bytes + file.len() as u64 + step.shared.wal.bytes_due();
-            if self.snapshots.arriving().is_some() && !step.shared.rooms.fits_on_disk(due_bytes) {
+            let unwritten_bytes =
+                pages.unsaved_bytes + file.len() as u64 + step.shared.wal.bytes_due();
+            if self.snapshots.arriving().is_some()
+                && !step.shared.rooms.fits_on_disk(unwritten_bytes)
+            {
                 return;
             }
             let Ok(bodies) = BodyPage::from_file_of((group, page), file) else { return };
 
             pages.fetches.on_arrival(page, step.now);
 
-            // Keep the page in memory, and have it written soon. Any file that it has is damaged.
+            // Keep the page in memory, and request that the pages up to this one be written.
             pages.hold(page, bodies, super::NEVER_NEEDED);
             pages.save_below(page + 1);
+
+            // Write the page even if it already has a file. It was fetched because that file is
+            // unusable.
             pages.note_unsaved(page);
         }
 

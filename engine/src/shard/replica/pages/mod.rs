@@ -414,7 +414,7 @@ impl PageStore {
 
     /// Evicts pages from memory, least recently used first, until memory use fits `budget`. Only
     /// pages saved to a file can be evicted.
-    fn fit(&mut self, budget: u64, pinned: &[u64]) {
+    fn evict_to_fit(&mut self, budget: u64, pinned: &[u64]) {
         while self.resident_bytes > budget && self.resident.len() > self.unsaved.len() {
             let free = self
                 .resident
@@ -475,7 +475,7 @@ impl Replica {
             self.pages.write(step, self.group, page, file);
         }
 
-        self.pages.fit(budget, pinned);
+        self.pages.evict_to_fit(budget, pinned);
         self.pages.scrub(step, self.group);
         self.fetch_pages(step);
 
@@ -483,11 +483,13 @@ impl Replica {
         self.record_if_saved(step);
         self.advance_backup_pages(step);
 
-        // Note whether work remains for the next loop iteration, and whether the store needs any
-        // further maintenance at all.
-        let has_reviews = self.pages.shrunk.range(self.kept_below()..).next().is_some();
+        // Note whether work remains for the next loop iteration. Shrunk pages below `kept_below` do
+        // not count, because `review_pages` leaves them unchanged for a backup.
+        let has_pages_to_review = self.pages.shrunk.range(self.kept_below()..).next().is_some();
         let pages = &mut self.pages;
-        pages.has_more = has_reviews || pages.next_to_save(budget).is_some();
+        pages.has_more = has_pages_to_review || pages.next_to_save(budget).is_some();
+
+        // An empty store without file operations is unused, and is no longer maintained.
         let is_empty =
             pages.resident.is_empty() && pages.files.is_empty() && pages.fetches.len() == 0;
         pages.is_used = !is_empty || pages.is_busy();
