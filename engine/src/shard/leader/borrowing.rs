@@ -188,15 +188,16 @@ impl Borrowing {
         }
 
         // Estimate the demand once this write and the unapplied entries are applied. If the limits
-        // are too tight for it, `review` starts a wait for a loan.
-        let incoming_bytes = self.uncounted_log_bytes(cx.replica) + proposal.body.len() as u64;
-        self.add_incoming(machine, command, incoming_bytes);
-        let room_bytes = self.review(cx.replica, step);
+        // are too tight for that demand, a wait for a loan begins.
+        let request_bytes = self.uncounted_log_bytes(cx.replica) + proposal.body.len() as u64;
+        self.add_incoming(machine, command, request_bytes);
+        let room_bytes = self.ask_for_loan_if_needed(cx.replica, step);
 
         if !self.is_waiting() {
-            // The write goes ahead. The next inspection estimates `incoming` afresh from the log.
+            // The write goes ahead. Reset each resource's estimate, because the next inspection
+            // computes it afresh from the log.
             self.incoming = [0; 3];
-            self.renew_credit(&pressure, room_bytes.saturating_sub(incoming_bytes));
+            self.renew_credit(&pressure, room_bytes.saturating_sub(request_bytes));
             return false;
         }
 
@@ -264,9 +265,10 @@ impl Borrowing {
         true
     }
 
-    /// Reports demand that has risen above a limit, and starts a wait if one is needed. Returns the
-    /// bytes of requests that the limits have room for.
-    fn review(&mut self, replica: &Replica, step: &mut Step<'_>) -> u64 {
+    /// Makes writes wait for a loan if they need one. Asks for a loan, by reporting the shard's
+    /// demand, when such a wait begins or the demand has risen above a limit. Returns the bytes of
+    /// requests that the limits have room for, or `u64::MAX` if the shard cannot borrow.
+    fn ask_for_loan_if_needed(&mut self, replica: &Replica, step: &mut Step<'_>) -> u64 {
         let machine = replica.state.machine();
         let Some(report) = machine.budget_report(self.incoming) else { return u64::MAX };
 
@@ -276,10 +278,11 @@ impl Borrowing {
             return u64::MAX;
         }
 
+        // An earlier denial must not prevent a new wait, nor an earlier peak a new report.
         self.forget_outdated_denials(&report.demands);
-        self.lower_reported(&report.demands);
+        self.forget_reported_peaks(&report.demands);
 
-        let begins_wait = !self.is_waiting() && self.awaits_loan(machine);
+        let begins_wait = !self.is_waiting() && self.needs_loan(machine);
         if begins_wait {
             self.wake_at = step.now + REPEAT_EVERY;
             self.waits_until = step.now + WAIT_MAX;
@@ -290,6 +293,7 @@ impl Borrowing {
             send(replica.group, &report, &mut step.shared.envelopes);
         }
 
+        // Convert the room from bytes of demand to bytes of requests.
         self.room(&report.demands) / GROWTH_PER_BYTE
     }
 
@@ -308,7 +312,7 @@ impl Borrowing {
 
     /// Keeps `reported` at no more than twice the current demand, so that an old peak cannot hide
     /// the next rise.
-    fn lower_reported(&mut self, demands: &PerResource<Demand>) {
+    fn forget_reported_peaks(&mut self, demands: &PerResource<Demand>) {
         for (reported, demand) in self.reported.iter_mut().zip(demands) {
             reported.need = reported.need.min(2 * demand.need);
             reported.want = reported.want.min(2 * demand.want);
@@ -337,7 +341,7 @@ impl Borrowing {
 
     /// True if incoming writes add to a resource whose limit is tight, and no loan of that resource
     /// was denied.
-    fn awaits_loan(&self, machine: &Machine) -> bool {
+    fn needs_loan(&self, machine: &Machine) -> bool {
         let mut demands = machine.demands(self.incoming);
         for it in RESOURCES {
             demands[it].limit = demands[it].limit.min(self.proposed_limits[it]);
@@ -397,7 +401,7 @@ impl Borrowing {
         (self.proposed, self.credit) = (NONE, 0);
         self.proposed_limits = [u64::MAX; 3];
         self.report(replica, &mut step.shared.envelopes);
-        if self.is_waiting() && !self.awaits_loan(replica.state.machine()) {
+        if self.is_waiting() && !self.needs_loan(replica.state.machine()) {
             self.wake_at = step.now;
             self.waits_until = step.now;
         }

@@ -203,14 +203,17 @@ impl Outbox {
     /// accepted now.
     pub fn on_outbox_batch(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
         let from = GroupId(mail.from);
+
+        // Ignore a batch that comes too early, for example before the feature level allows one of
+        // its topic control messages.
         if !cx.allows_cross_shard() || has_early_control_message(cx, step, mail) {
             return;
         }
 
         // If the whole batch was accepted before, only acknowledge it again.
         let Some(batch_count) = message_count(mail.mails) else { return };
-        let taken = cx.replica.state.last_accepted_from(from);
-        let next_expected = taken.saturating_add(1);
+        let last_accepted = cx.replica.state.last_accepted_from(from);
+        let next_expected = last_accepted.saturating_add(1);
         let batch_end = mail.first.saturating_add(batch_count);
         if batch_end <= next_expected {
             return self.to_acknowledge.push(from);
@@ -218,8 +221,8 @@ impl Outbox {
 
         // Messages are accepted in order, and with one entry per sender in flight.
         let is_gap = mail.first > next_expected;
-        let last_proposed = self.accepting.get(&from);
-        let is_in_flight = last_proposed.is_some_and(|index| *index > cx.replica.applied);
+        let proposed_index = self.accepting.get(&from);
+        let is_in_flight = proposed_index.is_some_and(|index| *index > cx.replica.applied);
         if is_gap || is_in_flight {
             return;
         }
@@ -237,7 +240,9 @@ impl Outbox {
         assert!(count > 0, "an entry takes at least one message");
 
         let time = cx.replica.raft.clock(step.now);
-        if let Ok(index) = cx.replica.raft.propose(kind::OUTBOX_DELIVER, 0, time, &payload) {
+        let no_principal = 0;
+        let proposed = cx.replica.raft.propose(kind::OUTBOX_DELIVER, no_principal, time, &payload);
+        if let Ok(index) = proposed {
             step.take_room(payload.len());
             self.accepting.insert(from, index);
         }

@@ -63,18 +63,22 @@ impl Leader {
 
         // The buffer for prefetched keys is reused, so it is put back at the end.
         let mut prefetched = core::mem::take(&mut replica.prefetched);
+
+        // This predicate compares a read's barrier with the replica's progress as of now.
         let is_barrier_passed = replica.passed();
 
         // Until an outage is counted, the state may show keys that expired during it. So only reads
         // that have timed out are answered meanwhile.
         let is_outage_counted = !self.base.outage.is_pending();
 
-        // A read of an expired item joins the queue again, so visit only the reads that wait now.
-        let mut scans = 0;
+        // Each round removes the first read from the queue. A read of an expired item joins the
+        // queue again, so visit only the reads that wait now.
+        let mut scan_count = 0;
         for position in 0..self.base.reads.len() {
             let Some((read, _)) = self.base.reads.first() else { break };
             let is_ready = is_outage_counted && is_barrier_passed(read.until);
-            if !is_ready && step.now < read.deadline {
+            let is_timed_out = step.now >= read.deadline;
+            if !is_ready && !is_timed_out {
                 break;
             }
 
@@ -87,8 +91,8 @@ impl Leader {
 
             // Scans are expensive, so those beyond the limit of one loop iteration must retry.
             if read.scans {
-                scans += 1;
-                if scans > CACHE_SCANS_TURN_MAX {
+                scan_count += 1;
+                if scan_count > CACHE_SCANS_TURN_MAX {
                     step.responder().error(read.caller, Code::Busy, Hint::retry(5));
                     self.base.reads.take();
                     continue;

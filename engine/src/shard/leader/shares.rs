@@ -176,13 +176,17 @@ impl Accounts {
         write: &Write<'_>,
         demand: Demand,
     ) -> bool {
-        // No count is needed if the write fits even if all rows are the tenant's, or if it does not
-        // fit even if none is.
-        if demand.fits_with(demand.total_rows()) {
+        // No count is needed if the write would fit even if the tenant had all rows. Such a write
+        // is not charged to an account, so drop the accounts before they become outdated.
+        let fits_with_all_rows = demand.fits_with(demand.total_rows());
+        if fits_with_all_rows {
             self.tenants.clear();
             return true;
         }
-        if !demand.fits_with(0) {
+
+        // Nor is a count needed if the write would not fit even if the tenant had no rows.
+        let fits_with_no_rows = demand.fits_with(0);
+        if !fits_with_no_rows {
             return false;
         }
 

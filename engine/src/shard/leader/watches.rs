@@ -197,7 +197,7 @@ impl Watches {
 
     /// Queues the cache watches for evaluation if `last`, the number of the latest cache change, is
     /// new.
-    fn on_change(&mut self, last: u64) {
+    fn mark_cache_watches_if_changed(&mut self, last: u64) {
         if last > self.last_change {
             self.last_change = last;
             self.mark(CACHE_PLACE);
@@ -297,7 +297,7 @@ impl Watches {
     }
 
     /// Removes and returns a watch that has timed out.
-    fn take_due(&mut self, now: Time) -> Option<Watch> {
+    fn take_timed_out(&mut self, now: Time) -> Option<Watch> {
         let (ends_at, number) = *self.ends.first()?;
         if now < ends_at { None } else { self.end(number) }
     }
@@ -342,12 +342,13 @@ impl Watches {
         }
     }
 
-    /// Evaluates the marked watches, and then ends those that have timed out. Each of the two steps
-    /// handles at most `WATCHES_TURN_MAX` watches.
+    /// Evaluates the watches that are marked because their subject may have changed, and then ends
+    /// the watches that have timed out. Each of the two steps handles at most `WATCHES_TURN_MAX`
+    /// watches.
     #[cold]
     fn evaluate(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let at = cx.replica.read_at(step.now);
-        self.on_change(cx.replica.state.last_change());
+        self.mark_cache_watches_if_changed(cx.replica.state.last_change());
 
         for _ in 0..WATCHES_TURN_MAX {
             let Some(number) = self.next_marked() else { break };
@@ -356,6 +357,7 @@ impl Watches {
 
             // No deadline is passed, because the second loop handles timeouts.
             match serve(&cx.replica.state, at, step, caller, None, &watch.read(), Time::MAX) {
+                // The watch has nothing to report yet, and keeps waiting.
                 Served::Quiet => self.advance_cursor(number),
                 Served::Deferred => {
                     let watch = self.end(number).expect("it was just looked at");
@@ -371,7 +373,9 @@ impl Watches {
         }
 
         for _ in 0..WATCHES_TURN_MAX {
-            let Some(watch) = self.take_due(step.now) else { break };
+            let Some(watch) = self.take_timed_out(step.now) else { break };
+
+            // Reaching the caller's deadline is an error, but the end of the requested wait is not.
             if step.now >= watch.deadline {
                 step.responder().error(watch.caller, Code::DeadlineExceeded, Hint::NONE);
             } else {

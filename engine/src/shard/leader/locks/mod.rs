@@ -225,7 +225,8 @@ impl Deadlocks {
     }
 
     /// Runs the next deadlock check of a wait that has been checked `checks` times. Reports the
-    /// wait to its transaction's home shard, and searches for a cycle if the holder is stable.
+    /// wait to its transaction's home shard, and searches for a cycle if the lock has had the same
+    /// holder for [`SAME_HOLDER_MS`].
     fn check_wait(
         &mut self,
         cx: &mut Context<'_>,
@@ -233,22 +234,24 @@ impl Deadlocks {
         wait: LocalWait,
         checks: usize,
     ) {
-        let Some(kept_since) = cx.replica.state.kept_since(&wait) else {
+        let Some(held_since) = cx.replica.state.kept_since(&wait) else {
             // The wait has ended.
             self.holder_cursors.remove(&wait.id);
             return;
         };
 
         // Check the wait again later, because probes may be lost and leaders may change.
-        let next = (checks + 1).min(CHECK_DELAYS_MS.len() - 1);
-        let after = millis(CHECK_DELAYS_MS[next]);
-        self.waits[next].push_back((step.now + after, wait));
+        let delay_index = (checks + 1).min(CHECK_DELAYS_MS.len() - 1);
+        let delay = millis(CHECK_DELAYS_MS[delay_index]);
+        self.waits[delay_index].push_back((step.now + delay, wait));
 
         // A lock that changes hands is in no cycle. But a long wait for it is still reported,
         // because a search that starts elsewhere may need the report.
-        let is_stable = has_stable_holder(kept_since, cx.replica.raft.clock(step.now));
-        if is_stable || checks >= CHECKS_UNREPORTED {
-            let lasts = RECORD_INTERVALS * after + RECORD_MARGIN;
+        let is_stable = has_stable_holder(held_since, cx.replica.raft.clock(step.now));
+        let is_long_wait = checks >= CHECKS_UNREPORTED;
+        if is_stable || is_long_wait {
+            // The home shard remembers the report for this long, unless a later check renews it.
+            let lasts = RECORD_INTERVALS * delay + RECORD_MARGIN;
             let report = ProbeMessage::Waits { wait: wait.id, lasts };
             self.send_probe(cx, step, home(&wait.id.by, step.shared.layout), &report);
         }
@@ -432,10 +435,17 @@ impl Deadlocks {
         // clock, so the cycle's age is unknown.
         let (term, began) = cycle.began;
         let is_old = step.now.since(began) > millis(CYCLE_AGE_MS_MAX);
-        if term != cx.replica.raft.term() || is_old || !cx.replica.rules().extended_locks {
+        if term != cx.replica.raft.term() || is_old {
             return;
         }
 
+        // The feature level must allow leaders to break cross-shard deadlocks.
+        if !cx.replica.rules().extended_locks {
+            return;
+        }
+
+        // The cycle starts with the youngest member's wait. The member that blocks it is the waiter
+        // of the next edge.
         let wait = cycle.edges[0].wait;
         let holder = cycle.edges[1].wait.by;
 
@@ -459,7 +469,9 @@ impl Deadlocks {
         }
 
         let time = cx.replica.raft.clock(step.now);
-        if let Ok(index) = cx.replica.raft.propose(kind::DEADLOCK, 0, time, &payload) {
+        let no_principal = 0;
+        let proposed = cx.replica.raft.propose(kind::DEADLOCK, no_principal, time, &payload);
+        if let Ok(index) = proposed {
             step.take_room(payload.len());
             self.ending.insert(wait, index);
             self.counts.broken += 1;

@@ -73,10 +73,12 @@ impl Inquiry {
     }
 
     /// Begins or continues asking the other members whether they can read the first page of message
-    /// bodies that this replica cannot. Returns `None` if there is no such page, or if
-    /// `may_give_up_pages` is false.
+    /// bodies that this replica cannot. If none of them can, removes the page's messages.
+    ///
+    /// `previous` is the result of the last call. Returns `None` if there is no such page, or if
+    /// the leader may not declare a page lost now.
     pub fn advance(
-        before: Option<Inquiry>,
+        previous: Option<Inquiry>,
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
     ) -> Option<Inquiry> {
@@ -86,7 +88,8 @@ impl Inquiry {
             return None;
         }
         assert!(replica.pages.get(page).is_none(), "a page that is in memory is not lacking");
-        let mut inquiry = before.filter(|it| it.page == page).unwrap_or_else(|| Inquiry::new(page));
+        let mut inquiry =
+            previous.filter(|it| it.page == page).unwrap_or_else(|| Inquiry::new(page));
 
         // Ask all other members repeatedly, because their answers expire.
         if inquiry.ask_at <= step.now {
@@ -96,10 +99,9 @@ impl Inquiry {
         // Once no member can read the page, remove its messages, with one entry in flight at a
         // time.
         let is_in_flight = inquiry.proposed > replica.applied;
+        inquiry.has_more = false;
         if !is_in_flight && inquiry.is_unanimous(other_members(replica), step.now) {
-            inquiry.has_more = inquiry.remove_lost(cx, step);
-        } else {
-            inquiry.has_more = false;
+            inquiry.remove_lost(cx, step);
         }
         Some(inquiry)
     }
@@ -116,16 +118,16 @@ impl Inquiry {
     }
 
     /// Continues the scan for messages whose bodies are in the lost page, and proposes to remove
-    /// those that this step finds. Returns false if the page is no longer in use, or if the
-    /// proposal was refused.
-    fn remove_lost(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> bool {
+    /// those that this step finds. Sets `has_more` so that the next loop iteration continues,
+    /// unless the page is no longer in use or the proposal was refused.
+    fn remove_lost(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         assert!(self.proposed <= cx.replica.applied, "the last removal is applied");
         assert!(cx.replica.pages.is_unreadable(self.page), "a readable page is never given up");
 
         let machine = cx.replica.state.machine();
         let page = self.page;
         if machine.bodies().usage(page).is_none() {
-            return false;
+            return;
         }
 
         // The cursor is stored only afterwards, so that a refused removal is found again.
@@ -133,7 +135,7 @@ impl Inquiry {
         let loss = machine.find_lost(page, &mut cursor);
         if let Some(loss) = loss {
             let proposed = cx.propose_own(step, kind::PAGE_LOST, &loss.encode());
-            let Some(index) = proposed else { return false };
+            let Some(index) = proposed else { return };
             self.proposed = index;
 
             let group = cx.replica.group;
@@ -142,7 +144,7 @@ impl Inquiry {
         }
 
         self.cursor = cursor;
-        true
+        self.has_more = true;
     }
 
     /// Records that member `from` cannot read the page under inquiry. Ignores replies about other

@@ -96,8 +96,11 @@ impl QueueDuties {
         }
     }
 
-    /// Adds the entries that let new subscriptions sort their copies of retained messages, and
-    /// loads a page that one needs.
+    /// Adds the next `BACKFILL` entry of some new subscriptions to `entries`.
+    ///
+    /// A *backfill* copies a topic's retained messages into a new subscription. Its entries say
+    /// which copies pass the subscription's filter, and in which groups they are. That depends on
+    /// the message bodies, so a backfill may first need a page of bodies from disk.
     fn advance_backfills(
         &mut self,
         replica: &mut Replica,
@@ -107,19 +110,21 @@ impl QueueDuties {
         self.needed_page = None;
         let machine = replica.state.machine();
         let pages = &replica.pages;
-        let steps =
-            machine.backfill_steps(self.last_backfill, |at| pages.get(at.page())?.body(at.place()));
 
-        // Each step is an entry's payload, or a page that must be loaded first. Only the first such
-        // page is loaded.
-        for (turn, next) in steps.take(BACKFILLS_AT_ONCE_MAX) {
-            self.last_backfill = turn;
-            match next {
+        // Backfills take turns, so start after the one that was handled last. The closure looks a
+        // body up in the pages that are in memory.
+        let backfills =
+            machine.backfill_steps(self.last_backfill, |at| pages.get(at.page())?.body(at.place()));
+        for (backfill, payload_or_page) in backfills.take(BACKFILLS_AT_ONCE_MAX) {
+            self.last_backfill = backfill;
+            match payload_or_page {
                 Ok(payload) => entries.push((kind::BACKFILL, payload)),
                 Err(page) => self.needed_page = self.needed_page.or(Some(page)),
             }
         }
 
+        // Load only the first missing page, and try again soon. The page may have just been sealed,
+        // so move such pages to the page store first.
         if let Some(page) = self.needed_page {
             replica.take_page_updates();
             replica.need_page(step, page);

@@ -262,7 +262,7 @@ impl Directory {
     /// yet applied.
     fn is_being_written(&self, key: &[u8], applied: Index) -> bool {
         self.written.get(self.slot(key)).is_some_and(|index| applied < *index)
-            || self.keys.get(key).is_some_and(|record| record.awaited > 0)
+            || self.keys.get(key).is_some_and(CachedKey::is_being_invalidated)
     }
 
     /// Returns the next time at which the directory has work to do even if no input arrives.
@@ -301,16 +301,20 @@ impl Directory {
     /// Starts to invalidate a key, and returns the condition that its writes must wait for. `None`
     /// if they need not wait.
     fn invalidate(&mut self, now: Time, key: &[u8]) -> Option<Awaited> {
-        if self.closed_until.is_some() {
+        // The directory does not know which keys earlier leaders granted, so every write waits
+        // while their leases may last.
+        let has_earlier_leases = self.closed_until.is_some();
+        if has_earlier_leases {
             return Some(EARLIER_LEASES);
         }
 
         // A key that is not cached needs no wait. If its invalidation has begun, join that one.
         let (key, record) = self.keys.get_key_value(key)?;
-        if record.awaited > 0 {
+        if record.is_being_invalidated() {
             return Some(Awaited::Invalidation(record.awaited));
         }
 
+        // Begin a new invalidation. The next ticket identifies it to the writes that wait for it.
         let key = Arc::clone(key);
         self.ticket += 1;
         let record = self.keys.get_mut(&key).expect("it was just found");
@@ -318,6 +322,7 @@ impl Directory {
         record.since = Some(now);
         assert!(!record.holders.is_empty(), "a recorded key has a holder");
 
+        // Queue the invalidation for each holder, under that near cache's next sequence number.
         self.counts.invalidations += record.holders.len() as u64;
         for id in &record.holders {
             let near_cache = self.near_caches.get_mut(id).expect("a holder is in the directory");
@@ -480,10 +485,10 @@ impl Directory {
         assert!(self.timers.len() == self.near_caches.len(), "each near cache has a timer");
     }
 
-    /// Handles a near cache's poll. `last` is the last index of the log. Returns false if the poll
-    /// is rejected, because there are too many near caches or the poll's epoch is outdated. A near
-    /// cache starts a new epoch whenever it drops all of its entries.
-    fn on_poll(&mut self, now: Time, poll: &CacheFollow, last: Index) -> bool {
+    /// Handles a near cache's poll. Returns false if the poll is rejected, because there are too
+    /// many near caches or the poll's epoch is outdated. A near cache starts a new epoch whenever
+    /// it drops all of its entries.
+    fn on_poll(&mut self, now: Time, poll: &CacheFollow, last_log_index: Index) -> bool {
         let id = SessionId(poll.agent);
         let until = now + LEASE;
 
@@ -510,20 +515,25 @@ impl Directory {
                 // That acknowledges every pending invalidation.
                 self.counts.acknowledged += near_cache.invalidations.len() as u64;
                 self.forget(id);
-                self.begin_epoch(now, poll, until, last)
+                self.begin_epoch(now, poll, until, last_log_index)
             }
             None => {
                 // The near cache is new, so the log's list of lease holders may lack it.
                 self.lease_holders.note_change();
-                self.begin_epoch(now, poll, until, last)
+                self.begin_epoch(now, poll, until, last_log_index)
             }
         }
     }
 
     /// Starts the poll's epoch for a near cache that has no record, with a lease that expires at
-    /// `until`. `last` is the last index of the log. Returns false if there are too many near
-    /// caches.
-    fn begin_epoch(&mut self, now: Time, poll: &CacheFollow, until: Time, last: Index) -> bool {
+    /// `until`. Returns false if there are too many near caches.
+    fn begin_epoch(
+        &mut self,
+        now: Time,
+        poll: &CacheFollow,
+        until: Time,
+        last_log_index: Index,
+    ) -> bool {
         let id = SessionId(poll.agent);
 
         // A near cache that closes has dropped its entries, so it leaves the list of lease holders,
@@ -536,17 +546,18 @@ impl Directory {
         if self.near_caches.len() >= NEAR_CACHES_MAX {
             return false;
         }
-        self.register(id, poll.epoch, until, last);
+        self.register(id, poll.epoch, until, last_log_index);
         self.reset_timer(id);
         true
     }
 
-    /// Adds an empty record for a near cache whose lease expires at `until`. `last` is the last
-    /// index of the log.
-    fn register(&mut self, id: SessionId, epoch: u64, until: Time, last: Index) {
-        // Writes bypass an idle directory, so `written` may lack any write up to `last`.
+    /// Adds an empty record for a near cache whose lease expires at `until`.
+    fn register(&mut self, id: SessionId, epoch: u64, until: Time, last_log_index: Index) {
+        // The first near cache starts the table of proposed writes, `written`. Until now, writes
+        // may have bypassed the directory, so the whole log counts as unseen: no key is cached
+        // until all of it is applied.
         if self.near_caches.is_empty() {
-            self.unseen = last;
+            self.unseen = last_log_index;
             self.written = alloc::vec![Index::ZERO; WRITTEN_SLOTS];
         }
 
@@ -588,18 +599,20 @@ impl Directory {
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return false };
         let has_lease = near_cache.epoch == fill.epoch && now < near_cache.until;
 
-        // The log may have a write of this key that is not applied yet.
+        // The log may have an unapplied write of this key: among the entries that the directory has
+        // not seen, or as the last write that it recorded in the key's hash slot.
         let may_be_outdated = applied < self.unseen || applied < self.written[slot];
 
         // A key gets no new holder during its invalidation, and all of its holders must have the
         // same kind of entry.
         let record = self.keys.get(fill.key);
         let conflicts =
-            record.is_some_and(|record| record.awaited > 0 || record.content != content);
+            record.is_some_and(|record| record.is_being_invalidated() || record.content != content);
 
         // No key is cached while writes wait for the leases of earlier leaders, or during a pause
         // that lets a write of several keys proceed.
-        let is_caching_suspended = self.closed_until.is_some() || now < self.paused_until;
+        let has_earlier_leases = self.closed_until.is_some();
+        let is_caching_suspended = has_earlier_leases || now < self.paused_until;
         if !has_lease || conflicts || is_caching_suspended || may_be_outdated {
             return false;
         }
@@ -625,6 +638,14 @@ impl Directory {
         assert!(record.awaited == 0, "a key is not granted while a write waits");
         assert!(self.count <= NEAR_CACHE_ENTRIES_TOTAL_MAX, "cached entries are bounded");
         true
+    }
+}
+
+impl CachedKey {
+    /// True from the start of the key's invalidation until its record is removed.
+    #[inline]
+    fn is_being_invalidated(&self) -> bool {
+        self.awaited > 0
     }
 }
 

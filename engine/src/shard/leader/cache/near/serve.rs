@@ -559,10 +559,12 @@ impl NearCaches {
         let at = replica.read_at(step.now);
         let &Read::Fill { fill, keeps_absence } = read else { unreachable!("it is a fill") };
 
-        // A read that has timed out, or that finds no key and may not cache that absence, is served
-        // as an ordinary read.
+        // Every entry has an expiry time, which is `Elapsed::MAX` if the entry has no TTL.
         let entry_expiry = replica.state.machine().entry_deadline(fill.key);
         let is_missing = entry_expiry.is_none();
+
+        // A read that has timed out, or that finds no key and may not cache that absence, is served
+        // as an ordinary read.
         if step.now >= deadline || (is_missing && !keeps_absence) {
             return serve(&replica.state, at, step, caller, probe, read, deadline);
         }
