@@ -77,12 +77,12 @@ pub struct Needs {
 impl Needs {
     /// The number of sets of gateways for each gateway thread: one for HTTP, and two for the Redis
     /// port, which also runs on a data thread.
-    fn fronts(self) -> u64 {
+    fn gateway_sets_per_thread(self) -> u64 {
         if self.resp > 0 { 3 } else { 1 }
     }
 
     /// The number of descriptors for one gateway, which may connect to every engine of the cluster.
-    fn of_gateway(self) -> u64 {
+    fn files_per_gateway(self) -> u64 {
         FILES_OF_GATEWAY + u64::from(self.engines) + u64::from(self.peer_engines)
     }
 }
@@ -102,7 +102,7 @@ pub fn http_connections(files: u64) -> u32 {
 /// too low.
 pub fn gateway_threads(files: u64, needs: Needs) -> u32 {
     let affordable =
-        u32::try_from(files / GATEWAYS_ONE_IN / needs.of_gateway()).unwrap_or(u32::MAX);
+        u32::try_from(files / GATEWAYS_ONE_IN / needs.files_per_gateway()).unwrap_or(u32::MAX);
     affordable.clamp(1, needs.threads)
 }
 
@@ -112,8 +112,9 @@ pub fn principals(files: u64, needs: Needs) -> u64 {
     if !needs.has_principals {
         return 0;
     }
-    let threads = needs.fronts() * u64::from(gateway_threads(files, needs)) + 1;
-    (files / PRINCIPALS_ONE_IN / threads / needs.of_gateway()).clamp(PRINCIPALS_MIN, PRINCIPALS_MAX)
+    let sets = gateway_sets(files, needs);
+    let affordable = files / PRINCIPALS_ONE_IN / sets / needs.files_per_gateway();
+    affordable.clamp(PRINCIPALS_MIN, PRINCIPALS_MAX)
 }
 
 /// Computes each data thread's connection limits from its share of the open-file limit `files`,
@@ -122,21 +123,8 @@ pub fn principals(files: u64, needs: Needs) -> u64 {
 /// # Errors
 /// [`TooFewFiles`] if too few would be left for clients.
 pub fn connection_limits(files: u64, needs: Needs) -> Result<ConnectionLimits, TooFewFiles> {
-    let engines = u64::from(needs.engines);
     let threads = u64::from(needs.threads);
-    let links = LINKS_MIN.max(2 * needs.links as u64);
-    let per_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
-
-    // Count the gateways, the internal clients that forward requests to the cluster. Each gateway
-    // thread has one set per port (HTTP, Redis), and the console has one more set. A set has a
-    // gateway for each principal, and one for anonymous callers.
-    let sets = needs.fronts() * u64::from(gateway_threads(files, needs)) + 1;
-    let gateways = sets * (principals(files, needs) + 1);
-    let for_gateway_ports =
-        u64::from(needs.http) + u64::from(needs.resp) + gateways * needs.of_gateway();
-
-    let reserved =
-        FILES_OF_NODE + for_gateway_ports + threads * FILES_OF_THREAD + engines * per_engine;
+    let reserved = reserved_files(files, needs);
     let per_thread = files.saturating_sub(reserved) / threads;
 
     // Reserve a quarter for connections that have not sent their hello yet. Any of them may be a
@@ -151,6 +139,29 @@ pub fn connection_limits(files: u64, needs: Needs) -> Result<ConnectionLimits, T
 
     let count = |slots: u64| usize::try_from(slots).expect("connection limits are small");
     Ok(ConnectionLimits { clients: count(clients), newcomers: count(newcomers) })
+}
+
+/// Returns the number of descriptors for everything but the connections that the data threads
+/// accept from clients, for an open-file limit of `files`.
+fn reserved_files(files: u64, needs: Needs) -> u64 {
+    // Double the current links, to leave room for nodes and engines that are added later.
+    let links = LINKS_MIN.max(2 * needs.links as u64);
+    let per_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
+    let for_engines = u64::from(needs.engines) * per_engine;
+    let for_threads = u64::from(needs.threads) * FILES_OF_THREAD;
+
+    // A set has a gateway for each principal, and one for anonymous callers.
+    let gateways = gateway_sets(files, needs) * (principals(files, needs) + 1);
+    let for_gateways = gateways * needs.files_per_gateway();
+    let for_http_and_redis = u64::from(needs.http) + u64::from(needs.resp);
+
+    FILES_OF_NODE + for_engines + for_threads + for_gateways + for_http_and_redis
+}
+
+/// Returns the node's number of sets of gateways: those of the gateway threads, and one for the
+/// console. A gateway is an internal client that forwards requests to the cluster.
+fn gateway_sets(files: u64, needs: Needs) -> u64 {
+    needs.gateway_sets_per_thread() * u64::from(gateway_threads(files, needs)) + 1
 }
 
 #[cfg(test)]

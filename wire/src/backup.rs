@@ -319,7 +319,7 @@ enum Next {
     Section,
     Bytes { left: u64 },
     Sum,
-    End,
+    Trailer,
     Nothing,
 }
 
@@ -373,7 +373,7 @@ impl Parser {
                 Next::Section => self.feed_fixed(SECTION_BYTES, bytes, each)?,
                 Next::Bytes { left } => self.feed_snapshot(left, bytes, each),
                 Next::Sum => self.feed_fixed(SUM_BYTES, bytes, each)?,
-                Next::End => self.feed_fixed(END_BYTES, bytes, each)?,
+                Next::Trailer => self.feed_fixed(END_BYTES, bytes, each)?,
                 Next::Nothing => {
                     return Err(damaged(self.at, "there is data after the end marker"));
                 }
@@ -410,7 +410,7 @@ impl Parser {
         self.snapshot_sum = crate::crc::append(self.snapshot_sum, chunk);
         each(Part::Bytes(chunk));
 
-        self.next = Parser::snapshot_or_sum(left - chunk.len() as u64);
+        self.next = Parser::next_in_section(left - chunk.len() as u64);
         rest
     }
 
@@ -440,7 +440,7 @@ impl Parser {
 
     /// The element to expect when `left` bytes of a snapshot remain: those bytes, or else the
     /// snapshot's checksum.
-    fn snapshot_or_sum(left: u64) -> Next {
+    fn next_in_section(left: u64) -> Next {
         if left == 0 { Next::Sum } else { Next::Bytes { left } }
     }
 
@@ -452,7 +452,8 @@ impl Parser {
         each: &mut dyn FnMut(Part<'_>),
     ) -> Result<(), BackupError> {
         // The file's checksum covers everything but itself, which is the end of the trailer.
-        let covered = if self.next == Next::End { END_BYTES - SUM_BYTES } else { element.len() };
+        let covered =
+            if self.next == Next::Trailer { END_BYTES - SUM_BYTES } else { element.len() };
         self.file_sum = crate::crc::append(self.file_sum, &element[..covered]);
 
         match self.next {
@@ -467,16 +468,16 @@ impl Parser {
                 let section = Section::decode(element, self.next_group, self.at)?;
                 self.next_group += 1;
                 self.snapshot_sum = 0;
-                self.next = Parser::snapshot_or_sum(section.length);
+                self.next = Parser::next_in_section(section.length);
                 each(Part::Section(section));
             }
             Next::Sum => {
                 self.check_snapshot_sum(element)?;
                 let was_last_section = self.next_group == self.group_count;
-                self.next = if was_last_section { Next::End } else { Next::Section };
+                self.next = if was_last_section { Next::Trailer } else { Next::Section };
                 each(Part::SectionEnd);
             }
-            Next::End => {
+            Next::Trailer => {
                 self.check_trailer(element)?;
                 self.next = Next::Nothing;
             }

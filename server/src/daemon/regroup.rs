@@ -23,39 +23,39 @@ pub(super) fn regroup(
     // Complete or discard an earlier change that was interrupted.
     dir.finish_regroup(&manifest)?;
 
-    let old = manifest.engines;
+    let old_engines = manifest.engines;
     let cores = config.threads(config.cores);
     let wanted = config.engines_asked.map_or(Wanted::Cores(cores), Wanted::Exactly);
     let (Wanted::Cores(asked) | Wanted::Exactly(asked)) = wanted;
     let warn_unchanged = |why: &dyn std::fmt::Display| {
-        warn!(target: LOG_TARGET, "keeping {old} engines instead of {asked}: {why}");
+        warn!(target: LOG_TARGET, "keeping {old_engines} engines instead of {asked}: {why}");
     };
 
-    // `record` is `None` if the count stays. `limit` says why the count is not the one asked for.
-    let Decision { record, limit } = decide(&manifest.record(), wanted);
-    let Some(record) = record else {
-        if let Some(limit) = &limit {
-            warn_unchanged(limit);
+    let Decision { record: new_record, limit: why_not_as_asked } =
+        decide(&manifest.record(), wanted);
+    let Some(new_record) = new_record else {
+        // The engine count stays.
+        if let Some(why) = &why_not_as_asked {
+            warn_unchanged(why);
         }
         return Ok(manifest);
     };
 
-    let engines = record.engines;
+    let new_engines = new_record.engines;
     let began = Instant::now();
 
     // The new engines must leave enough file descriptors for clients.
-    let limits =
-        descriptors::connection_limits(descriptors::files_max(), file_needs(config, &record));
-    if let Err(why) = limits {
+    let needs = file_needs(config, &new_record);
+    if let Err(why) = descriptors::connection_limits(descriptors::files_max(), needs) {
         warn_unchanged(&why);
         return Ok(manifest);
     }
 
-    info!(target: LOG_TARGET, "regrouping the data directory from {old} to {engines} engines");
-    let segments_max = segments_max_of_new_wals(config, dir, &manifest, engines);
+    info!(target: LOG_TARGET, "regrouping the data directory from {old_engines} to {new_engines} engines");
+    let segments_max = segments_max_of_new_wals(config, dir, &manifest, new_engines);
 
     // After an error, the node must not start. After a refusal, the directory is unchanged.
-    let regrouped_or_refused = dir.regroup(&manifest, record, segments_max)?;
+    let regrouped_or_refused = dir.regroup(&manifest, new_record, segments_max)?;
     let regrouped = match regrouped_or_refused {
         Ok(regrouped) => regrouped,
         Err(refusal) => {
@@ -65,9 +65,9 @@ pub(super) fn regroup(
     };
 
     let took_ms = began.elapsed().as_millis();
-    info!(target: LOG_TARGET, engines, took_ms, "regrouped the data directory");
-    if let Some(limit) = limit {
-        warn!(target: LOG_TARGET, "using {engines} engines instead of {asked}: {limit}");
+    info!(target: LOG_TARGET, engines = new_engines, took_ms, "regrouped the data directory");
+    if let Some(why) = why_not_as_asked {
+        warn!(target: LOG_TARGET, "using {new_engines} engines instead of {asked}: {why}");
     }
     Ok(regrouped)
 }

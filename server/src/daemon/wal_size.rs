@@ -9,21 +9,21 @@ use std::path::Path;
 use tracing::warn;
 
 /// Returns the maximum number of segments in each engine's WAL, and warns if they do not fit the
-/// disk.
+/// disk. First deletes the temporary files of half-created segments.
 pub(super) fn fit(config: &Config, manifest: &Manifest) -> Vec<u32> {
-    let mut existing = Vec::with_capacity(manifest.engines as usize);
+    let mut allocated_counts = Vec::with_capacity(manifest.engines as usize);
     for engine in 0..manifest.engines {
         let dir = segments::engine_dir(&config.data_dir, engine);
-        // Delete the temporary files of half-created segments. Ignore a failure, because a new
-        // engine has no directory yet.
+        // Ignore a failure, because a new engine has no directory yet.
         let _ = segments::remove_unfinished(&dir);
-        existing.push(count_allocated_segments(&dir));
+        allocated_counts.push(count_allocated_segments(&dir));
     }
 
+    // This is the free space plus the space that the WALs already occupy.
     let available = segments::available_bytes(&config.data_dir);
     let space = WalSpace::of(available, manifest.engines);
-    let limit = |existing| config.segments_in(space, manifest.segment_bytes, existing);
-    let limits = Vec::from_iter(existing.into_iter().map(limit));
+    let limit_of = |allocated| config.segments_in(space, manifest.segment_bytes, allocated);
+    let limits = Vec::from_iter(allocated_counts.into_iter().map(limit_of));
 
     let needed = u64::from(limits.iter().sum::<u32>()) * manifest.segment_bytes;
     if needed > available {

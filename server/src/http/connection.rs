@@ -183,7 +183,7 @@ fn adapt(answer: Answer, visitor: &Visitor<'_>, is_event_source: bool) -> Answer
 }
 
 /// Identifies the caller and admits one request. Monitoring requests then go to the control thread,
-/// and all others to `front`.
+/// and all others to `front`, the handler on this gateway thread.
 async fn answer(
     slot: &Slot,
     site: &Site,
@@ -202,15 +202,13 @@ async fn answer(
         return closing(problem(StatusCode::BAD_REQUEST, Code::CredentialMissing, USE_TLS, []));
     }
 
-    // Monitoring requests use reserved connection slots, so the limit on busy slots does not apply.
-    let slot_fill =
+    // `identify` also limits a principal to its fair share of the connection slots, so it needs to
+    // know how many are busy. Monitoring requests use reserved slots, and are exempt from that.
+    let busy_slots =
         || if monitoring_access.is_some() { Fill::UNLIMITED } else { site.usage.fill() };
-    let caller = match visitor.identify(
-        request.method(),
-        request.uri().path(),
-        request.headers(),
-        slot_fill,
-    ) {
+    let identified =
+        visitor.identify(request.method(), request.uri().path(), request.headers(), busy_slots);
+    let caller = match identified {
         Ok(caller) => caller,
         Err(refusal) => return closing(refused(&refusal)),
     };
@@ -247,7 +245,9 @@ async fn answer(
         }
     };
 
-    // Only a safe request may be refused after it has run, because `Busy` promises no effect.
+    // Refuse a large response if the caller has used up its budget for unwritten responses (the
+    // slot is clogged). The request has already run, and `Busy` promises that it had no effect, so
+    // only a safe (read-only) request may be refused.
     let is_large = answer.body().bytes().is_some_and(|bytes| bytes.len() > SMALL_BYTES_MAX);
     if is_large && is_safe && slot.is_clogged() {
         return busy(CLOGGED);

@@ -99,7 +99,7 @@ pub struct Port {
     redis: Option<(Async<TcpListener>, Admit)>,
     threads: Threads,
     forwarded: Requests,
-    pages: Box<dyn FnOnce(Arc<Site>) -> Pages + Send>,
+    make_pages: Box<dyn FnOnce(Arc<Site>) -> Pages + Send>,
 }
 
 impl Port {
@@ -110,7 +110,7 @@ impl Port {
         memory: MemoryBudget,
         startup: Startup,
         guard: Arc<Guard>,
-        Handlers { front, pages }: Handlers,
+        Handlers { front, pages: make_pages }: Handlers,
     ) -> io::Result<Port> {
         // Enlarge the backlog, so a burst of clients need not resend SYNs. If this fails, they are
         // only delayed.
@@ -119,7 +119,14 @@ impl Port {
         let (forwarder, forwarded) = forward::channel();
         let site = Arc::new(Site::new(startup, guard, connections, memory, forwarder));
         let threads = Threads::start(Arc::clone(&site), front)?;
-        Ok(Port { site, listener: Async::new(listener)?, redis: None, threads, forwarded, pages })
+        Ok(Port {
+            site,
+            listener: Async::new(listener)?,
+            redis: None,
+            threads,
+            forwarded,
+            make_pages,
+        })
     }
 
     /// Adds the Redis port's listener, whose connections are served on the same gateway threads.
@@ -133,10 +140,12 @@ impl Port {
     /// Accepts connections, enforces their timeouts and answers forwarded requests. Runs on the
     /// control thread until the task is dropped.
     pub async fn serve(self) {
-        let Port { site, listener, redis, threads, forwarded, pages } = self;
+        let Port { site, listener, redis, threads, forwarded, make_pages } = self;
         let slots = Slots::new(Arc::clone(&site.usage));
 
-        let pages = pages(Arc::clone(&site));
+        // The gateway threads forward two kinds of requests: for monitoring, and for the console's
+        // pages.
+        let pages = make_pages(Arc::clone(&site));
         let answer_forwarded = forwarded.serve(|head, caller| {
             if monitoring::access(head.uri.path()).is_none() {
                 return pages(head, caller);

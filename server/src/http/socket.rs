@@ -79,33 +79,39 @@ impl<'a> Socket<'a> {
     }
 
     /// Checks for the end of input without blocking. Fails with `ConnectionAborted` if the input
-    /// has ended and `at_eof` calls for cancelling the request.
+    /// has ended and that counts as a hang-up (see [`AtEof`]). Otherwise the end counts as a
+    /// half-close: the client has stopped sending, but still expects the response.
     fn check_hang_up(&mut self, cx: &mut Context<'_>) -> Result<()> {
-        // Skip the check if the response is sent in any case, or if the buffer is still in use.
         let at_eof = self.at_eof.get();
-        if at_eof == AtEof::Finish || !self.unread.is_empty() {
+        if at_eof == AtEof::Finish {
             return Ok(());
         }
 
+        // Only a read reveals the end of input, and it would overwrite any bytes in the buffer that
+        // hyper has not taken yet.
+        if !self.unread.is_empty() {
+            return Ok(());
+        }
         let filled = self.poll_fill(cx)?;
         if filled.is_pending() {
             return Ok(());
         }
 
-        if !self.unread.is_empty() {
-            // The check read data instead of the end of input. Wake the task, because hyper may be
-            // waiting for that data.
+        let has_read_data = !self.unread.is_empty();
+        if has_read_data {
+            // Wake the task, because hyper may be waiting for that data.
             cx.waker().wake_by_ref();
             return Ok(());
         }
 
-        // The input has ended.
+        // The input has ended. With `CancelIfLate`, that is a hang-up only after a pause.
         let is_hang_up = at_eof == AtEof::Cancel || self.read_at.elapsed() > HALF_CLOSE_WITHIN;
         if is_hang_up {
             return Err(ErrorKind::ConnectionAborted.into());
         }
 
-        // Remember the half-close, or a later check would mistake it for a late end of input.
+        // This is a half-close. End the checks, because a later one would find the same end of
+        // input after `HALF_CLOSE_WITHIN`, and mistake it for a hang-up.
         self.at_eof.set(AtEof::Finish);
         Ok(())
     }

@@ -75,13 +75,15 @@ impl Form {
             Some(InitialMember { node: NodeId(form.node), incarnation, address: form.address })
         };
 
-        let nodes = unhex_all(&self.nodes)?;
-        if !nodes.is_empty() && Meta::restore(&nodes).is_err() {
+        // The member list is stored as a snapshot of the meta shard, which must be decodable. It is
+        // empty if the members are the initial ones.
+        let meta_snapshot = unhex_all(&self.nodes)?;
+        if !meta_snapshot.is_empty() && Meta::restore(&meta_snapshot).is_err() {
             return None;
         }
 
         Some(Manifest {
-            nodes,
+            nodes: meta_snapshot,
             renewed: self.renewed,
             cluster: ClusterId(unhex(&self.cluster)?),
             node: NodeId(self.node),

@@ -337,30 +337,34 @@ impl GroupSaver<'_> {
     /// becomes. There can be several if the new cluster has more shards than the backup.
     fn save_snapshots(&mut self) -> Result<(), RestoreError> {
         let GroupSaver { backup, conversion, dirs, write_failed, .. } = *self;
+        // A section has pages and then a snapshot. The pages are saved, so only the snapshot is
+        // left.
         let OpenSection { header, unsaved: snapshot, saved_pages } =
             self.section.take().expect("a section begins before it ends");
-        let source = GroupId(header.group);
+        let old_group = GroupId(header.group);
         let index = Index(header.index);
         let term = Term(header.term);
         if index == Index::ZERO {
             return Err(backup.damaged("a group's snapshot has log index 0"));
         }
 
-        for group in conversion.successors(source) {
-            let restored = backup.convert(conversion, source, group, &snapshot, &saved_pages)?;
-            if group == GroupId::META {
+        for new_group in conversion.successors(old_group) {
+            let restored =
+                backup.convert(conversion, old_group, new_group, &snapshot, &saved_pages)?;
+            if new_group == GroupId::META {
                 self.meta_state =
                     Restoration::state(&restored.snapshot).unwrap_or_default().to_vec();
             }
 
-            // The pages were saved under `source`, but each new group keeps only the message bodies
-            // of its own queues.
-            if conversion.shards > backup.source.bootstrap_shards {
-                dirs.divide_pages(source, &saved_pages.pages(), group, &restored)
+            // The pages were saved under `old_group`. If shards were split, in the old cluster or
+            // by this restore, each new group keeps only the message bodies of its own queues.
+            let has_split_shards = conversion.shards > backup.source.bootstrap_shards;
+            if has_split_shards {
+                dirs.divide_pages(old_group, &saved_pages.pages(), new_group, &restored)
                     .map_err(write_failed)?;
             }
-            dirs.save(group, index, term, restored.snapshot).map_err(write_failed)?;
-            self.groups.push(Restored { group, index, term });
+            dirs.save(new_group, index, term, restored.snapshot).map_err(write_failed)?;
+            self.groups.push(Restored { group: new_group, index, term });
         }
         Ok(())
     }

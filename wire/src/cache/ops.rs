@@ -436,12 +436,14 @@ impl<'a> Entry<'a> {
             Op::Expire(ttl_ms, when) if !when.holds(ttl_ms, self.left_ms) => return Ok(0),
             Op::Persist if self.left_ms == NO_EXPIRY => return Ok(0),
 
-            // The other writes take effect. A remaining time of 0 removes the entry.
+            // The other writes take effect. Their result is 1, except for `Add` and `Append`.
             Op::Put(value, ttl, _) => {
+                // The entry's value is `kept` bytes of `stored`, and then `tail`. Replace both.
                 self.kept = 0;
                 self.tail = Cow::Borrowed(value);
                 self.write(ttl);
             }
+            // A remaining time of 0 removes the entry.
             Op::Delete => self.write(Ttl::Ms(0)),
             Op::Expire(ttl_ms, _) => self.write(Ttl::Ms(ttl_ms)),
             Op::Persist => self.write(Ttl::None),

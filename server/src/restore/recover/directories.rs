@@ -78,19 +78,17 @@ impl Directory {
         let MappedWal { maps, damage: wal_damage } = self.map_wal(manifest.segment_bytes)?;
         let segments = Vec::from_iter(maps.iter().map(|(slot, map)| (*slot, &map[..])));
 
-        let damage = if let Some(wal_damage) = wal_damage {
-            wal_damage
-        } else if self.is_set_aside {
-            String::from("a repair has set it aside")
-        } else {
+        let intact_or_damage = match wal_damage {
+            Some(damage) => Err(damage),
+            None if self.is_set_aside => Err(String::from("a repair has set it aside")),
             // Even with intact files, opening the engine can reveal damage.
-            let engine_or_damage = self.open_intact(config.clone(), &segments)?;
-            match engine_or_damage {
-                Ok(engine) => return Ok((engine, None)),
-                Err(damage) => damage,
-            }
+            None => self.open_intact(config.clone(), &segments)?,
         };
-        Ok((self.open_damaged(config, &segments)?, Some(damage)))
+
+        match intact_or_damage {
+            Ok(engine) => Ok((engine, None)),
+            Err(damage) => Ok((self.open_damaged(config, &segments)?, Some(damage))),
+        }
     }
 
     /// Memory-maps what is left of the WAL's segments, which should have `segment_bytes` each.

@@ -309,27 +309,29 @@ impl Survivor {
     /// majority of any Raft group.
     fn check_lost(&self, answering: &BTreeSet<NodeId>) -> Result<(), RecoverError> {
         let is_alive = |node: &&NodeId| **node == self.manifest.node || answering.contains(node);
-        let has_quorum = |kept: &&Salvaged| {
-            let voters = kept.members.iter().filter(|member| member.suffrage == Suffrage::Voter);
+        let has_quorum = |replica: &&Salvaged| {
+            let voters = replica.members.iter().filter(|member| member.suffrage == Suffrage::Voter);
             let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
             !voters.is_empty() && voters.iter().filter(is_alive).count() > voters.len() / 2
         };
-        let with_quorum: Vec<u32> =
-            self.kept().filter(has_quorum).map(|kept| kept.group.0).collect();
+        let local_replicas = self.kept();
+        let groups_with_quorum: Vec<u32> =
+            local_replicas.filter(has_quorum).map(|replica| replica.group.0).collect();
 
         // A damaged node that is alone does not start, even if it is the only voter.
         let is_damaged_and_alone = answering.is_empty() && !self.damage.is_empty();
-        if with_quorum.is_empty() || is_damaged_and_alone {
+        if groups_with_quorum.is_empty() || is_damaged_and_alone {
             return Ok(());
         }
 
         let nodes: Vec<u32> = answering.iter().map(|node| node.0).collect();
-        let answer = if nodes.is_empty() {
+        let why_not_lost = if nodes.is_empty() {
             String::from("this node is their only voter")
         } else {
             format!("nodes {} answer (to abandon those nodes, stop them first)", list(&nodes))
         };
-        Err(RecoverError::NotLost { groups: format!("groups {}", list(&with_quorum)), answer })
+        let groups = format!("groups {}", list(&groups_with_quorum));
+        Err(RecoverError::NotLost { groups, answer: why_not_lost })
     }
 
     /// Adds a file to merge: one recovered from another surviving node, or a backup of the same
@@ -368,7 +370,7 @@ impl Survivor {
         for kept in self.kept() {
             let mut page_bytes = 0;
             let (merged, taken) =
-                self.merge(kept.group, &mut |file| page_bytes += file.len() as u64)?;
+                self.merge_group(kept.group, &mut |file| page_bytes += file.len() as u64)?;
             groups.insert(kept.group, GroupPlan { merged, taken, page_bytes });
         }
         Ok(Plan(groups))
@@ -376,50 +378,54 @@ impl Survivor {
 
     /// Merges the survivors' data for a group, and passes each page file to `each`. Returns the
     /// outcome, and the state that was chosen.
-    fn merge(
+    fn merge_group(
         &self,
         group: GroupId,
         each: &mut dyn FnMut(&[u8]),
     ) -> Result<(Merged, Candidate), RecoverError> {
         let candidates = self.candidates(group)?;
-        let all: Vec<_> = candidates
+        let states: Vec<_> = candidates
             .iter()
-            .map(|(state, snapshot)| SurvivorState {
-                group: state.group,
-                last: state.last,
+            .map(|(candidate, snapshot)| SurvivorState {
+                group: candidate.group,
+                last: candidate.last,
                 snapshot,
             })
             .collect();
 
-        // `load` cannot fail, so it keeps the error here and reports the page as missing.
-        let mut failure = None;
-        let mut load = |from: usize, page| {
-            let (Candidate { other, group, .. }, _) = candidates[from];
-            let file = match other {
-                None => self.page(&self.groups[&group], page),
-                Some(other) => self.others[other].page(group, page).map_err(RecoverError::With),
-            };
-            match file {
-                Ok(file) => file,
-                Err(error) => {
-                    failure = Some(error);
-                    None
-                }
-            }
+        // `merge` refers to a candidate by its position in `states`, and calls `load_page` for the
+        // pages that it needs. That callback cannot fail, so it stores an error in `load_error` and
+        // reports the page as missing.
+        let mut load_error = None;
+        let mut load_page = |position: usize, page| {
+            let (candidate, _snapshot) = &candidates[position];
+            self.page_of(*candidate, page).unwrap_or_else(|error| {
+                load_error = Some(error);
+                None
+            })
         };
-
-        let merged = merge(group, self.machine(), &all, &mut load, each);
-        if let Some(error) = failure {
+        let merged = merge(group, self.machine(), &states, &mut load_page, each);
+        if let Some(error) = load_error {
             return Err(error);
         }
 
         let merged = merged.map_err(|why| unreadable(group, why))?;
-        let (taken, _) = candidates[merged.newest];
-        Ok((merged, taken))
+        let (chosen, _snapshot) = &candidates[merged.newest];
+        Ok((merged, *chosen))
+    }
+
+    /// Reads a candidate's file of a page, from this node or from another survivor's file. Returns
+    /// `None` if the candidate lacks the page.
+    fn page_of(&self, candidate: Candidate, page: u64) -> Result<Option<Vec<u8>>, RecoverError> {
+        let group = candidate.group;
+        match candidate.other {
+            None => self.local_page(&self.groups[&group], page),
+            Some(position) => self.others[position].page(group, page).map_err(RecoverError::With),
+        }
     }
 
     /// Reads this node's file of a page. Returns `None` if the file is lost.
-    fn page(&self, kept: &Salvaged, page: u64) -> Result<Option<Vec<u8>>, RecoverError> {
+    fn local_page(&self, kept: &Salvaged, page: u64) -> Result<Option<Vec<u8>>, RecoverError> {
         if let Some(file) = kept.sealed.get(&page) {
             return Ok(Some(file.clone()));
         }
@@ -441,12 +447,15 @@ impl Survivor {
         let mut out = format!("cluster {cluster}, as stored on node {node}:\n\n");
         out.push_str("group  shard  term      index     of term   known committed  voters\n");
 
+        // Each row compares this node's state of a group with the state that the plan has chosen.
+        let Plan(group_plans) = plan;
         let mut without_replica = Vec::new();
-        for local @ Salvaged { group, .. } in self.kept() {
+        for local in self.kept() {
+            let group = local.group;
             let shard = group.shard().map_or(String::from("-"), |shard| shard.to_string());
-            let chosen = plan.0[group].taken;
+            let chosen = group_plans[&group].taken;
             let columns = if self.is_placeholder(chosen) {
-                without_replica.push(*group);
+                without_replica.push(group);
                 String::from("no replica on this node")
             } else {
                 self.state_columns(local, chosen)
@@ -544,14 +553,19 @@ impl Survivor {
             cache_bytes_max: self.manifest.cache_bytes_max,
             taken_us: self.written_us,
         };
-        let level = plan.0.values().map(|it| it.merged.level).max().unwrap_or_default();
-        let mut flush = |out: &mut Vec<u8>| file.write_all(&std::mem::take(out));
+
+        // The highest feature level of any group determines the format version.
+        let Plan(group_plans) = plan;
+        let level = group_plans.values().map(|it| it.merged.level).max().unwrap_or_default();
+
+        // `writer` encodes into the buffer `out`, and `flush` moves that buffer to the file.
         let mut out = Vec::new();
         let mut writer = Writer::begin_version(&head, version_of_level(level.0), &mut out);
+        let mut flush = |out: &mut Vec<u8>| file.write_all(&std::mem::take(out));
 
-        for (group, GroupPlan { merged: planned, taken, page_bytes }) in &plan.0 {
-            let (term, index) = taken.last;
-            let snapshot = self.snapshot(*taken)?;
+        for (group, GroupPlan { merged: planned, taken: chosen, page_bytes }) in group_plans {
+            let (term, index) = chosen.last;
+            let snapshot = self.snapshot(*chosen)?;
             // A section has the pages, followed by the snapshot.
             let length = page_bytes + snapshot.len() as u64;
             let section = Section { group: group.0, index: index.0, term: term.0, length };
@@ -559,7 +573,7 @@ impl Survivor {
 
             // The callback cannot fail, so it keeps the first error and skips the later pages.
             let mut written = Ok(());
-            let (merged, _) = self.merge(*group, &mut |page| {
+            let (merged, _) = self.merge_group(*group, &mut |page| {
                 if written.is_ok() {
                     writer.bytes(page, &mut out);
                     written = flush(&mut out);
@@ -578,11 +592,11 @@ impl Survivor {
             flush(&mut out).map_err(failed)?;
         }
 
-        let before = writer.at();
+        let bytes_before_trailer = writer.at();
         writer.finish(&mut out);
-        let bytes = before + out.len() as u64;
+        let file_bytes = bytes_before_trailer + out.len() as u64;
         flush(&mut out).map_err(failed)?;
-        Ok(bytes)
+        Ok(file_bytes)
     }
 }
 

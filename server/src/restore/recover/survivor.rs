@@ -37,7 +37,8 @@ impl OtherSurvivor {
     pub(super) fn open(path: &Path) -> Result<OtherSurvivor, RestoreError> {
         let mut head = None;
         let mut sections = Vec::new();
-        restore::read(path, &[], &mut |part| {
+        let no_decryption_keys = &[];
+        restore::read(path, no_decryption_keys, &mut |part| {
             match part {
                 Part::Head(it) => head = Some(it),
                 Part::Section(it) => sections.push(it),
@@ -52,19 +53,24 @@ impl OtherSurvivor {
         let mut other = OtherSurvivor { path: path.to_owned(), head, file, groups: Vec::new() };
 
         // After the file's head, each section has a header, its content and a checksum.
-        let mut at = HEAD_BYTES as u64;
+        let mut section_start = HEAD_BYTES as u64;
         for section in sections {
-            let start = at + SECTION_BYTES as u64;
-            let last = (Term(section.term), Index(section.index));
-            other.groups.push(other.index(last, start..start + section.length)?);
-            at = start + section.length + SUM_BYTES as u64;
+            let content_start = section_start + SECTION_BYTES as u64;
+            let content_end = content_start + section.length;
+            let last_entry = (Term(section.term), Index(section.index));
+            other.groups.push(other.index_group(last_entry, content_start..content_end)?);
+            section_start = content_end + SUM_BYTES as u64;
         }
         Ok(other)
     }
 
     /// Indexes the byte range `section` of the file, which contains a group's pages of message
     /// bodies and then its snapshot. `last` is the position of the group's last log entry.
-    fn index(&self, last: (Term, Index), section: Range<u64>) -> Result<GroupIndex, RestoreError> {
+    fn index_group(
+        &self,
+        last: (Term, Index),
+        section: Range<u64>,
+    ) -> Result<GroupIndex, RestoreError> {
         let mut pages = BTreeMap::new();
         let mut rest = section;
         while let Some((page, range)) = self.page_at_start_of(&rest)? {
