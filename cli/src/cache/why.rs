@@ -23,37 +23,42 @@ pub fn why(common: &Common, key: &OsStr, output: &Output) -> Done {
 
 /// Describes a key's coherence state, as JSON and as text.
 pub fn explain(key: &[u8], entry: &CacheState, mesi: Option<MesiState>) -> (Value, String) {
-    let &CacheState { version, left_ms, owned_ms, copies, .. } = entry;
-    let near_cache = format!("{:016x}", entry.agent);
-    let left = Duration::from_millis(left_ms);
+    let &CacheState { version, left_ms: ttl_left_ms, owned_ms: ownership_left_ms, copies, .. } =
+        entry;
 
-    // `CacheState` uses 0 for no entry, no expiry, no owner and no near cache.
-    let presence = match (version, left_ms) {
+    // Version 0 means that there is no entry, and a TTL of 0 that the entry never expires.
+    let ttl_left = Duration::from_millis(ttl_left_ms);
+    let presence = match (version, ttl_left_ms) {
         (0, _) => String::from("is not in the cache"),
         (_, 0) => format!("has version {version}"),
-        _ => format!("has version {version}, and expires in {left:.0?}"),
+        _ => format!("has version {version}, and expires in {ttl_left:.0?}"),
     };
-    let (state, holders) = match (owned_ms, copies) {
-        (0, 0) => (
+
+    // `agent` identifies the near cache that owns the entry, or else one that has a copy. It is 0
+    // if there is none.
+    let near_cache = format!("{:016x}", entry.agent);
+    let is_owned = ownership_left_ms > 0;
+    let (state, holders) = match (is_owned, copies) {
+        (false, 0) => (
             "invalid",
             String::from("Invalid (not cached): no near cache holds it from this leader"),
         ),
-        (0, 1) => ("shared", format!("Shared: near cache {near_cache} holds it")),
-        (0, _) => {
+        (false, 1) => ("shared", format!("Shared: near cache {near_cache} holds it")),
+        (false, _) => {
             ("shared", format!("Shared: {copies} near caches hold it, including {near_cache}"))
         }
-        _ => ("owned", describe_owner(&near_cache, mesi)),
+        (true, _) => ("owned", describe_owner(&near_cache, mesi)),
     };
 
     let document = json!({
         "key": name(key),
         "version": (version > 0).then_some(version),
-        "left_ms": (left_ms > 0).then_some(left_ms),
+        "left_ms": (ttl_left_ms > 0).then_some(ttl_left_ms),
         "state": state,
         "mesi": mesi.map(MesiState::as_str),
         "agent": (entry.agent > 0).then_some(near_cache),
         "copies": copies,
-        "owned_ms": owned_ms,
+        "owned_ms": ownership_left_ms,
         "waited_ms": entry.waited_ms,
         "closed_ms": entry.closed_ms,
         "restless": entry.restless > 0,

@@ -1,7 +1,7 @@
 //! `tercet cluster move-node`, and the check that all nodes can reach an address before the cluster
 //! adopts it.
 
-use super::{Candidate, Outcome, Tool, candidate, check_member, no_quiet_time};
+use super::{Candidate, Outcome, Tool, candidate, check_member, no_stable_time};
 use crate::output::{Failure, exit};
 use client::admin::{JoinMode, NodeIdentity, Reachability, Topology};
 use client::survey::{self, Group, View};
@@ -36,19 +36,23 @@ impl Tool<'_> {
         if candidate.node != id {
             return refuse(format!("node {} is at {address}, not node {id}", candidate.node));
         }
-        if !candidate.belongs {
+
+        // A node with the right ID that is in no cluster yet does not have the member's data.
+        if !candidate.is_in_cluster {
             return refuse(format!(
                 "node {id} at {address} has a different data directory. If the original is lost, run: tercet cluster replace-node {id} {}",
                 wire::text::shell_word(address.as_bytes())
             ));
         }
 
-        // Adding a member again, with the same data directory, changes only its address.
+        // From now on, contact the moved node at its new address too.
         self.servers.push(address.to_owned());
+
+        // Adding a member again, with the same data directory, changes only its address.
         self.join(&candidate, address, JoinMode::New)?;
 
         let what = format!("node {id} is registered at {address}");
-        self.watch(&what, timeout, no_quiet_time, |view, _| is_reached(view, id, address))?;
+        self.watch(&what, timeout, no_stable_time, |view, _| is_reached(view, id, address))?;
         Ok(Outcome {
             document: json!({ "node": id, "address": address }),
             text: format!("node {id} is at {address}"),
@@ -58,7 +62,7 @@ impl Tool<'_> {
     /// In a single-node cluster, fails if the existing node is unreachable at its advertised
     /// address. Peers and clients will depend on that address once the cluster grows. `joiner` is
     /// the address of the node to be added.
-    pub(super) fn check_lone_member(
+    pub(super) fn check_sole_member_reachable(
         &self,
         topology: &Topology,
         joiner: &str,

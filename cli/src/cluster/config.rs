@@ -28,28 +28,29 @@ impl Tool<'_> {
         let change = parse(setting, value).map_err(invalid)?;
         check_meta_majority(&self.view()?)?;
 
-        let planned = Planned::Configure(std::slice::from_ref(&change));
+        let changes = std::slice::from_ref(&change);
+        let planned = Planned::Configure(changes);
         if dry_run {
             return self.dry_run(planned);
         }
 
         // Only the warnings matter here. The cluster itself refuses what a node cannot afford.
-        self.check_cost(planned)?;
-        self.explained(
-            self.transport.cluster_configure(&self.servers, std::slice::from_ref(&change)),
-        )?;
+        let _why_unaffordable = self.warn_of_cost(planned)?;
+
+        let configured = self.transport.cluster_configure(&self.servers, changes);
+        self.add_cause_to_error(configured)?;
         if change == Change::Replicas(1) {
             self.output.note("warning: with 1 replica, a lost disk loses its shards' data")?;
         }
 
         // The cache's total size and its size per shard are two forms of one setting.
-        let changed = match setting {
+        let shown_settings = match setting {
             Setting::CacheTotal | Setting::CacheSize => {
                 &[Setting::CacheTotal, Setting::CacheSize][..]
             }
             _ => &[setting],
         };
-        Ok(list(&self.state()?, changed))
+        Ok(list(&self.state()?, shown_settings))
     }
 }
 

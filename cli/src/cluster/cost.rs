@@ -10,11 +10,11 @@ use wire::cluster::{Cost, NodeCost};
 impl Tool<'_> {
     /// Prints the warnings about a change, and returns the reason why a node cannot afford it. An
     /// older cluster is not checked, and an invalid change is left to the request that makes it.
-    pub(super) fn check_cost(&mut self, change: Planned<'_>) -> Result<Option<String>, Failure> {
+    pub(super) fn warn_of_cost(&mut self, change: Planned<'_>) -> Result<Option<String>, Failure> {
         let cost = match self.transport.cluster_preview(&self.servers, change) {
             Ok(cost) => cost,
             Err(Error::Refused { .. }) => return Ok(None),
-            Err(error) => return self.explained(Err(error)).map(|()| None),
+            Err(error) => return self.add_cause_to_error(Err(error)).map(|()| None),
         };
 
         for text in &cost.warnings {

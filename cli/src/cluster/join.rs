@@ -63,7 +63,8 @@ impl Tool<'_> {
             }
 
             // Stop waiting if the cluster has found the node too small for its replicas.
-            if let Some(why) = self.check_cost(Planned::Join(id))? {
+            let why_unaffordable = self.warn_of_cost(Planned::Join(id))?;
+            if let Some(why) = why_unaffordable {
                 let text = format!(
                     "node {id} is added, but gets no replicas: {why}. Restart it with more room, or run `tercet cluster remove-node {id}`"
                 );
@@ -83,7 +84,7 @@ impl Tool<'_> {
     /// Prints a recommended `--peers` value for each member whose current value lists no other
     /// node. After losing its disk, such a member would try to bootstrap a second cluster. `joiner`
     /// and `address` are the ID and address of the node that has just joined.
-    pub(super) fn advise_peers(
+    pub(super) fn recommend_peers_option(
         &self,
         members: &Topology,
         joiner: u32,

@@ -42,11 +42,11 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The time allowed for a newly started node to begin listening.
 const STARTED_WITHIN: Duration = Duration::from_secs(5);
 /// The time for which a change must look complete in every poll before the tool reports success.
-const QUIET_FOR: Duration = Duration::from_secs(1);
-/// The longer time used instead of [`QUIET_FOR`] if a new node has no replica yet and no node
+const STABLE_FOR: Duration = Duration::from_secs(1);
+/// The longer time used instead of [`STABLE_FOR`] if a new node has no replica yet and no node
 /// reports the intended placement. The tool then cannot tell whether replicas are still going to
 /// move to the new node.
-const QUIET_FOR_EMPTY: Duration = Duration::from_secs(5);
+const STABLE_FOR_UNKNOWN_PLACEMENT: Duration = Duration::from_secs(5);
 /// The time allowed for a leadership transfer.
 const TRANSFER_MAX: Duration = Duration::from_secs(5);
 
@@ -55,12 +55,12 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
         output,
         transport: &common.transport,
         servers: common.servers.clone(),
-        learnt: common.servers.clone(),
-        cluster: None,
-        resume: String::from("run the same again"),
+        servers_ever_listed: common.servers.clone(),
+        cluster_id: None,
+        resume_advice: String::from("run the same again"),
     };
 
-    let done = match command {
+    let outcome = match command {
         Cluster::Status => return tool.status(),
         Cluster::Locate { name } => tool.locate(name.as_encoded_bytes())?,
         Cluster::Plan => tool.plan()?,
@@ -90,7 +90,7 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
         }
     };
 
-    done.print(output)
+    outcome.print(output)
 }
 
 /// Runs `tercet cluster backup`. With `keep`, `path` is a directory that retains that many backups,
@@ -147,11 +147,11 @@ struct Tool<'a> {
     servers: Vec<String>,
     /// Every address that was ever in `servers`. An address is removed from `servers` if the node
     /// there belongs to another cluster, and this list prevents it from being added again.
-    learnt: Vec<String>,
+    servers_ever_listed: Vec<String>,
     /// The cluster's ID, as first reported by a node in `--servers`.
-    cluster: Option<[u8; 16]>,
+    cluster_id: Option<[u8; 16]>,
     /// The text that tells the user how to resume waiting after a timeout.
-    resume: String,
+    resume_advice: String,
 }
 
 /// The identity reported by a node that is about to join the cluster.
@@ -162,20 +162,20 @@ struct Candidate {
     /// The ID of the cluster that the node is joining.
     cluster: [u8; 16],
     /// True if the node reports that it already belongs to this cluster.
-    belongs: bool,
+    is_in_cluster: bool,
 }
 
 impl Tool<'_> {
     fn topology(&mut self) -> Result<Topology, Error> {
-        let topology = match self.cluster {
+        let topology = match self.cluster_id {
             None => self.transport.topology(&self.servers)?,
             Some(cluster) => self.transport.topology_of(cluster, &mut self.servers)?,
         };
-        self.cluster = Some(topology.cluster);
+        self.cluster_id = Some(topology.cluster);
 
         for node in &topology.nodes {
-            if !self.learnt.contains(&node.address) {
-                self.learnt.push(node.address.clone());
+            if !self.servers_ever_listed.contains(&node.address) {
+                self.servers_ever_listed.push(node.address.clone());
                 self.servers.push(node.address.clone());
             }
         }
@@ -215,11 +215,11 @@ impl Tool<'_> {
         let topology = self.topology()?;
         let candidate = candidate(self.transport, address, &topology, &view)?;
         join::check_id(&candidate, &topology)?;
-        self.check_lone_member(&topology, address)?;
+        self.check_sole_member_reachable(&topology, address)?;
 
         // An existing member keeps its registered address.
         let id = candidate.node;
-        let member = topology.nodes.iter().find(|node| candidate.belongs && node.id == id);
+        let member = topology.nodes.iter().find(|node| candidate.is_in_cluster && node.id == id);
         let address = member.map_or(address, |member| member.address.as_str());
         if member.is_some() {
             self.output.note(&format!(
@@ -228,7 +228,7 @@ impl Tool<'_> {
         }
 
         self.join(&candidate, address, JoinMode::New)?;
-        self.advise_peers(&topology, id, address)?;
+        self.recommend_peers_option(&topology, id, address)?;
 
         // All warnings are printed, but the JSON output has room for only one.
         let idle_warning = self.warn_if_idle(id)?;
@@ -260,7 +260,7 @@ impl Tool<'_> {
                 wire::text::shell_word(address.as_bytes())
             );
         }
-        self.explained(added)
+        self.add_cause_to_error(added)
     }
 
     /// Converts the error of a cluster change to a `Failure`, and appends its likely cause, if one
@@ -268,7 +268,7 @@ impl Tool<'_> {
     ///
     /// - for a timeout or an unknown outcome, the reason why the meta shard cannot make changes;
     /// - for `ChangeInProgress`, the unresponsive nodes that the earlier change is waiting for.
-    fn explained(&mut self, done: Result<(), Error>) -> Result<(), Failure> {
+    fn add_cause_to_error(&mut self, done: Result<(), Error>) -> Result<(), Failure> {
         let error = match done {
             Ok(()) => return Ok(()),
             Err(error @ (Error::Deadline { .. } | Error::OutcomeUnknown { .. })) => error,
@@ -309,11 +309,19 @@ impl Tool<'_> {
         };
 
         let expected_incarnation = hex(&candidate.incarnation);
+
+        // A node without replicas may be finished, or may still be about to get some. Unless the
+        // nodes report the intended placement, only a longer wait can distinguish the two.
         let stable_for = |view: &View| {
             let has_replicas = !view.groups_of(id).is_empty();
             let is_placement_reported = view.is_exact();
-            if has_replicas || is_placement_reported { QUIET_FOR } else { QUIET_FOR_EMPTY }
+            if has_replicas || is_placement_reported {
+                STABLE_FOR
+            } else {
+                STABLE_FOR_UNKNOWN_PLACEMENT
+            }
         };
+
         let what = format!("node {id} was added");
         let (view, growth) = self.watch(&what, timeout, stable_for, |view, _| {
             has_joined(view, id, address, &expected_incarnation, groups)
@@ -372,7 +380,7 @@ impl Tool<'_> {
         self.transport.leader_move(&self.servers, group, id)?;
 
         let what = format!("the transfer of group {group} to node {id} was requested");
-        self.watch(&what, TRANSFER_MAX, no_quiet_time, |view, _| {
+        self.watch(&what, TRANSFER_MAX, no_stable_time, |view, _| {
             match view.groups[group as usize].leader {
                 Some(leader) if leader == id => Ok(()),
                 Some(leader) => Err(format!("node {leader} leads group {group}")),
@@ -437,7 +445,7 @@ impl Tool<'_> {
     fn unfinished(&self, what: &str, timeout: Duration, pending: &str) -> Failure {
         let text = format!(
             "{what}, but the operation is not finished after {timeout:?}; pending: {pending}. Check `tercet cluster status`, and {} to continue",
-            self.resume
+            self.resume_advice
         );
         Failure::Other(exit::UNFINISHED, text)
     }
@@ -458,7 +466,7 @@ impl Tool<'_> {
 
 /// The `stable_for` argument of [`Tool::watch`] for a change that is complete as soon as one poll
 /// shows it.
-fn no_quiet_time(_: &View) -> Duration {
+fn no_stable_time(_: &View) -> Duration {
     Duration::ZERO
 }
 
@@ -569,8 +577,8 @@ fn candidate(
         return fail(format!("{address} did not report its status. Try again"));
     };
 
-    let belongs = present.cluster.is_some();
-    Ok(Candidate { node, incarnation, engines, cluster: topology.cluster, belongs })
+    let is_in_cluster = present.cluster.is_some();
+    Ok(Candidate { node, incarnation, engines, cluster: topology.cluster, is_in_cluster })
 }
 
 /// Reads a member's incarnation from its status document.

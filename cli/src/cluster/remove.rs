@@ -1,7 +1,7 @@
 //! Implements `tercet cluster remove-node`, and the hint that recommends this command when a dead
 //! node blocks a cluster change.
 
-use super::{Outcome, QUIET_FOR, Tool, Wait, check_member, check_meta_majority, no_leader, table};
+use super::{Outcome, STABLE_FOR, Tool, Wait, check_member, check_meta_majority, no_leader, table};
 use crate::output::{Failure, exit};
 use client::admin::Planned;
 use client::survey::{Group, Growth, MemberKind, Node, View, sorted};
@@ -23,7 +23,8 @@ impl Tool<'_> {
             return Ok(());
         }
 
-        let Some(why) = self.check_cost(Planned::Remove(ids))? else { return Ok(()) };
+        let why_unaffordable = self.warn_of_cost(Planned::Remove(ids))?;
+        let Some(why) = why_unaffordable else { return Ok(()) };
         let text = format!(
             "no node was removed: {why}. To go on regardless, run `{} --force`",
             command(ids)
@@ -40,7 +41,7 @@ impl Tool<'_> {
         self.check_remaining(&view, &growth, &ids)?;
 
         for id in &ids {
-            self.explained(self.transport.node_drain(&self.servers, *id))?;
+            self.add_cause_to_error(self.transport.node_drain(&self.servers, *id))?;
         }
         self.warn_of_overloads()?;
 
@@ -49,19 +50,23 @@ impl Tool<'_> {
                 "draining: its replicas are moving away. Leave it running until `{}`, run again, has finished",
                 command(&ids)
             );
-            return Ok(outcome(&ids, false, &state));
+            return Ok(outcome(&ids, Stage::Draining, &state));
         };
 
         let what = match ids[..] {
             [id] => format!("node {id} is drained"),
             _ => format!("nodes {} are drained", format_ranges(&ids)),
         };
-        self.watch(&what, timeout, |_| QUIET_FOR, |view, growth| are_empty(&ids, view, growth))?;
+        self.watch(&what, timeout, |_| STABLE_FOR, |view, growth| are_empty(&ids, view, growth))?;
 
         for id in &ids {
-            self.explained(self.transport.node_forget(&self.servers, *id))?;
+            self.add_cause_to_error(self.transport.node_forget(&self.servers, *id))?;
         }
-        Ok(outcome(&ids, true, "removed: stop it, and do not use its data directory again"))
+        Ok(outcome(
+            &ids,
+            Stage::Removed,
+            "removed: stop it, and do not use its data directory again",
+        ))
     }
 
     /// Returns the members among `ids`, sorted and without duplicates.
@@ -111,8 +116,16 @@ impl Tool<'_> {
     }
 }
 
+/// The point that a removal has reached when the command ends.
+#[derive(PartialEq)]
+enum Stage {
+    Draining,
+    Removed,
+}
+
 /// Describes drained nodes. `state` completes the sentence "node 4 is".
-fn outcome(ids: &[u32], is_removed: bool, state: &str) -> Outcome {
+fn outcome(ids: &[u32], stage: Stage, state: &str) -> Outcome {
+    let is_removed = stage == Stage::Removed;
     let lines: Vec<String> = ids.iter().map(|id| format!("node {id} is {state}")).collect();
     Outcome {
         document: json!({ "node": ids[0], "nodes": ids, "drained": true, "removed": is_removed }),

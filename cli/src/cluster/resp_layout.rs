@@ -1,7 +1,7 @@
 //! `tercet cluster resp-layout`: shows the layout of the Redis databases, or asks for a conversion
 //! and follows it.
 
-use super::{Outcome, Tool, check_meta_majority, no_quiet_time};
+use super::{Outcome, Tool, check_meta_majority, no_stable_time};
 use crate::args::growth::RespLayout as Command;
 use crate::output::{Failure, exit};
 use client::survey::{Growth, RespLayout, View};
@@ -45,7 +45,7 @@ impl Tool<'_> {
         }
 
         let change = [Change::RespLayout(target)];
-        self.explained(self.transport.cluster_configure(&self.servers, &change))
+        self.add_cause_to_error(self.transport.cluster_configure(&self.servers, &change))
     }
 
     /// Waits until no conversion is in progress, or with `--no-wait` only until the nodes know of
@@ -65,7 +65,7 @@ impl Tool<'_> {
                 _ => Err(format!("converting the Redis databases to the {target} layout")),
             }
         };
-        let (_, growth) = self.watch(&what, command.timeout, no_quiet_time, is_done)?;
+        let (_, growth) = self.watch(&what, command.timeout, no_stable_time, is_done)?;
 
         let report = growth.resp_layout.expect("the wait ends with a report");
         if report.wanted != target {

@@ -1,7 +1,7 @@
 //! `tercet cluster split`: sets the target number of shards, and reports progress while the shards
 //! split.
 
-use super::{Outcome, QUIET_FOR, Tool, all_healthy, check_meta_majority, table};
+use super::{Outcome, STABLE_FOR, Tool, all_healthy, check_meta_majority, table};
 use crate::args::Common;
 use crate::args::growth::Split;
 use crate::output::{Failure, exit};
@@ -17,7 +17,9 @@ impl Tool<'_> {
     pub(super) fn split(&mut self, common: &Common, command: &Split) -> Result<Outcome, Failure> {
         let (view, growth) = self.survey()?;
         let state = self.state()?;
-        let before = state.layout.count();
+        let shards_before = state.layout.count();
+        // The cluster's own target exceeds its number of shards while a split is in progress.
+        let old_target = state.target_shards;
         let target = command.shards.unwrap_or(default_target(&state));
 
         if command.dry_run {
@@ -28,11 +30,11 @@ impl Tool<'_> {
         }
 
         // More shards affect Redis commands only if the databases are spread over the shards.
-        let affects_redis = target > state.target_shards && is_redis_spread(&growth);
+        let affects_redis = target > old_target && is_redis_spread(&growth);
         let warning = if affects_redis { redis_warning(common) } else { None };
 
         // Request the split, unless the cluster already has this target.
-        if target != state.target_shards {
+        if target != old_target {
             check_meta_majority(&view)?;
             if !command.ignore_old_clients && !is_splitting(&state) {
                 check_no_old_clients(&growth.old_clients)?;
@@ -40,12 +42,12 @@ impl Tool<'_> {
             if let Some(warning) = &warning {
                 self.confirm_despite(warning, command)?;
             }
-            self.explained(self.transport.cluster_split(&self.servers, target))?;
+            self.add_cause_to_error(self.transport.cluster_split(&self.servers, target))?;
         }
 
-        let (shards, text) = self.announce_and_follow(command, before, target)?;
+        let (shards, text) = self.announce_and_follow(command, shards_before, target)?;
         let document = json!({
-            "before": before,
+            "before": shards_before,
             "shards": shards,
             "target": target,
             "settled": shards >= target,
@@ -60,7 +62,7 @@ impl Tool<'_> {
         if !is_splitting(state) {
             return Err(Failure::Other(exit::FAILED, "no split is in progress".into()));
         }
-        self.explained(self.transport.cluster_pause_split(&self.servers, command.pause))
+        self.add_cause_to_error(self.transport.cluster_pause_split(&self.servers, command.pause))
     }
 
     /// Prints a warning, and fails if the user then declines the split.
@@ -85,7 +87,7 @@ impl Tool<'_> {
     ) -> Result<(u32, String), Failure> {
         // Include --shards in the advice for resuming. Without it, repeating the command after this
         // split has finished would begin another split.
-        self.resume = format!("run `tercet cluster split --shards {target}`");
+        self.resume_advice = format!("run `tercet cluster split --shards {target}`");
 
         // With no shard left to split, there is nothing to announce, and `--no-wait` has no effect.
         if before >= target {
@@ -96,7 +98,7 @@ impl Tool<'_> {
             true => "the split pauses once its current shard is done".into(),
             false => format!(
                 "splitting from {before} to {target} shards. This continues in the background; {} to follow it",
-                self.resume
+                self.resume_advice
             ),
         };
         if command.no_wait {
@@ -116,7 +118,7 @@ impl Tool<'_> {
     ) -> Result<(u32, String), Failure> {
         let what = format!("the split to {target} shards has begun");
         let is_done = |view: &View, growth: &Growth| is_finished_or_paused(view, growth, target);
-        let (view, growth) = self.watch(&what, command.timeout, |_| QUIET_FOR, is_done)?;
+        let (view, growth) = self.watch(&what, command.timeout, |_| STABLE_FOR, is_done)?;
 
         if before < target && !growth.old_clients.is_empty() {
             self.output

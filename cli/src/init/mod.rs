@@ -93,7 +93,9 @@ fn reset_admin(
 fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<String, Failure> {
     let admin = dir.read_admin()?;
 
-    let (done, next) = if init.add_ca {
+    // The instructions are a numbered list. Step 1 is always to copy the files, and `later_steps`
+    // is the text that follows "2.".
+    let (headline, later_steps) = if init.add_ca {
         if secret.fingerprints().len() > 1 {
             let why = "a rotation is already under way. Continue with --promote-ca, or finish with --retire-ca";
             return Err(Failure::Other(exit::FAILED, why.into()));
@@ -127,7 +129,7 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
     files::replace(&dir.secret, &secret.to_pem(), PRIVATE)?;
 
     Ok(format!(
-        "{done}\n1. Copy {} to every node. Clients need {}, or this in their connection string:\n     ca={}\n2. {next}.",
+        "{headline}\n1. Copy {} to every node. Clients need {}, or this in their connection string:\n     ca={}\n2. {later_steps}.",
         dir.secret.display(),
         dir.ca.display(),
         fingerprints(secret).join(",")

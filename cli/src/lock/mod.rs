@@ -107,7 +107,8 @@ fn connect_within(
     loop {
         match common.config(ttl).connect() {
             Ok(client) => {
-                // A positive wait must not become 0, which ends with another error.
+                // A positive wait must not shrink to 0. An acquire with a wait of 0 does not join
+                // the wait queue, so it would fail with `lock-held` instead of `lock-timeout`.
                 let left = wait.saturating_sub(begun.elapsed());
                 let left_min = wait.min(WAIT_MIN);
                 return Ok((client, left.max(left_min)));

@@ -300,7 +300,8 @@ impl Output {
             }
             escape::json(&document)
         } else {
-            escape::text(&format!("tercet: {message}"), false)
+            let keeps_colours = false;
+            escape::text(&format!("tercet: {message}"), keeps_colours)
         };
 
         // If this write fails, the exit status still reports the failure.

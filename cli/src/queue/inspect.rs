@@ -164,7 +164,7 @@ fn read_stats(topic: &Topic) -> Result<(Stats, Vec<SubscriptionStats>), Failure>
 fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), Failure> {
     let begun = Instant::now();
     let (first_stats, first_subscriptions) = read_stats(topic)?;
-    let before = Summary::of(&first_stats, &first_subscriptions);
+    let first_summary = Summary::of(&first_stats, &first_subscriptions);
 
     // Without `over`, the first reading is the one that is printed.
     let (stats, subscriptions) = match over {
@@ -174,15 +174,19 @@ fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), F
             read_stats(topic)?
         }
     };
-    let seconds = over.map(|_| begun.elapsed().as_secs_f64());
+    let seconds_between_readings = over.map(|_| begun.elapsed().as_secs_f64());
     let summary = Summary::of(&stats, &subscriptions);
 
+    // Each section is added to both the JSON document and the text.
     let (mut document, total_row) = summed(&summary);
     document["policy"] = format::policy(&stats.total.policy);
-    let mut text = depth_tables(&mut document, &stats, &subscriptions);
+    let mut text = add_depth_tables(&mut document, &stats, &subscriptions);
     text += &format!("{total_row}\n");
 
-    text += &add_all_counters(&mut document, [&before, &summary], seconds);
+    // The counters come from `summary`. `first_summary` is only the baseline for their rates.
+    let counter_lines =
+        add_all_counters(&mut document, [&first_summary, &summary], seconds_between_readings);
+    text += &counter_lines;
     if summary.subscriptions > 0 {
         text += "\n\nThe partitions above and the lines below are of the subscription default. See --subscription.";
     }
@@ -192,7 +196,7 @@ fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), F
 }
 
 /// Adds the depth of each partition and of each subscription to `document`. Returns them as text.
-fn depth_tables(
+fn add_depth_tables(
     document: &mut Value,
     stats: &Stats,
     subscriptions: &[SubscriptionStats],

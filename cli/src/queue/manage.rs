@@ -15,10 +15,10 @@ use wire::queues::subscription::DEFAULT;
 use wire::text::Readable;
 
 pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<(), Failure> {
-    let print_policy = |name: &OsStr, policy: Policy, text: &str| {
+    let print_policy = |name: &OsStr, policy: Policy, text_after_name: &str| {
         output.result(
             &about(name, format::policy(&policy)),
-            &format!("{}{text}", name.as_bytes().readable()),
+            &format!("{}{text_after_name}", name.as_bytes().readable()),
         )
     };
 
@@ -41,8 +41,8 @@ pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<()
             let policy = topic(client, &name).configure(move |it| *it = change.of(*it)).wait()?;
             print_policy(&name, policy, &format!(":\n{}", fields(&format::policy(&policy))))
         }
-        Manage::Pause { name } => pause(client, &name, true, output),
-        Manage::Resume { name } => pause(client, &name, false, output),
+        Manage::Pause { name } => set_delivery(client, &name, Delivery::Paused, output),
+        Manage::Resume { name } => set_delivery(client, &name, Delivery::Resumed, output),
         Manage::Delete { name } => delete(client, &name, output),
         Manage::Quota { namespace, messages, bytes, auto_create, reset, policy: change } => {
             let topics = client.topics();
@@ -55,8 +55,8 @@ pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<()
                 policy: change.of(before.policy),
             };
 
-            // Write even values that appear unchanged, because an earlier attempt may have reached
-            // only some shards.
+            // Without options, the command only prints the quota. With any, write even values that
+            // appear unchanged, because an earlier attempt may have reached only some shards.
             let sets_limit = messages.is_some() || bytes.is_some();
             let sets_default = auto_create.is_some() || change != Default::default();
             if reset || sets_limit || sets_default {
@@ -90,7 +90,21 @@ fn print_quota(namespace: &[u8], quota: &Quota, output: &Output) -> Result<(), F
     output.result(&document, &text)
 }
 
-fn pause(client: &Scope<'_>, name: &OsStr, paused: bool, output: &Output) -> Result<(), Failure> {
+/// The state into which `pause` or `resume` puts the delivery of messages.
+#[derive(PartialEq)]
+enum Delivery {
+    Paused,
+    Resumed,
+}
+
+/// Pauses or resumes each subscription that the command covers.
+fn set_delivery(
+    client: &Scope<'_>,
+    name: &OsStr,
+    delivery: Delivery,
+    output: &Output,
+) -> Result<(), Failure> {
+    let paused = delivery == Delivery::Paused;
     let covered = Covered::of(client, name)?;
     let mut policies = Vec::new();
     for topic in covered.handles() {

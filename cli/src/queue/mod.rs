@@ -34,11 +34,11 @@ use wire::text::Readable;
 /// The margin added to the visibility timeout to get the session TTL of a `pop` without `--ack`. A
 /// message returns to its queue when the session expires, so the session must outlive the
 /// visibility timeout.
-const SLACK: Duration = Duration::from_secs(5);
+const SESSION_TTL_MARGIN: Duration = Duration::from_secs(5);
 /// The minimum session TTL of a `pop`.
 const POP_TTL_MIN: Duration = Duration::from_secs(10);
 /// The maximum visibility timeout of a `pop` without `--ack`: the maximum session TTL of 10
-/// minutes, minus `SLACK`.
+/// minutes, minus `SESSION_TTL_MARGIN`.
 const DETACHED_VISIBILITY_MAX: Duration = Duration::from_secs(595);
 
 /// The options from which a [`Scope`] is made, once the client has connected.
@@ -255,18 +255,21 @@ fn pop(
     after: After,
     output: &Output,
 ) -> Done {
+    // A message returns to its queue when the session expires. So if the message is left
+    // unacknowledged, the session must outlive the visibility timeout.
     let visibility = how.visibility;
-    let ttl = match after {
+    let session_ttl = match after {
         After::Ack => POP_TTL_MIN,
         After::Leave if visibility > DETACHED_VISIBILITY_MAX => {
             return Err(Failure::Usage(format!(
                 "--visibility must be at most {DETACHED_VISIBILITY_MAX:?} without --ack; got {visibility:?}"
             )));
         }
-        After::Leave => (visibility + SLACK).max(POP_TTL_MIN),
+        After::Leave => (visibility + SESSION_TTL_MARGIN).max(POP_TTL_MIN),
     };
 
-    let client = common.config(ttl).connect()?;
+    let client = common.config(session_ttl).connect()?;
+    // From here on, a termination signal closes the client before the process exits.
     signals::close_client(&client)?;
 
     let scope = Scope { client: &client, subscription, covers_all };

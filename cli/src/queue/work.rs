@@ -33,14 +33,15 @@ const EXTENSIONS: u32 = 3;
 const TERMS: Terms = Terms { grace: Duration::ZERO, on_lost: OnLost::Kill, linger: None };
 
 /// Counts the termination signals that the worker has received.
-struct Stops {
+struct StopSignals {
     signals: Signals,
     count: usize,
     first_at: Option<Instant>,
 }
 
-impl Stops {
-    fn count(&mut self) -> usize {
+impl StopSignals {
+    /// Collects the signals that have arrived, and returns their total number so far.
+    fn poll_count(&mut self) -> usize {
         self.count += self.signals.pending().count();
         if self.count > 0 && self.first_at.is_none() {
             self.first_at = Some(Instant::now());
@@ -48,9 +49,15 @@ impl Stops {
         self.count
     }
 
+    /// Collects the signals that have arrived, and raises their number to `count_min` if it is
+    /// lower. A signal that reached both a supervisor and this process therefore counts once.
+    fn poll_at_least(&mut self, count_min: usize) {
+        self.count = self.poll_count().max(count_min);
+    }
+
     /// True after a second signal, or once the grace period after the first has ended.
     fn must_kill(&mut self, grace: Option<Duration>) -> bool {
-        let count = self.count();
+        let count = self.poll_count();
         count > 1 || self.first_at.zip(grace).is_some_and(|(at, grace)| at.elapsed() >= grace)
     }
 }
@@ -67,10 +74,11 @@ struct Job {
 }
 
 /// A job whose command has exited, and whose ack or nack is in flight.
-struct Ending {
+struct PendingAck {
     message: Received,
     status: Result<ExitStatus, &'static str>,
-    outcome: &'static str,
+    /// The name of the ack or nack in the output.
+    label: &'static str,
     call: Pending<()>,
 }
 
@@ -86,9 +94,9 @@ struct Intake {
 struct Worker<'a> {
     work: &'a Work,
     output: &'a Output,
-    stops: Stops,
+    stop_signals: StopSignals,
     jobs: Vec<Job>,
-    endings: Vec<Ending>,
+    pending_acks: Vec<PendingAck>,
     /// The last time at which a job was running.
     busy_at: Instant,
     reaped_at: Instant,
@@ -98,7 +106,8 @@ struct Worker<'a> {
 /// Runs the command for each message until the worker must stop, and then waits for the running
 /// jobs.
 pub fn work(client: &Scope<'_>, work: &Work, output: &Output) -> Result<(), Failure> {
-    let stops = Stops { signals: Signals::new(not_ignored(&ENDING)?)?, count: 0, first_at: None };
+    let stop_signals =
+        StopSignals { signals: Signals::new(not_ignored(&ENDING)?)?, count: 0, first_at: None };
 
     let how = ConsumerOptions {
         visibility: work.visibility,
@@ -112,24 +121,27 @@ pub fn work(client: &Scope<'_>, work: &Work, output: &Output) -> Result<(), Fail
     let mut worker = Worker {
         work,
         output,
-        stops,
+        stop_signals,
         jobs: Vec::new(),
-        endings: Vec::new(),
+        pending_acks: Vec::new(),
         busy_at: now,
         reaped_at: now,
         ack_error: None,
     };
     let mut result = worker.receive(&mut consumer);
 
+    // Stop receiving. `drain` gives back the prefetched messages, and its result is awaited below,
+    // once the jobs have ended.
+    let pending_drain = consumer.drain();
+
     // See the running jobs to their end even after an error, and return the first error.
-    let drained = consumer.drain();
-    while worker.load() > 0 {
-        worker.pause();
-        result = result.and(worker.advance());
+    while worker.busy_slots() > 0 {
+        worker.sleep_until_next_check();
+        result = result.and(worker.advance_jobs_and_acks());
     }
 
     result?;
-    drained.wait()?;
+    pending_drain.wait()?;
     match worker.ack_error {
         Some(error) => Err(error.into()),
         None => Ok(()),
@@ -137,20 +149,24 @@ pub fn work(client: &Scope<'_>, work: &Work, output: &Output) -> Result<(), Fail
 }
 
 impl Worker<'_> {
-    fn load(&self) -> usize {
-        self.jobs.len() + self.endings.len()
+    /// The number of `--concurrency` slots in use. A job occupies its slot until its ack or nack is
+    /// answered.
+    fn busy_slots(&self) -> usize {
+        self.jobs.len() + self.pending_acks.len()
     }
 
     /// Starts a job for each message, until the worker must stop.
     fn receive(&mut self, consumer: &mut Consumer) -> Result<(), Failure> {
         let mut intake = Intake { jobs_left: self.work.count.unwrap_or(u64::MAX), refusal: None };
         let mut pending_receive = None;
-        while intake.jobs_left > 0 && self.stops.count() == 0 {
-            self.advance()?;
+        while intake.jobs_left > 0 && self.stop_signals.poll_count() == 0 {
+            self.advance_jobs_and_acks()?;
 
             // Receive nothing while all slots are busy, or if a signal has just arrived.
-            if self.load() >= self.work.concurrency.get() || self.stops.count() > 0 {
-                self.pause();
+            if self.busy_slots() >= self.work.concurrency.get()
+                || self.stop_signals.poll_count() > 0
+            {
+                self.sleep_until_next_check();
                 continue;
             }
 
@@ -195,10 +211,12 @@ impl Worker<'_> {
         intake: &mut Intake,
     ) -> Result<ControlFlow<()>, Failure> {
         let is_idle =
-            self.load() == 0 && self.work.idle.is_some_and(|it| self.busy_at.elapsed() >= it);
+            self.busy_slots() == 0 && self.work.idle.is_some_and(|it| self.busy_at.elapsed() >= it);
         match received {
             // A termination signal arrived during the wait.
-            Ok(Some(message)) if self.stops.count() > 0 => message.give_back().wait()?,
+            Ok(Some(message)) if self.stop_signals.poll_count() > 0 => {
+                message.give_back().wait()?
+            }
             Ok(Some(message)) => {
                 self.jobs.push(Job::start(self.work, message, self.output)?);
                 intake.jobs_left -= 1;
@@ -220,18 +238,18 @@ impl Worker<'_> {
     /// command's end is noticed soon.
     fn poll_interval(&self) -> Duration {
         let youngest = self.jobs.last().map_or(POLL_EVERY, |it| Moment::now().since(it.begun) / 8);
-        let interval = if self.endings.is_empty() { youngest } else { Duration::ZERO };
+        let interval = if self.pending_acks.is_empty() { youngest } else { Duration::ZERO };
         interval.min(self.work.visibility / EXTENSIONS / 2).clamp(POLL_EVERY / 100, POLL_EVERY)
     }
 
-    fn pause(&self) {
+    fn sleep_until_next_check(&self) {
         std::thread::sleep(self.poll_interval());
     }
 
     /// Extends the running jobs, acks or nacks those that have exited, and reports those whose ack
     /// or nack is answered.
-    fn advance(&mut self) -> Result<(), Failure> {
-        if self.load() > 0 {
+    fn advance_jobs_and_acks(&mut self) -> Result<(), Failure> {
+        if self.busy_slots() > 0 {
             self.busy_at = Instant::now();
         }
 
@@ -245,7 +263,7 @@ impl Worker<'_> {
     /// Acks or nacks each job that has exited, and extends the others. Handles every job even after
     /// an error, and returns the first error.
     fn advance_jobs(&mut self) -> Result<(), Failure> {
-        let must_kill = self.stops.must_kill(self.work.grace);
+        let must_kill = self.stop_signals.must_kill(self.work.grace);
         let mut result = Ok(());
 
         // Go backwards, so that a removal does not shift the jobs that are still to come.
@@ -269,10 +287,12 @@ impl Worker<'_> {
         let mut result = Ok(());
 
         // Go backwards, so that a removal does not shift the entries that are still to come.
-        for at in (0..self.endings.len()).rev() {
-            if let Some(answer) = client::wait_timeout(&mut self.endings[at].call, Duration::ZERO) {
-                let ending = self.endings.remove(at);
-                result = result.and(self.report(&ending, answer.err()));
+        for at in (0..self.pending_acks.len()).rev() {
+            if let Some(answer) =
+                client::wait_timeout(&mut self.pending_acks[at].call, Duration::ZERO)
+            {
+                let pending_ack = self.pending_acks.remove(at);
+                result = result.and(self.report(&pending_ack, answer.err()));
             }
         }
         result
@@ -284,23 +304,24 @@ impl Worker<'_> {
         if was_busy_since_reap && self.reaped_at.elapsed() >= REAP_EVERY {
             self.reaped_at = Instant::now();
             let kills_running = false;
-            process_tree::reap_others(&self.supervisors(), kills_running)?;
+            process_tree::reap_others(&self.running_supervisor_ids(), kills_running)?;
         }
         Ok(())
     }
 
-    fn supervisors(&self) -> Vec<u32> {
+    fn running_supervisor_ids(&self) -> Vec<u32> {
         self.jobs.iter().map(|it| it.supervisor.id()).collect()
     }
 
     /// Sends the ack or nack for a job whose supervisor has exited.
     fn finish(&mut self, Job { message, supervisor, is_overdue, .. }: Job) -> Result<(), Failure> {
-        let report = supervisor.finish(&self.supervisors())?;
+        // If this supervisor was killed, `finish` kills what it left behind, but must spare the
+        // other jobs.
+        let report = supervisor.finish(&self.running_supervisor_ids())?;
 
         // Treat a termination signal that the supervisor received as a request to stop this worker.
-        // Use `max`, so that a signal that reached both processes counts once.
         if let Some(Report::Ran(Outcome { signalled, .. })) = report {
-            self.stops.count = self.stops.count().max(usize::from(signalled));
+            self.stop_signals.poll_at_least(usize::from(signalled));
         }
 
         // `status` is the command's exit status, or else the text that is reported in its place.
@@ -316,33 +337,39 @@ impl Worker<'_> {
             None => Err("the command's supervisor was killed"),
         };
 
-        let (verdict, outcome) = match status.is_ok_and(|status| status.success()) {
+        let (ack_kind, label) = match status.is_ok_and(|status| status.success()) {
             true => (AckKind::Ack, "acknowledged"),
             // Ctrl-C also kills the command, so return the message without counting a failed
             // delivery.
-            false if self.stops.count() > 0 && !is_overdue => (AckKind::GiveBack, "given-back"),
+            false if self.stop_signals.poll_count() > 0 && !is_overdue => {
+                (AckKind::GiveBack, "given-back")
+            }
             false => (AckKind::Backoff, "nacked"),
         };
 
-        let call = message.ack_with(verdict);
-        self.endings.push(Ending { message, status, outcome, call });
+        let call = message.ack_with(ack_kind);
+        self.pending_acks.push(PendingAck { message, status, label, call });
         Ok(())
     }
 
-    fn report(&mut self, ending: &Ending, ack_error: Option<Error>) -> Result<(), Failure> {
+    fn report(
+        &mut self,
+        pending_ack: &PendingAck,
+        ack_error: Option<Error>,
+    ) -> Result<(), Failure> {
         let error = ack_error.as_ref().map(Error::to_string);
         self.ack_error = ack_error.or(self.ack_error.take());
 
-        let id = ending.message.id;
-        let outcome = if error.is_some() { "unsettled" } else { ending.outcome };
+        let id = pending_ack.message.id;
+        let outcome = if error.is_some() { "unsettled" } else { pending_ack.label };
         if self.output.json {
-            let status = ending.status.ok().and_then(|status| status.code());
+            let status = pending_ack.status.ok().and_then(|status| status.code());
             let reported =
                 json!({ "id": id_of(id), "status": status, "outcome": outcome, "error": error });
             self.output.report(&about(&self.work.name, reported));
         }
 
-        let status = ending.status.map_or_else(String::from, |status| status.to_string());
+        let status = pending_ack.status.map_or_else(String::from, |status| status.to_string());
         self.output.note(&format!("{id} {} ({})", term(outcome), error.unwrap_or(status)))
     }
 }

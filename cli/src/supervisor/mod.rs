@@ -89,7 +89,8 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString], output: &Outp
     let (events, inbox) = sync_channel(EVENTS_MAX);
     let signalled = watch_signals(events.clone())?;
 
-    let Some(until) = newest_deadline(&mut orders, &events) else {
+    // The command must not start without a deadline. None arrives if the tool has already exited.
+    let Some(deadline) = await_deadline(&mut orders, &events) else {
         return Ok(ExitCode::FAILURE);
     };
     watch_orders(orders, events);
@@ -97,12 +98,12 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString], output: &Outp
     // Do not start the command if its deadline has already passed, unless `--on-lost warn` was
     // given. The deadline can have passed if this supervisor process was suspended during its
     // startup.
-    let is_too_late = terms.on_lost != OnLost::Warn && Moment::now() >= until;
+    let is_too_late = terms.on_lost != OnLost::Warn && Moment::now() >= deadline;
     let started = if is_too_late { Err(Report::NotStarted) } else { start(command) };
     let report = match started {
         Err(report) => report,
         Ok(child) => {
-            let outcome = Supervised::new(child, until, terms).run(&inbox, output)?;
+            let outcome = Supervised::new(child, deadline, terms).run(&inbox, output)?;
             Report::Ran(Outcome { signalled: signalled.load(Ordering::SeqCst), ..outcome })
         }
     };
@@ -114,7 +115,7 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString], output: &Outp
 
 /// Waits for the first deadline, reads any further orders in the pipe, and returns the newest
 /// deadline. Returns `None` if the tool has exited.
-fn newest_deadline(orders: &mut File, events: &SyncSender<Event>) -> Option<Moment> {
+fn await_deadline(orders: &mut File, events: &SyncSender<Event>) -> Option<Moment> {
     let mut until = None;
     while until.is_none() || ioctl_fionread(&*orders).is_ok_and(|bytes| bytes > 0) {
         match Order::read(orders)? {

@@ -20,19 +20,20 @@ const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(8);
 pub(super) struct Supervised {
     child: Pid,
     /// The time until which the lock is guaranteed to be held.
-    until: Moment,
+    deadline: Moment,
     terms: Terms,
     /// The time at which termination of the descendants began.
     terminating_since: Option<Moment>,
     /// The exit status and exit time of the command itself. Its descendants may still run.
-    ended: Option<Exit>,
+    command_exit: Option<Exit>,
     /// The time of the next search for processes that may not be signalled.
     search_at: Moment,
     /// The pause before that search.
     search_pause: Duration,
     lost: bool,
     stopped: bool,
-    leftovers_ended: bool,
+    /// True if termination began because descendants outlived the command by the linger time.
+    has_linger_expired: bool,
     overran: bool,
 }
 
@@ -43,7 +44,7 @@ struct Exit {
 }
 
 impl Supervised {
-    pub fn new(child: Pid, until: Moment, terms: Terms) -> Supervised {
+    pub fn new(child: Pid, deadline: Moment, terms: Terms) -> Supervised {
         let search_at = match terms.on_lost {
             OnLost::Term | OnLost::Kill => Moment::now().after(SEARCH_PAUSE_MIN),
             OnLost::Warn => Moment::NEVER,
@@ -51,35 +52,36 @@ impl Supervised {
 
         Supervised {
             child,
-            until,
+            deadline,
             terms,
             terminating_since: None,
-            ended: None,
+            command_exit: None,
             search_at,
             search_pause: SEARCH_PAUSE_MIN,
             lost: false,
             stopped: false,
-            leftovers_ended: false,
+            has_linger_expired: false,
             overran: false,
         }
     }
 
-    /// Supervises the command until it and its descendants have exited.
+    /// Supervises the command until it has exited, and its descendants have exited too or may be
+    /// left running.
     pub fn run(mut self, inbox: &Receiver<Event>, output: &Output) -> Result<Outcome, Failure> {
         loop {
             let have_all_exited = self.reap()?;
             let now = Moment::now();
-            if have_all_exited || self.leaves_the_rest() {
+            if have_all_exited || self.may_leave_descendants_running() {
                 return Ok(self.outcome(now));
             }
+
+            let until_next_check = self.enforce_deadline(now, output)?;
+            self.warn_of_unstoppable_descendant(now, output)?;
 
             // Wake at least every `WAIT_MAX` to check the deadline. Time during which the host is
             // suspended counts towards the deadline but not towards `recv_timeout`, so one long
             // wait could end well after the deadline.
-            let wait = self.enforce_deadline(now, output)?.min(WAIT_MAX);
-            self.search_out_of_reach(now, output)?;
-
-            match inbox.recv_timeout(wait) {
+            match inbox.recv_timeout(until_next_check.min(WAIT_MAX)) {
                 Ok(Event::Order(order)) => self.obey(order)?,
                 Ok(Event::ToolExited) => self.begin_termination(Moment::now())?,
                 Ok(Event::Wake) | Err(RecvTimeoutError::Timeout) => {}
@@ -92,10 +94,10 @@ impl Supervised {
 
     fn outcome(&self, now: Moment) -> Outcome {
         Outcome {
-            how: self.ended.expect("the command is one of those that were reaped").how,
-            lost: self.lost || now > self.until,
+            how: self.command_exit.expect("the command is one of those that were reaped").how,
+            lost: self.lost || now > self.deadline,
             stopped: self.stopped && !self.overran,
-            leftovers_ended: self.leftovers_ended && !self.overran,
+            leftovers_ended: self.has_linger_expired && !self.overran,
             overran: self.overran,
             signalled: false,
         }
@@ -104,20 +106,20 @@ impl Supervised {
     /// Carries out an order from the tool.
     fn obey(&mut self, order: Order) -> Result<(), Failure> {
         match order {
-            Order::Held(until) => self.until = until,
+            Order::Held(deadline) => self.deadline = deadline,
             Order::Signal(signal) => {
                 // Once the command has been reaped, another process may have its ID.
-                if self.ended.is_none()
+                if self.command_exit.is_none()
                     && let Some(signal) = Signal::from_named_raw(signal)
                 {
                     let _refused = kill_process(self.child, signal);
                 }
             }
-            // Leave out each nested supervisor and its command. The `tercet` process that started
-            // that supervisor gets the signal, and passes it on.
+            // A nested supervisor and its command are not signalled directly. The `tercet` process
+            // that started that supervisor gets the signal, and passes it on.
             Order::SignalAll(signal) => {
                 if let Some(signal) = Signal::from_named_raw(signal) {
-                    signal_each(process_tree::descendants(Process::is_supervisor)?, signal);
+                    signal_each(descendants_outside_nested_supervisors()?, signal);
                 }
             }
             // Stop waiting for the processes that outlive the command, unless they include a nested
@@ -138,7 +140,7 @@ impl Supervised {
         loop {
             match process_tree::reap()? {
                 Reaped::One(pid, status) if pid == self.child => {
-                    self.ended = Some(Exit { how: how_of(status), at: Moment::now() });
+                    self.command_exit = Some(Exit { how: how_of(status), at: Moment::now() });
                 }
                 Reaped::One(..) => {}
                 Reaped::None => return Ok(false),
@@ -148,8 +150,8 @@ impl Supervised {
     }
 
     /// True if the command has exited and its surviving descendants should be left running.
-    fn leaves_the_rest(&self) -> bool {
-        let has_exited = matches!(self.ended, Some(Exit { how: Ended::Status(_), .. }));
+    fn may_leave_descendants_running(&self) -> bool {
+        let has_exited = matches!(self.command_exit, Some(Exit { how: Ended::Status(_), .. }));
         has_exited && self.terminating_since.is_none() && self.terms.linger.is_none()
     }
 
@@ -157,13 +159,13 @@ impl Supervised {
     fn enforce_deadline(&mut self, now: Moment, output: &Output) -> Result<Duration, Failure> {
         // Termination begins when the deadline is near, or when the command has exited and its
         // descendants have used up the linger time.
-        let term_at = self.terms.term_at(self.until);
+        let term_at = self.terms.term_at(self.deadline);
         if now >= term_at {
             self.terminate_for_deadline(now)?;
         }
         let linger_until = self.linger_until();
         if now >= linger_until && self.terminating_since.is_none() {
-            self.leftovers_ended = true;
+            self.has_linger_expired = true;
             self.begin_termination(now)?;
         }
 
@@ -173,17 +175,18 @@ impl Supervised {
         };
 
         // Termination has begun, and SIGKILL follows after the grace period.
-        let kill_at = self.terms.kill_at(self.until, terminating_since);
+        let kill_at = self.terms.kill_at(self.deadline, terminating_since);
         if now < kill_at {
             return Ok(kill_at.since(now));
         }
-        self.kill_descendants(output)
+        let until_next_kill = self.kill_descendants(output)?;
+        Ok(until_next_kill)
     }
 
     /// Begins termination because of the deadline. The lock counts as lost, unless the command has
     /// exited and the termination of its descendants had already begun.
     fn terminate_for_deadline(&mut self, now: Moment) -> Result<(), Failure> {
-        let is_cleaning_up = self.ended.is_some() && self.terminating_since.is_some();
+        let is_cleaning_up = self.command_exit.is_some() && self.terminating_since.is_some();
         if !is_cleaning_up {
             self.lost = true;
         }
@@ -193,7 +196,7 @@ impl Supervised {
     /// The time until which descendants may outlive the command, or `NEVER` while the command runs.
     fn linger_until(&self) -> Moment {
         let linger = self.terms.linger.unwrap_or_default();
-        self.ended.map_or(Moment::NEVER, |exit| exit.at.after(linger))
+        self.command_exit.map_or(Moment::NEVER, |exit| exit.at.after(linger))
     }
 
     /// Sends SIGKILL to every descendant. Returns the time until the kill is repeated, which is
@@ -220,11 +223,11 @@ impl Supervised {
         }
 
         self.terminating_since = Some(now);
-        self.stopped = self.ended.is_none() && test_kill_process(self.child).is_ok();
+        self.stopped = self.command_exit.is_none() && test_kill_process(self.child).is_ok();
 
-        if now < self.terms.kill_at(self.until, now) {
+        if now < self.terms.kill_at(self.deadline, now) {
             // A nested tool passes the signal on to its own command.
-            signal_each(process_tree::descendants(Process::is_supervisor)?, Signal::TERM);
+            signal_each(descendants_outside_nested_supervisors()?, Signal::TERM);
             // Resume processes that Ctrl-Z suspended, so that they can handle SIGTERM within the
             // grace period.
             signal_each(all_descendants()?, Signal::CONT);
@@ -233,7 +236,11 @@ impl Supervised {
     }
 
     /// Warns of the first descendant that could not be stopped at the deadline.
-    fn search_out_of_reach(&mut self, now: Moment, output: &Output) -> Result<(), Failure> {
+    fn warn_of_unstoppable_descendant(
+        &mut self,
+        now: Moment,
+        output: &Output,
+    ) -> Result<(), Failure> {
         if now < self.search_at || self.overran {
             return Ok(());
         }
@@ -252,6 +259,12 @@ impl Supervised {
         }
         Ok(())
     }
+}
+
+/// Returns the descendants of this process, except each nested supervisor and its own descendants.
+fn descendants_outside_nested_supervisors() -> Result<Vec<Process>, Failure> {
+    let is_skipped = Process::is_supervisor;
+    Ok(process_tree::descendants(is_skipped)?)
 }
 
 fn all_descendants() -> Result<Vec<Process>, Failure> {

@@ -21,11 +21,19 @@ pub fn between(before: &Sample, now: &Sample, rows_max: usize) -> Value {
     let seconds = (now.at - before.at).as_secs_f64();
     let (nodes, requests) = node_and_request_rows(before, now, seconds);
 
-    let listed_seconds = (now.listed_at - before.listed_at).as_secs_f64();
+    // A sample's listings are read after its probes, so their rates have an interval of their own.
+    // Locks report their own rates, and need no earlier sample.
+    let seconds_between_listings = (now.listed_at - before.listed_at).as_secs_f64();
     let locks = now.locks.clone().map(|locks| locks.iter().map(lock_row).collect());
-    let queues = compare(&before.queues, &now.queues, |it| &it.name, queue_row, listed_seconds);
-    let namespaces =
-        compare(&before.namespaces, &now.namespaces, |it| &it.name, namespace_row, listed_seconds);
+    let queues =
+        rate_rows(&before.queues, &now.queues, |it| &it.name, queue_row, seconds_between_listings);
+    let namespaces = rate_rows(
+        &before.namespaces,
+        &now.namespaces,
+        |it| &it.name,
+        namespace_row,
+        seconds_between_listings,
+    );
 
     // A listing that is unavailable has no rows, and `unknown` gives the reason.
     let mut unknown = Map::new();
@@ -35,16 +43,17 @@ pub fn between(before: &Sample, now: &Sample, rows_max: usize) -> Value {
         }
     }
 
+    let no_limit = usize::MAX;
     json!({
         "cluster": now.view.cluster,
         "state": now.view.state().name(),
         "shards": now.view.groups.len() - 1,
         "seconds": seconds,
         "nodes": nodes,
-        "requests": hottest(requests, usize::MAX),
-        "locks": hottest(locks.unwrap_or_default(), rows_max),
-        "queues": hottest(queues.unwrap_or_default(), rows_max),
-        "namespaces": hottest(namespaces.unwrap_or_default(), rows_max),
+        "requests": busiest_rows(requests, no_limit),
+        "locks": busiest_rows(locks.unwrap_or_default(), rows_max),
+        "queues": busiest_rows(queues.unwrap_or_default(), rows_max),
+        "namespaces": busiest_rows(namespaces.unwrap_or_default(), rows_max),
         "unknown": unknown,
     })
 }
@@ -78,7 +87,8 @@ struct Row {
     content: Value,
 }
 
-fn hottest(mut rows: Vec<Row>, count: usize) -> Vec<Value> {
+/// Returns at most `count` rows, the most active first. Rows without activity are left out.
+fn busiest_rows(mut rows: Vec<Row>, count: usize) -> Vec<Value> {
     rows.retain(|row| row.heat > 0.0);
     rows.sort_by(|a, b| b.heat.total_cmp(&a.heat));
     rows.into_iter().take(count).map(|row| row.content).collect()
@@ -86,7 +96,7 @@ fn hottest(mut rows: Vec<Row>, count: usize) -> Vec<Value> {
 
 /// Builds a row for each item of `now`, from that item and the one with the same name in `before`,
 /// if any.
-fn compare<T>(
+fn rate_rows<T>(
     before: &Listed<T>,
     now: &Listed<T>,
     name_of: fn(&T) -> &[u8],
@@ -189,15 +199,15 @@ impl Increase {
             return None;
         }
 
-        let took = |status: &Value, kind: &str| {
-            let rows = rows(&status["requests"]).iter().filter(|row| row["kind"] == kind);
-            Histogram::of(rows.map(|row| &row["duration_us"]))
+        let latencies_of = |status: &Value, kind: &str| {
+            let rows_of_kind = rows(&status["requests"]).iter().filter(|row| row["kind"] == kind);
+            Histogram::of(rows_of_kind.map(|row| &row["duration_us"]))
         };
 
         // A counter that has decreased also means a restart, so each subtraction may return `None`.
         let mut kinds = BTreeMap::new();
-        for kind in shown() {
-            kinds.insert(kind, took(now, kind).since(&took(before, kind))?);
+        for kind in displayed_request_kinds() {
+            kinds.insert(kind, latencies_of(now, kind).since(&latencies_of(before, kind))?);
         }
 
         let cores_before = rows(&before["cores"]);
@@ -213,7 +223,7 @@ impl Increase {
 
 /// Returns the names of the request kinds to display, which are the kinds that applications send to
 /// shards.
-fn shown() -> impl Iterator<Item = &'static str> {
+fn displayed_request_kinds() -> impl Iterator<Item = &'static str> {
     let kinds =
         (0..wire::peer::PEER_FIRST.0).map(wire::Kind).filter(|it| !SAMPLING_KINDS.contains(it));
     let of_shards = kinds

@@ -60,18 +60,22 @@ fn text(graph: &Graph, output: &Output) -> String {
     let mut text = String::new();
     for (name, lock) in &graph.locks {
         let _ = writeln!(text, "{} is {}", name.readable(), lock_state(lock));
-        for holds in &lock.held {
-            let _ = writeln!(text, "  {}", holder(holds, output));
+        for holding_party in &lock.held {
+            let _ = writeln!(text, "  {}", holder(holding_party, output));
         }
 
-        for waits in &lock.line {
-            let is_deadlocked = lock.held.iter().any(|holds| graph.is_in_cycle(waits, holds));
+        // `line` is the lock's wait queue.
+        for waiting_party in &lock.line {
+            let is_deadlocked = lock
+                .held
+                .iter()
+                .any(|holding_party| graph.is_in_cycle(waiting_party, holding_party));
             let mark = if is_deadlocked {
                 output.paint("  in a deadlock cycle", RED)
             } else {
                 String::new()
             };
-            let _ = writeln!(text, "  <- {}{mark}", waiter(waits, output));
+            let _ = writeln!(text, "  <- {}{mark}", waiter(waiting_party, output));
         }
     }
 

@@ -22,7 +22,8 @@ struct Point {
 
 /// Renders the graph as an SVG document.
 pub fn svg(graph: &Graph) -> String {
-    let nodes = graph.parties();
+    // Each party, which is a holder or a waiter, gets a box at a column and a row of a grid.
+    let parties = graph.parties();
     let places = graph.layout();
 
     let last_column = places.values().map(|&(column, _)| column).max().unwrap_or(0);
@@ -38,17 +39,18 @@ pub fn svg(graph: &Graph) -> String {
          markerHeight=\"8\" orient=\"auto\"><path d=\"M0 0L8 4L0 8z\" style=\"fill:#888\"/></marker></defs>\n"
     );
 
-    for (waits, holds, lock) in graph.waits() {
-        let from = corner(places[&waits.id()]);
-        let to = corner(places[&holds.id()]);
+    for (waiter, holder, lock) in graph.waits() {
+        let from = corner(places[&waiter.id()]);
+        let to = corner(places[&holder.id()]);
         let since =
-            waits.since.map_or(String::new(), |since| format!(" {}", format_duration(since)));
+            waiter.since.map_or(String::new(), |since| format!(" {}", format_duration(since)));
         let caption = format!("{}{since}", lock.readable());
-        draw_arrow(&mut text, from, to, &caption, class(graph.is_in_cycle(waits, holds)));
+        draw_arrow(&mut text, from, to, &caption, cycle_class(graph.is_in_cycle(waiter, holder)));
     }
 
-    for (node, party) in nodes {
-        draw_box(&mut text, corner(places[&node]), party, class(graph.circles.contains(&node)));
+    for (id, party) in parties {
+        let is_in_cycle = graph.circles.contains(&id);
+        draw_box(&mut text, corner(places[&id]), party, cycle_class(is_in_cycle));
     }
 
     text + "</svg>"
@@ -86,7 +88,7 @@ fn draw_box(text: &mut String, Point { x, y }: Point, party: &Party, class: &str
 }
 
 /// Returns the attribute that colours the members of a deadlock cycle red.
-fn class(is_in_cycle: bool) -> &'static str {
+fn cycle_class(is_in_cycle: bool) -> &'static str {
     if is_in_cycle { " class=\"c\"" } else { "" }
 }
 
