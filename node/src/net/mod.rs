@@ -120,6 +120,10 @@ const _: () = assert!(CLIENT_IDLE_MAX.as_millis() > WAIT_MS_MAX as u128);
 const CLIENT_BUFFERS: (u16, usize) = (1024, 4 << 10);
 /// The number and size of the receive buffers for peers.
 const PEER_BUFFERS: (u16, usize) = (64, 64 << 10);
+/// The id under which the ring knows the clients' receive buffers.
+const CLIENT_BUFFER_GROUP: u16 = 0;
+/// The id under which the ring knows the peers' receive buffers.
+const PEER_BUFFER_GROUP: u16 = 1;
 
 /// The outcome of a receive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -213,10 +217,11 @@ impl Net {
     /// When there is no memory for the buffers, or the ring is broken.
     pub fn new(ring: &mut Ring, listener: RawFd, limits: ConnectionLimits) -> io::Result<Net> {
         let (count, size) = CLIENT_BUFFERS;
-        let client_buffers = BufferRing::new(ring, 0, count, size)?;
+        let client_buffers = BufferRing::new(ring, CLIENT_BUFFER_GROUP, count, size)?;
         let (count, size) = PEER_BUFFERS;
-        let peer_buffers = BufferRing::new(ring, 1, count, size)?;
+        let peer_buffers = BufferRing::new(ring, PEER_BUFFER_GROUP, count, size)?;
 
+        // An accept belongs to no connection, so the index in its token is unused.
         ring.accept_multi(listener, token(Op::Accept, 0))?;
         Ok(Net {
             client_buffers,
@@ -408,11 +413,12 @@ impl Net {
         self.clients -= usize::from(conn.is_client());
         self.plain_peers -= usize::from(conn.is_plain_peer());
         conn.role = role;
-        self.plain_peers += usize::from(conn.is_plain_peer());
         self.with_deadline += usize::from(conn.has_deadline());
         self.newcomers += usize::from(conn.is_newcomer());
         self.clients += usize::from(conn.is_client());
+        self.plain_peers += usize::from(conn.is_plain_peer());
 
+        // A temporary role ends at a deadline, which only a sweep enforces, so schedule one.
         conn.deadline = match role {
             Role::Greeting => now + HELLO_MAX,
             Role::Dialing { .. } => now + DIAL_MAX,
@@ -430,12 +436,19 @@ impl Net {
             sockets::tune(fd, sockets::Timeouts::PEER);
         }
 
-        let needs_receive = !matches!(role, Role::Greeting | Role::Dialing { .. } | Role::Closing);
-        if needs_receive && !conn.receiving {
+        let schedules_receive = match role {
+            // `occupy` schedules the receive that reads the hello.
+            Role::Greeting => false,
+            // The socket is not connected yet, or is no longer read.
+            Role::Dialing { .. } | Role::Closing => false,
+            _ => true,
+        };
+        if schedules_receive && !conn.receiving {
             self.to_arm.push(index);
         }
 
-        // Record the order of arrival, because the oldest newcomer is closed at their limit.
+        // A newcomer is a connection that is greeting or lingering. When their number reaches its
+        // limit, the oldest is closed, so record the order of arrival.
         if conn.is_newcomer() {
             let arrived = ConnId { index, generation: conn.generation };
             self.prune_arrivals();

@@ -61,7 +61,7 @@ impl Net {
         }
 
         conn.queue(bytes);
-        list(&mut self.to_send, conn, index);
+        schedule_send(&mut self.to_send, conn, index);
     }
 
     /// Sends an error frame, and closes the connection gracefully.
@@ -88,15 +88,22 @@ impl Net {
         }
 
         self.set_role(now, index, Role::Lingering);
+
+        // A lingering connection's input is discarded, so free its incomplete frame.
         let conn = &mut self.conns[index as usize];
         conn.splitter = Splitter::default();
+
+        // With TLS, queue the alert that announces the end of the session.
         if let Some(secured) = &mut conn.tls {
             secured.session.close();
             self.flush_session(now, index);
         }
+
+        // Take the freed frame out of the thread's total for incomplete frames.
         self.count_carry_bytes(index);
 
-        // If output is still queued, `on_send` shuts down writing once it is sent.
+        // Shut down writing now if no output is queued. Otherwise `on_send` does that once the
+        // output is sent.
         let conn = &mut self.conns[index as usize];
         if conn.waiting() == 0 {
             conn.shut(Shutdown::Write);
@@ -145,7 +152,7 @@ impl Net {
 
         let has_more = conn.on_sent(sent, self.buffer_limits.output);
         if has_more {
-            list(&mut self.to_send, conn, index);
+            schedule_send(&mut self.to_send, conn, index);
         } else if conn.role == Role::Lingering {
             conn.shut(Shutdown::Write);
         }
@@ -205,7 +212,7 @@ impl Net {
 }
 
 /// Adds a connection to `to_send`, unless it is already listed.
-fn list(to_send: &mut Vec<u32>, conn: &mut Conn, index: u32) {
+fn schedule_send(to_send: &mut Vec<u32>, conn: &mut Conn, index: u32) {
     if !conn.listed {
         conn.listed = true;
         to_send.push(index);

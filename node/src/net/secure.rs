@@ -234,7 +234,8 @@ impl Net {
         let index = id.index;
 
         // The connection may have been closed while it was queued.
-        if !self.is(id) || self.role(index) != Role::Greeting {
+        let is_still_greeting = self.is(id) && self.role(index) == Role::Greeting;
+        if !is_still_greeting {
             return Some((index, Received::Nothing));
         }
 
@@ -243,6 +244,7 @@ impl Net {
         // move to that thread, and cannot do so with a send in flight.
         let is_sending = self.conns[index as usize].waiting() > 0;
         if is_sending {
+            // Its handshake is already in progress, so it belongs in the urgent queue.
             self.tls.urgent.push_back(id);
             return Some((index, Received::Nothing));
         }

@@ -461,21 +461,25 @@ async fn put(ctx: RequestContext, it: Put, body: RawOr<NewValue>) -> Result<Writ
         // The shard can check the preconditions itself.
         Some(expect) => {
             let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
-            let written = it.prepare(&cache, value, guard.as_ref(), expect).await;
+            let request = it.prepare(&cache, value, guard.as_ref(), expect);
+            let shard_answer = request.await;
 
             // A missing key fails `If-Match`. Checking the preconditions against a missing entry
             // (`None`) produces that error, so the response is 412 instead of 404.
-            if written.as_ref().is_err_and(|error| error.code() == Some(Code::KeyUnknown)) {
+            if shard_answer.as_ref().is_err_and(|error| error.code() == Some(Code::KeyUnknown)) {
                 preconditions.check(None)?;
             }
-            written?
+            shard_answer?
         }
         // Check the preconditions here, and write only if the entry has not changed since.
         None => {
             let write = async |cache: &Cache, version: Option<u64>| {
                 preconditions.check(version)?;
                 let expect = version.map_or(Expect::Absent, Expect::Version);
-                Ok(it.prepare(cache, value.clone(), guard.as_ref(), expect).await)
+
+                // Pass on the shard's error too, so that `compare_and_write` can retry a conflict.
+                let shard_answer = it.prepare(cache, value.clone(), guard.as_ref(), expect).await;
+                Ok(shard_answer)
             };
             compare_and_write(&ctx, &it.key, &preconditions, write).await?
         }
@@ -518,6 +522,7 @@ async fn delete(ctx: RequestContext, it: Delete, (): ()) -> Result<(), Problem> 
     }
     let guard = Guard::parse(it.lock.as_deref(), it.fence)?;
 
+    // Builds the deletion, which is sent when it is awaited.
     let prepare = |cache: &Cache| {
         let delete = cache.delete(&it.key.0);
         match &guard {
@@ -540,7 +545,10 @@ async fn delete(ctx: RequestContext, it: Delete, (): ()) -> Result<(), Problem> 
             let write = async |cache: &Cache, version: Option<u64>| {
                 let version = version.ok_or_else(|| absent(&it.key))?;
                 preconditions.check(Some(version))?;
-                Ok(prepare(cache).if_version(version).await)
+
+                // Pass on the shard's error too, so that `compare_and_write` can retry a conflict.
+                let shard_answer = prepare(cache).if_version(version).await;
+                Ok(shard_answer)
             };
             compare_and_write(&ctx, &it.key, &preconditions, write).await?
         }

@@ -220,13 +220,17 @@ impl Acquire {
         })
     }
 
-    /// Acquires the lock for `owner`, which is a session or a lease.
+    /// Acquires the lock for `owner`, which is a session or a lease. From feature level 15 on, the
+    /// gateway's delegate sends the request on the owner's behalf.
     async fn run(&self, ctx: &RequestContext, owner: SessionId) -> Result<Granted, Problem> {
-        // The legacy path cannot keep a place. Below feature level 15, such a request goes on to
-        // the delegate, whose error names the required level.
-        let is_legacy =
-            self.keep_place.is_none() && ctx.gateway.delegate_if_upgraded().await?.is_none();
-        if is_legacy {
+        let uses_legacy_path = match self.keep_place {
+            // Only the delegate can keep a place in the wait queue between polls. Below level 15,
+            // it fails with an error that names the required level.
+            Some(_) => false,
+            // Any other request falls back to the legacy path below level 15.
+            None => ctx.gateway.delegate_if_upgraded().await?.is_none(),
+        };
+        if uses_legacy_path {
             return legacy::acquire(ctx, self, owner).await;
         }
 
@@ -235,11 +239,16 @@ impl Acquire {
         let keep_ms = span_ms(self.keep_place);
         let order = LockOrder { owner: owner.owner()?, ttl_ms, key: ctx.fingerprint, keep_ms };
 
-        let (mode, permits, weight) = match (self.permits, self.shared) {
-            (Some(permits), _) => (LockMode::Counted, permits.0, self.weight.map_or(1, |it| it.0)),
-            (None, Some(true)) => (LockMode::Shared, 0, 0),
-            (None, _) => (LockMode::Exclusive, 0, 0),
+        // The `permits` parameter makes the lock a semaphore, of which the caller takes `weight`.
+        let is_semaphore = self.permits.is_some();
+        let permits = self.permits.map_or(0, |it| it.0);
+        let weight = if is_semaphore { self.weight.map_or(1, |it| it.0) } else { 0 };
+        let mode = match self.shared {
+            _ if is_semaphore => LockMode::Counted,
+            Some(true) => LockMode::Shared,
+            Some(false) | None => LockMode::Exclusive,
         };
+
         let note = self.note();
         let acquire = LockAcquireFor {
             call: Call::NONE,

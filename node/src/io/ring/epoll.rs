@@ -173,27 +173,34 @@ impl Epoll {
     }
 
     /// Implements `Ring::wait`. With `Park::Watch`, it polls for a short time before it blocks.
+    ///
+    /// `inline` is the number of sends that are expected to complete during submission. Their
+    /// completions alone do not end the wait.
     pub fn wait(&mut self, park: Park, inline: u32, timeout: Duration) -> io::Result<()> {
+        // Serve the ready descriptors at least once, and repeat that for up to `watch_for`.
         let since = Instant::now();
-        let watch = if park == Park::Watch { WATCH_MAX.min(timeout) } else { Duration::ZERO };
+        let watch_for = if park == Park::Watch { WATCH_MAX.min(timeout) } else { Duration::ZERO };
         loop {
             self.serve_ready()?;
-            if self.done.len() > inline as usize || timeout.is_zero() {
+            let has_other_completion = self.done.len() > inline as usize;
+            if has_other_completion || timeout.is_zero() {
                 return Ok(());
             }
-            if since.elapsed() >= watch {
+            if since.elapsed() >= watch_for {
                 break;
             }
             std::thread::yield_now();
         }
 
+        // Any completions of the `inline` sends are still unhandled, so they shorten the sleep.
+        let sleep_max = Timespec::try_from(block_max(inline, timeout)).ok();
+
         // Block with `poll` on the epoll descriptor, because that allows a timeout below a
         // millisecond. `epoll_wait` takes only whole milliseconds, and `epoll_pwait2` needs Linux
         // 5.11.
-        let timeout = Timespec::try_from(block_max(inline, timeout)).ok();
         self.stats.enters += 1;
         self.stats.sleeps += 1;
-        match poll(&mut [PollFd::new(&self.epoll, PollFlags::IN)], timeout.as_ref()) {
+        match poll(&mut [PollFd::new(&self.epoll, PollFlags::IN)], sleep_max.as_ref()) {
             Ok(0) | Err(rustix::io::Errno::INTR) => Ok(()),
             Ok(_) => self.serve_ready(),
             Err(error) => Err(error.into()),
@@ -374,17 +381,19 @@ fn accept(listener: RawFd, token: u64, done: &mut Vec<Completion>) -> i32 {
 /// Reads once from a socket, and posts a completion for each filled buffer. Returns true if the
 /// receive stays pending for more data.
 ///
-/// For a multishot receive, `sharers` is the number of ready descriptors that are still to be
-/// served, including `fd`. For a single-shot receive, it is `None`.
+/// A multishot receive stays pending after it has read data, and a single-shot receive ends.
+/// `multishot_sharers` is `None` for a single-shot receive. Otherwise it is the number of ready
+/// descriptors that are still to be served, including `fd`. They share the free buffers.
 fn receive(
     fd: RawFd,
     token: u64,
     pool: &Pool,
-    sharers: Option<usize>,
+    multishot_sharers: Option<usize>,
     done: &mut Vec<Completion>,
 ) -> bool {
+    let is_multishot = multishot_sharers.is_some();
     let mut free = pool.free.borrow_mut();
-    let buffers_max = match sharers {
+    let buffers_max = match multishot_sharers {
         // Take only an equal share of the free buffers, to leave some for the other ready sockets.
         Some(sharers) => (free.len() / sharers).clamp(1, READ_BUFFERS_MAX),
         // A single-shot receive has one completion, which names one buffer.
@@ -405,7 +414,6 @@ fn receive(
 
     // `result` bytes have arrived. `pop` returns the buffers in the order in which they were
     // filled, and all but the final one are full.
-    let is_multishot = sharers.is_some();
     let size = i32::try_from(pool.size).expect("buffers are small");
     for start in (0..result).step_by(pool.size) {
         let buffer = free.pop();

@@ -39,6 +39,9 @@ pub(super) struct Uring {
     stats: RingStats,
 }
 
+/// The size of the kernel's `sigset_t`.
+const KERNEL_SIGSET_BYTES: u32 = 8;
+
 /// The kernel's `struct io_uring_getevents_arg`.
 #[repr(C)]
 struct EventsArg {
@@ -291,17 +294,20 @@ impl Uring {
         u32::try_from(self.ring.completion().len()).expect("the queue's size is a u32")
     }
 
-    /// Submits the queued entries, and waits until `want` completions are ready or `timeout` has
-    /// passed.
-    fn enter(&mut self, want: u32, timeout: Option<Duration>) -> io::Result<()> {
-        let submit = self.ring.submission().len();
+    /// Submits the queued entries, and waits until `completions_min` completions are ready or
+    /// `timeout` has passed.
+    fn enter(&mut self, completions_min: u32, timeout: Option<Duration>) -> io::Result<()> {
+        let queued_entries = self.ring.submission().len();
+
+        // `arg` passes only the timeout. The null `sigmask` leaves the signal mask unchanged, and a
+        // null `timespec` means no timeout.
         let timespec = timeout.map(|timeout| libc::timespec {
             tv_sec: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: i64::from(timeout.subsec_nanos()),
         });
         let arg = EventsArg {
             sigmask: 0,
-            sigmask_bytes: 8,
+            sigmask_bytes: KERNEL_SIGSET_BYTES,
             min_wait_us: 0,
             timespec: timespec.as_ref().map_or(0, |t| std::ptr::from_ref(t) as u64),
         };
@@ -313,8 +319,8 @@ impl Uring {
             libc::syscall(
                 libc::SYS_io_uring_enter,
                 self.enter_fd,
-                submit,
-                want,
+                queued_entries,
+                completions_min,
                 self.enter_flags | ENTER_GETEVENTS | ENTER_EXT_ARG,
                 &raw const arg,
                 size_of::<EventsArg>(),

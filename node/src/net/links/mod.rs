@@ -220,23 +220,24 @@ impl Links {
     }
 
     /// Adds a link that is not connected yet. It takes the place of a removed link, if there is
-    /// one.
+    /// one. `index_on_thread` is the index of this node's engine among the engines on this thread.
     fn add(
         &mut self,
-        local: usize,
+        index_on_thread: usize,
         peer: NodeId,
         incarnation: Incarnation,
         peer_engine: u32,
         pairing: Pairing,
     ) {
         let link = Link {
-            local,
-            engine: self.engines[local],
+            local: index_on_thread,
+            engine: self.engines[index_on_thread],
             peer,
             peer_engine,
             pairing,
             incarnation,
             is_live: true,
+            // Only the node with the higher id dials, so the two never open the same link at once.
             dials: self.node > peer,
             conn: None,
             is_up: false,

@@ -413,13 +413,8 @@ impl DataDir {
             .and_then(|f| f.take(MANIFEST_BYTES_MAX).read_to_string(&mut text));
         match read {
             Err(e) if e.kind() == ErrorKind::NotFound => {
-                // Without a manifest the directory is new, unless it shows signs of earlier use.
-                if self.path.join(RESTORING).exists() {
-                    return Err(DirError::Unfinished { path: self.path.clone() });
-                }
-                if self.holds_engines()? {
-                    return Err(DirError::NoManifest { path: self.path.clone() });
-                }
+                // Without a manifest the directory must be new.
+                self.refuse_earlier_use()?;
                 return Ok(None);
             }
             Err(e) if e.kind() == ErrorKind::InvalidData => {
@@ -437,7 +432,7 @@ impl DataDir {
         // Refuse a manifest without a cluster if engine data exists. Engines are created only after
         // the node joins, so such a manifest is a stale copy. With it, the node would bootstrap a
         // new cluster over another cluster's data.
-        if !manifest.has_cluster() && self.holds_engines()? {
+        if !manifest.has_cluster() && self.has_engine_dirs()? {
             return Err(DirError::OldManifest { path: self.path.clone() });
         }
         Ok(Some(manifest))
@@ -527,7 +522,19 @@ impl DataDir {
         ended.map_err(|e| refuse(&self.path, &e, "finishing a restore"))
     }
 
-    fn holds_engines(&self) -> Result<bool, DirError> {
+    /// Fails if this directory, which has no manifest, contains an unfinished restore or the data
+    /// of an engine.
+    fn refuse_earlier_use(&self) -> Result<(), DirError> {
+        if self.path.join(RESTORING).exists() {
+            return Err(DirError::Unfinished { path: self.path.clone() });
+        }
+        if self.has_engine_dirs()? {
+            return Err(DirError::NoManifest { path: self.path.clone() });
+        }
+        Ok(())
+    }
+
+    fn has_engine_dirs(&self) -> Result<bool, DirError> {
         Ok(self.names()?.iter().any(|name| name.starts_with(ENGINE)))
     }
 

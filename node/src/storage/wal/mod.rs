@@ -113,20 +113,24 @@ struct Segment {
     is_sparse: bool,
 }
 
+/// The result in the completion of a successful `fdatasync`.
+const SYNC_SUCCEEDED: i32 = 0;
+
 /// A write that is under way.
 #[derive(Clone, Copy)]
 struct InFlight {
     position: Position,
     /// The result with which the next completion reports success: the byte count for a direct
     /// write, or 0 for an `fdatasync`.
-    expected: i32,
+    success_result: i32,
     /// The slot of the segment that is being written.
     slot: u32,
     /// The token that identifies this write's completions on the I/O ring.
     token: u64,
-    high_water: Option<HighWaterMark>,
+    /// The mark to write once the segment's bytes are durable, if any.
+    high_water_mark: Option<HighWaterMark>,
     /// The number of copies of the high-water mark written so far.
-    copies: usize,
+    mark_copies_written: usize,
 }
 
 /// One engine's segments, open for writing.
@@ -256,15 +260,15 @@ impl Wal {
         // SAFETY: the caller keeps the bytes in place.
         let started = unsafe { self.submit(ring, write, bytes, token) };
         match started {
-            Ok(expected) => {
+            Ok(success_result) => {
                 let Write { slot, position, high_water_mark, .. } = *write;
                 let in_flight = InFlight {
                     position,
-                    expected,
+                    success_result,
                     slot,
                     token,
-                    high_water: high_water_mark,
-                    copies: 0,
+                    high_water_mark,
+                    mark_copies_written: 0,
                 };
                 self.in_flight = Some(in_flight);
                 Ok(())
@@ -284,28 +288,35 @@ impl Wal {
         ring: &mut Ring,
         result: i32,
     ) -> Result<Option<Position>, Fatal> {
+        // The first completion is that of the segment's write. If the write carries a high-water
+        // mark, one more follows for the sync of each copy of the mark.
         let in_flight = self.in_flight.take().expect("a completion follows a start");
-        if result != in_flight.expected || self.failed.is_some() {
+
+        // A WAL that has failed once stays failed, even if this operation succeeded.
+        if result != in_flight.success_result || self.failed.is_some() {
             let error = self.write_error(&in_flight, result);
             return Err(self.fail(&error));
         }
 
         // The write is complete, unless it has a high-water mark of which a copy is still missing.
-        let high_water = match in_flight.high_water {
-            Some(mark) if in_flight.copies < HIGH_WATER_MARK_COPIES => mark,
+        let mark = match in_flight.high_water_mark {
+            Some(mark) if in_flight.mark_copies_written < HIGH_WATER_MARK_COPIES => mark,
             _ => return Ok(Some(in_flight.position)),
         };
 
         // Write one copy of the high-water mark at a time, so that a torn write leaves the other
         // copy intact.
         let files = self.high_water_files.as_ref().expect("the high-water mark's files are set");
-        let file = &files[in_flight.copies];
-        let written = file.write_all_at(&high_water.to_bytes(), 0);
+        let file = &files[in_flight.mark_copies_written];
+        let written = file.write_all_at(&mark.to_bytes(), 0);
         match written.and_then(|()| ring.fdatasync(file.as_raw_fd(), in_flight.token)) {
             Ok(()) => {
-                // The next completion is that of the sync, whose result is 0 on success.
-                let copies = in_flight.copies + 1;
-                self.in_flight = Some(InFlight { expected: 0, copies, ..in_flight });
+                // The next completion is that of this copy's sync.
+                self.in_flight = Some(InFlight {
+                    success_result: SYNC_SUCCEEDED,
+                    mark_copies_written: in_flight.mark_copies_written + 1,
+                    ..in_flight
+                });
                 Ok(None)
             }
             Err(error) => Err(self.fail(&error)),
@@ -317,12 +328,12 @@ impl Wal {
         let segment = self.segments[in_flight.slot as usize].as_ref();
         if result < 0 {
             io::Error::from_raw_os_error(-result)
-        } else if result < in_flight.expected && segment.is_some_and(|it| it.is_sparse) {
+        } else if result < in_flight.success_result && segment.is_some_and(|it| it.is_sparse) {
             // Report a short write to a sparse segment as a full disk. If the kernel can allocate
             // only some of the blocks, it shortens the write and returns no error.
             io::Error::from_raw_os_error(libc::ENOSPC)
         } else {
-            io::Error::other(format!("{result} of {} bytes were written", in_flight.expected))
+            io::Error::other(format!("{result} of {} bytes were written", in_flight.success_result))
         }
     }
 
@@ -348,21 +359,23 @@ impl Wal {
         let segment = segment.expect("the engine writes to segments that are ready");
         let fd = segment.file.as_raw_fd();
 
+        // The mapped writer copies into the segment's mapping, and then syncs.
         if let Some(map) = &segment.map {
             let offset = usize::try_from(write.offset).expect("a segment fits into memory");
             mapped::store(&segment.file, map, offset, bytes)?;
             ring.fdatasync(fd, token)?;
-            return Ok(0);
+            return Ok(SYNC_SUCCEEDED);
         }
 
-        // A sparse segment has no mapping, because on a full disk a store to it would raise SIGBUS.
+        // The mapped writer uses `pwrite` instead if the segment is sparse. Such a segment has no
+        // mapping, because on a full disk a store to it would raise SIGBUS.
         if self.writer == Writer::Mapped {
             segment.file.write_all_at(bytes, write.offset)?;
             ring.fdatasync(fd, token)?;
-            return Ok(0);
+            return Ok(SYNC_SUCCEEDED);
         }
 
-        // A direct write needs an aligned buffer.
+        // The direct writer needs a page-aligned buffer, so it copies other bytes to `staging`.
         let bytes = if bytes.as_ptr().addr().is_multiple_of(PAGE_BYTES) {
             bytes
         } else {

@@ -321,23 +321,32 @@ impl Document for Why {}
 async fn why(ctx: RequestContext, Which { name }: Which, (): ()) -> Result<Why, Problem> {
     let explanation = ctx.gateway.client().await?.locks().explain(&name.0).await?;
 
-    let chain = |hop: &Hop| Chain {
+    // A hop is one link in a chain of waits: a holder of one lock that waits for another.
+    let link_of = |hop: &Hop| Chain {
         holder: Party::from(&hop.holder),
         holds: Name::of(&hop.lock),
         waits_for: Name::of(&hop.wait.name),
         same_transaction: hop.is_same_transaction(),
     };
+
+    // Describe the most recently broken deadlock that involved a wait for this lock. A failure to
+    // read it does not fail the request.
     let last_deadlock = match &explanation.broken {
-        Ok(last) => last.as_ref().map(|deadlock| {
-            format!("{} ago: {}", client::text::format_duration(deadlock.ended), deadlock.circle)
-        }),
+        Ok(Some(deadlock)) => {
+            let age = client::text::format_duration(deadlock.ended);
+            Some(format!("{age} ago: {}", deadlock.circle))
+        }
+        Ok(None) => None,
         Err(error) => Some(format!("not known: {error}")),
     };
 
     Ok(Why {
         locks: explanation.locks().map(|(name, seen)| Lock::of(name, seen)).collect(),
-        waits: explanation.hops().map(chain).collect(),
-        circles: explanation.cycles().map(|cycle| cycle.hops.iter().map(chain).collect()).collect(),
+        waits: explanation.hops().map(link_of).collect(),
+        circles: explanation
+            .cycles()
+            .map(|cycle| cycle.hops.iter().map(link_of).collect())
+            .collect(),
         last_deadlock,
     })
 }
