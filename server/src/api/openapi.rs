@@ -109,7 +109,9 @@ pub(super) fn document(routes: &[Route]) -> Value {
             operation(route, routes, &mut request_schemas, &mut response_schemas);
     }
 
-    let mut schemas = response_schemas.take_definitions(true);
+    // The generator has collected the schemas that the responses above refer to.
+    let apply_transforms = true;
+    let mut schemas = response_schemas.take_definitions(apply_transforms);
     schemas.insert("Problem".into(), Problem::schema());
     let failure = |(status, what): (&str, &str)| {
         let schema = json!({ "schema": { "$ref": format!("#{SCHEMAS}/Problem") } });

@@ -496,6 +496,9 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
     if is_raw && messages_max > 1 {
         return Err(Problem::invalid("max above 1 requires Accept: application/json"));
     }
+
+    // Fail with `Busy` if the caller already has too many response bytes waiting to be written.
+    // Check this before the pop, because `Busy` means that the request had no effect.
     ctx.gateway.has_room_for_answers()?;
 
     let topic = pop.source(&ctx).await?;

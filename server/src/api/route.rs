@@ -139,9 +139,12 @@ impl Route {
         R: Reply + 'static,
     {
         let (method, path) = line.split_once(' ').expect("a route has a method and a path");
+
+        // `{key}` can span several segments, so it is found by the parts of the path around it.
         let around_key = AroundKey::of(path);
 
-        // A conditional header is undeclared if the handler has no parameter for it.
+        // A conditional header, such as `If-Match`, is undeclared if the handler has no parameter
+        // for it. `serve` then handles that header in the handler's place.
         let schema = P::json_schema(&mut SchemaGenerator::default()).to_value();
         let is_undeclared = |header: &&str| schema["properties"].get(*header).is_none();
 

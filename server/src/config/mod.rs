@@ -619,8 +619,8 @@ impl Config {
 
         // The defaults below are sized for the node's memory budget, not for the host's memory.
         let memory = MemoryBudget::resolve(s.memory, host.memory_bytes, &mut warnings)?;
-        let host = host.with_memory(memory.0);
-        let cores = s.cores.unwrap_or_else(|| host.cores(s.engines));
+        let budgeted_host = host.with_memory(memory.0);
+        let cores = s.cores.unwrap_or_else(|| budgeted_host.cores(s.engines));
 
         // Cap the default engine count at the shard count, because each engine needs at least one
         // shard.
@@ -634,14 +634,18 @@ impl Config {
         let default_shards =
             || engines.saturating_mul(SHARDS_PER_ENGINE.max(members)).min(SHARDS_MAX);
 
-        // If the log filter and an address are both invalid, the address's error is reported.
+        // The filter is parsed first, but its error is returned last. Its warnings therefore come
+        // before those of the addresses, but an invalid address is the error that is reported.
         let parsed_log = filter::parse(s.log.as_deref().unwrap_or("info"), &mut warnings);
         let Addresses { listen, advertise, detected } =
             Addresses::resolve(&s, node, &peers, &mut warnings)?;
         let log = parsed_log.map_err(|why| invalid("log", why))?;
 
-        let wal = WalSpace::of(host.disk_bytes, engines);
-        let segment_bytes = s.segment_size.map_or(wal.segment_bytes(), |b| b.0);
+        // These defaults assume an empty WAL. `segments_in` later allows for existing segments.
+        let existing_segments = 0;
+        let wal_space = WalSpace::of(budgeted_host.disk_bytes, engines);
+        let segment_bytes = s.segment_size.map_or(wal_space.segment_bytes(), |b| b.0);
+        let default_segments_max = wal_space.segments(segment_bytes, existing_segments);
 
         let ms = |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));
         let config = Config {
@@ -666,13 +670,13 @@ impl Config {
             cors_origins: s.cors_origins,
             security,
             cores,
-            threads_max: s.cores.unwrap_or_else(|| host.cores(Some(ENGINES_MAX))),
+            threads_max: s.cores.unwrap_or_else(|| budgeted_host.cores(Some(ENGINES_MAX))),
             pin: s.pin.unwrap_or_default(),
             io: s.io.unwrap_or_default(),
             wal: s.wal.unwrap_or_default(),
             segment_bytes,
             has_segment_size: s.segment_size.is_some(),
-            segments_max: s.segments_max.unwrap_or(wal.segments(segment_bytes, 0)),
+            segments_max: s.segments_max.unwrap_or(default_segments_max),
             has_segments_max: s.segments_max.is_some(),
             cache_bytes_max: s.cache_size.map(|b| b.0),
             queue_memory: s.queue_memory.map(|b| b.0),

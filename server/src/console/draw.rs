@@ -141,13 +141,14 @@ impl Picture {
     /// cycle share a column.
     pub fn of(graph: &Graph) -> Picture {
         let places = graph.layout();
+        let cycle_members = &graph.circles;
 
         // The arrows of a cycle can curve around its boxes, and need a wider margin.
         let cycle_margin = MARGIN + 3 * BEND / 2;
         let is_in_first_column = |who| matches!(places[who], (0, _));
         let left_margin =
-            if graph.circles.iter().any(is_in_first_column) { cycle_margin } else { MARGIN };
-        let right_margin = if graph.circles.is_empty() { MARGIN } else { cycle_margin };
+            if cycle_members.iter().any(is_in_first_column) { cycle_margin } else { MARGIN };
+        let right_margin = if cycle_members.is_empty() { MARGIN } else { cycle_margin };
 
         let corner = |party: &Party| {
             let (column, row) = places[&party.id()];
@@ -158,7 +159,7 @@ impl Picture {
             let (x, y) = corner(party);
             let owner = format!("{:016x}", party.owner);
             let note = show::short(&show::name(&party.note), CHARS_MAX);
-            Client { x, y, owner, note, is_caught: graph.circles.contains(&party.id()) }
+            Client { x, y, owner, note, is_caught: cycle_members.contains(&party.id()) }
         };
         let clients: Vec<Client> = graph.parties().into_values().map(client).collect();
 

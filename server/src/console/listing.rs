@@ -64,27 +64,30 @@ impl Listing {
 
     /// Returns the rows of this page. A page beyond the end is the last one.
     pub fn rows<'a, T>(&self, all: &'a [T]) -> &'a [T] {
-        all.chunks(ROWS_MAX).nth(self.skipped_of(all.len())).unwrap_or_default()
+        all.chunks(ROWS_MAX).nth(self.pages_before(all.len())).unwrap_or_default()
     }
 
-    fn skipped_of(&self, count: usize) -> usize {
-        self.skipped.min(count.saturating_sub(1) / ROWS_MAX)
+    /// Returns the number of pages before this one, in a list of `total_rows` rows. A page beyond
+    /// the end counts as the last one.
+    fn pages_before(&self, total_rows: usize) -> usize {
+        self.skipped.min(total_rows.saturating_sub(1) / ROWS_MAX)
     }
 
-    /// Creates the table of this page's `rows`, out of `count`. The titles of the `sortable`
+    /// Creates the table of this page's `rows`, out of `total_rows`. The titles of the `sortable`
     /// columns are links.
-    pub fn table(&self, list: &List<'_>, rows: Vec<Vec<Cell>>, count: usize) -> Card {
-        let pages_before = self.skipped_of(count);
+    pub fn table(&self, list: &List<'_>, rows: Vec<Vec<Cell>>, total_rows: usize) -> Card {
+        let pages_before = self.pages_before(total_rows);
         let rows_before = pages_before * ROWS_MAX;
         let last_row = rows_before + rows.len();
 
         // The note gives the order and, if there are several pages, this page's range of rows.
-        let range = format!("{} to {last_row} of {}.", rows_before + 1, show::count(count as u64));
+        let range =
+            format!("{} to {last_row} of {}.", rows_before + 1, show::count(total_rows as u64));
         let order = match list.sortable.contains(&&self.sort[..]) {
             true => format!("Sorted by {}.", self.sort.to_lowercase()),
             false => String::from(list.order),
         };
-        let note = if count > ROWS_MAX { format!("{range} {order}") } else { order };
+        let note = if total_rows > ROWS_MAX { format!("{range} {order}") } else { order };
 
         // A sortable column links to the first page of the same search, sorted by that column.
         let sort_link = |column: &&str| {
@@ -93,10 +96,11 @@ impl Listing {
             list.sortable.contains(column).then(|| (list.page)(sorted).href())
         };
 
-        let page_link =
-            |text, skipped| Link::new(text, (list.page)(Listing { skipped, ..self.clone() }));
+        let page_link = |text, pages_skipped| {
+            Link::new(text, (list.page)(Listing { skipped: pages_skipped, ..self.clone() }))
+        };
         let previous = (pages_before > 0).then(|| page_link("Previous", pages_before - 1));
-        let next = (last_row < count).then(|| page_link("Next", pages_before + 1));
+        let next = (last_row < total_rows).then(|| page_link("Next", pages_before + 1));
 
         Card::whole_table(list.title, list.columns, rows)
             .column_links(list.columns.iter().map(sort_link).collect())

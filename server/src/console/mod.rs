@@ -255,6 +255,8 @@ fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Rendered>>, Problem> 
     let mut renderer = Renderer::new(gateway, settings, &console.history, page.clone());
     let asks_shards = page.asks_shards();
 
+    // The feed calls the closure once per rendering. These two variables move into the closure,
+    // and each call leaves them set for the next. The first call does not pause.
     let mut overviews_seen = 0;
     let mut pause = Duration::ZERO;
     let feed = Feed::start(
@@ -263,6 +265,7 @@ fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Rendered>>, Problem> 
             // Wait for both the end of the pause and a new overview.
             future::zip(sleep(pause), overviews.after(&mut overviews_seen)).await;
 
+            // Fetch the overview again, because a newer one may have arrived during the pause.
             let began = Instant::now();
             let html = renderer.render(&*overviews.newest().await).await.to_string();
 

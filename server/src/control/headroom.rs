@@ -22,8 +22,8 @@ const CHANGE_PART: u64 = 32;
 const DISK_ATTEMPTS_MAX: usize = 3;
 
 /// Sends measurements to all data threads. Returns once the data plane has been dropped.
-pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudget) {
-    let memory = environment::memory_max().min(memory.0);
+pub(super) async fn measure(cores: Cores, data_dir: PathBuf, budget: MemoryBudget) {
+    let memory_limit = environment::memory_max().min(budget.0);
 
     // The first measurement is due at once, and replaces this placeholder.
     let mut last = Measurement::UNLIMITED;
@@ -31,10 +31,10 @@ pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudge
     while let Some(threads) = data_thread_count(&cores) {
         let resident = environment::resident_bytes();
         if has_changed_much(&last, resident, &data_dir) || Instant::now() >= due {
-            // Above half of the budget, this makes the allocator trade speed for memory.
-            allocator::conserve(resident, memory);
+            // Above half of the limit, this makes the allocator trade speed for memory.
+            allocator::conserve(resident, memory_limit);
 
-            last = take_measurement(&data_dir, memory, resident);
+            last = take_measurement(&data_dir, memory_limit, resident);
             due = Instant::now() + MEASURE_EVERY;
 
             // The first `threads` engines run on different threads, so this reaches each thread

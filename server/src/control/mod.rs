@@ -206,7 +206,7 @@ async fn reload(guard: Arc<Guard>) {
 async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     // Roll calls go to the peers to which this node has no link.
     let tls = site.guard.tls().cloned();
-    let mut roll = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers, tls);
+    let mut roll_calls = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers, tls);
 
     let Setup { inbox, facts, plane, dir, manifest, segments_max, nodes, stop, .. } = setup;
     let Setup { resign_within, start_watchdog, gateway_threads, principals_max, .. } = setup;
@@ -217,15 +217,15 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     // Start the threads that do blocking file I/O.
     let Manifest { writer, segment_bytes, .. } = manifest;
     let writers = Writers { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
-    let segments = writers
+    let segment_writers = writers
         .start_segments(&cores, Arc::clone(&state.segments_made))
         .map_err(|e| Fatal::WalWrite(format!("cannot start the segment threads: {e}")))?;
-    let (manifests, manifest_writer) =
+    let (manifest_updates, manifest_writer) =
         writers::start_manifest(Arc::clone(&dir), manifest, setup.check_every, &state)
             .map_err(|e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")))?;
     let pagers = Pagers::start(dir.path(), &cores)
         .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
-    let snapshots = SnapshotWriters::start(dir.path(), &cores)
+    let snapshot_writers = SnapshotWriters::start(dir.path(), &cores)
         .map_err(|e| Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}")))?;
 
     // Give the HTTP handlers access to the running node.
@@ -235,6 +235,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     publish_members(site, &state, &setup.on_members);
 
     http::spawn(await_policy(Rc::clone(&state)));
+    // Timings are collected from now on, until `finish_timings` is awaited at shutdown.
     let finish_timings = timings::observe(&state);
     http::spawn(headroom::measure(cores.clone(), dir.path().to_owned(), site.memory));
     http::spawn(watch_files(cores.clone()));
@@ -245,11 +246,11 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         state: &state,
         site,
         dir: &dir,
-        segments: &segments,
-        snapshots: &snapshots,
+        segment_writers: &segment_writers,
+        snapshot_writers: &snapshot_writers,
         pagers: &pagers,
-        manifests: &manifests,
-        roll: &mut roll,
+        manifest_updates: &manifest_updates,
+        roll_calls: &mut roll_calls,
         on_members: &setup.on_members,
     };
     while state.shutdown.get() != Shutdown::Done && state.fatal.borrow().is_none() {
@@ -270,10 +271,10 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     cores.stop();
     finish_timings.await;
 
-    snapshots.join();
+    snapshot_writers.join();
     // Dropping its sender ends the manifest's writer.
-    drop(manifests);
-    segments.join();
+    drop(manifest_updates);
+    segment_writers.join();
     // The panic hook has already reported any panic.
     let _ = manifest_writer.join();
     pagers.join();
@@ -287,11 +288,11 @@ struct Recipients<'a> {
     state: &'a Rc<State>,
     site: &'a Site,
     dir: &'a DataDir,
-    segments: &'a Workers<Slot>,
-    snapshots: &'a SnapshotWriters,
+    segment_writers: &'a Workers<Slot>,
+    snapshot_writers: &'a SnapshotWriters,
     pagers: &'a Pagers,
-    manifests: &'a Sender<Nodes>,
-    roll: &'a mut RollCalls,
+    manifest_updates: &'a Sender<Nodes>,
+    roll_calls: &'a mut RollCalls,
     on_members: &'a dyn Fn(),
 }
 
@@ -299,18 +300,33 @@ impl Recipients<'_> {
     /// Handles a message, or passes it to the thread that does. Waits only if the queue of the
     /// manifest's writer is full.
     async fn dispatch(&mut self, message: ToControl) {
-        let Self { state, site, dir, segments, snapshots, pagers, manifests, on_members, .. } =
-            *self;
+        let Self {
+            state,
+            site,
+            dir,
+            segment_writers,
+            snapshot_writers,
+            pagers,
+            manifest_updates,
+            on_members,
+            ..
+        } = *self;
 
         match message {
-            ToControl::MakeSegment { engine, slot } => segments.send(engine, (Make, slot)),
-            ToControl::RemoveSegment { engine, slot } => segments.send(engine, (Remove, slot)),
-            ToControl::SaveSnapshot { engine, part } => snapshots.send(engine, Job::Save(part)),
-            ToControl::DropSnapshot { engine, group, index } => {
-                snapshots.send(engine, Job::Drop(group, index));
+            ToControl::MakeSegment { engine, slot } => segment_writers.send(engine, (Make, slot)),
+            ToControl::RemoveSegment { engine, slot } => {
+                segment_writers.send(engine, (Remove, slot))
             }
-            ToControl::ReadSnapshot { engine, read } => snapshots.send(engine, Job::Read(read)),
-            ToControl::File { engine, job } => snapshots.send_file_job(engine, job),
+            ToControl::SaveSnapshot { engine, part } => {
+                snapshot_writers.send(engine, Job::Save(part))
+            }
+            ToControl::DropSnapshot { engine, group, index } => {
+                snapshot_writers.send(engine, Job::Drop(group, index));
+            }
+            ToControl::ReadSnapshot { engine, read } => {
+                snapshot_writers.send(engine, Job::Read(read))
+            }
+            ToControl::File { engine, job } => snapshot_writers.send_file_job(engine, job),
             ToControl::Page { engine, job } => pagers.send(engine, job),
             ToControl::Note { engine, note } => {
                 state.count_note(&note);
@@ -321,17 +337,17 @@ impl Recipients<'_> {
                 let is_newer = state.adopt_members(&nodes);
                 if is_newer {
                     publish_members(site, state, on_members);
-                    self.roll.on_members(state.nodes.borrow().clone());
-                    deliver(manifests, nodes).await;
+                    self.roll_calls.on_members(state.nodes.borrow().clone());
+                    deliver(manifest_updates, nodes).await;
                 }
             }
             ToControl::Reach { asker, question, .. } => state.prober.send(asker, question),
             ToControl::RollCall { caller, call, .. } => {
-                if let Err(halt) = self.roll.on_call(caller, &call) {
+                if let Err(halt) = self.roll_calls.on_call(caller, &call) {
                     state.halt(dir, halt);
                 }
             }
-            ToControl::Linked(peers) => self.roll.on_links(peers),
+            ToControl::Linked(peers) => self.roll_calls.on_links(peers),
             ToControl::Report { engine } => report(state, engine),
             ToControl::Status { ticket, status } => state.queries.answer(ticket, *status),
         }

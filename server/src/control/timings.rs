@@ -27,7 +27,8 @@ pub fn observe(state: &State) -> impl Future<Output = ()> + use<> {
     });
 
     let cores = state.cores.clone();
-    let observer = Observer { cores, exporter, slowest: None, logged_at: None, logged: 0 };
+    let observer =
+        Observer { cores, exporter, slowest: None, logged_at: None, slow_total_at_last_log: 0 };
     let observer = Rc::new(RefCell::new(observer));
     let periodic = executor::spawn(process_periodically(Rc::clone(&observer)));
 
@@ -58,7 +59,7 @@ struct Observer {
     logged_at: Option<Instant>,
     /// The total number of slow requests that the data threads had counted when one was last
     /// logged.
-    logged: u64,
+    slow_total_at_last_log: u64,
 }
 
 impl Observer {
@@ -81,13 +82,14 @@ impl Observer {
 
         let may_log = self.logged_at.is_none_or(|at| at.elapsed() >= SLOW_LOGGED_EVERY);
         if may_log && let Some((engine, timing)) = self.slowest.take() {
-            let counted = plane.counters().iter().map(|it| it.requests_slow.get()).sum();
-            // `counted - self.logged` is the number of slow requests since the previous log line.
-            // Report at least 1. The difference can be 0, because timings arrive later than counts:
-            // the previous line may already have counted the request in `timing`.
-            log_slow(engine, &timing, u64::max(counted - self.logged, 1));
+            let slow_total: u64 = plane.counters().iter().map(|it| it.requests_slow.get()).sum();
+            let slow_since_last_log = slow_total - self.slow_total_at_last_log;
+
+            // Report at least 1. A request is counted before its timing arrives, so the last log
+            // line may already have included this request in its count.
+            log_slow(engine, &timing, slow_since_last_log.max(1));
             self.logged_at = Some(Instant::now());
-            self.logged = counted;
+            self.slow_total_at_last_log = slow_total;
         }
     }
 }

@@ -18,6 +18,9 @@ use std::time::Duration;
 
 /// The capacity of the queue of membership updates for the manifest.
 const NODES_WAITING_MAX: usize = 64;
+/// The engine for which a failed write of the manifest is reported. The manifest belongs to the
+/// whole node, but every fatal error names an engine.
+const MANIFEST_FAILURE_ENGINE: u32 = 0;
 
 /// An operation on a WAL segment's file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,59 +48,74 @@ impl Writers {
     /// Starts the threads that create WAL segment files, and count the finished ones in `made`.
     pub fn start_segments(self, cores: &Cores, made: Arc<AtomicU64>) -> io::Result<Workers<Slot>> {
         Workers::start("tercet-segments", cores, move |jobs, cores| {
-            self.make_segments(jobs, cores, &made)
+            self.run_segment_jobs(jobs, cores, &made)
         })
     }
 
-    /// Prepares or removes the WAL segments in `wanted`, and notifies the engine of each that is
-    /// ready. Counts those in `made`.
-    fn make_segments(&self, wanted: &Jobs<Slot>, cores: &Cores, made: &AtomicU64) {
-        for (engine, (job, slot)) in wanted {
+    /// Runs `jobs`, each of which prepares or removes a WAL segment, until their channel closes or
+    /// the node stops. Counts each prepared segment in `made`, and reports it to its engine.
+    fn run_segment_jobs(&self, jobs: &Jobs<Slot>, cores: &Cores, made: &AtomicU64) {
+        for (engine, (job, slot)) in jobs {
             let path = segments::path(&segments::engine_dir(&self.data_dir, engine), slot);
             if job == SegmentJob::Remove {
-                // A file that stays is found again, as a free segment, at the next start.
-                if let Err(e) = std::fs::remove_file(&path) {
-                    tracing::warn!("cannot remove {}: {e}", path.display());
-                }
+                remove_segment(&path);
                 continue;
             }
 
+            // The pace of the zero-filling depends on the WAL writes of the engine's data thread.
+            // That thread's counters are gone once the data plane has been dropped.
             let Some(counters) = cores.counters_of(engine) else { return };
-            let written = &|| counters.write_bytes.sum.get();
-            let pace = Pace::Throttled { written, is_urgent: &|| self.is_urgent(slot, wanted) };
+            let wal_bytes_written = || counters.write_bytes.sum.get();
+            let is_urgent = || self.is_urgent(slot, jobs);
+            let pace = Pace::Throttled { written: &wal_bytes_written, is_urgent: &is_urgent };
+
             let prepare = || segments::prepare(&path, self.segment_bytes, self.writer, pace);
-            if let Err(e) = files::retry_for_descriptor("a segment", prepare) {
+            match files::retry_for_descriptor("a segment", prepare) {
+                Ok(()) => {
+                    made.fetch_add(1, Ordering::Relaxed);
+                    report_segment_ready(cores, engine, slot);
+                }
                 // If the data directory was deleted, keep running: memory may have the only copy of
                 // the data.
-                if cores.has_lost_files() {
-                    continue;
-                }
+                Err(_) if cores.has_lost_files() => {}
                 // Stop the node, because the engine would wait for this segment forever.
-                cores.fail(engine, wal::fatal(&path, &e));
-                return;
-            }
-
-            made.fetch_add(1, Ordering::Relaxed);
-            let mut ready = ToCore::SegmentReady { engine, slot };
-            while let Err(back) = cores.try_send(engine, ready) {
-                ready = back;
-                std::thread::sleep(FULL_RETRY);
+                Err(e) => {
+                    cores.fail(engine, wal::fatal(&path, &e));
+                    return;
+                }
             }
         }
     }
 
     /// True if the zero-filling of WAL segment file number `slot` must finish soon.
-    /// `wanted` is the queue of requests for more segments. There are three cases:
+    /// `jobs` is the queue of requests for more segments. There are three cases:
     ///
     /// - Another request is queued. This means that the engine has opened the segment before
     ///   `slot`, and needs `slot` next.
-    /// - `wanted` is closed, because the node is stopping.
+    /// - `jobs` is closed, because the node is stopping.
     /// - `slot` is the last segment that the WAL may have, so no further request will come to
     ///   signal the first case.
-    fn is_urgent(&self, slot: u32, wanted: &Jobs<Slot>) -> bool {
+    fn is_urgent(&self, slot: u32, jobs: &Jobs<Slot>) -> bool {
         let mut select = Select::new();
-        select.recv(wanted);
+        select.recv(jobs);
         slot + 1 >= self.segments_max || select.try_ready().is_ok()
+    }
+}
+
+/// Removes a segment's file. A failure is only logged: the next start finds the file again, as a
+/// free segment.
+fn remove_segment(path: &Path) {
+    if let Err(e) = std::fs::remove_file(path) {
+        tracing::warn!("cannot remove {}: {e}", path.display());
+    }
+}
+
+/// Notifies an engine that the segment in `slot` is ready. Blocks while its mailbox is full.
+fn report_segment_ready(cores: &Cores, engine: u32, slot: u32) {
+    let mut message = ToCore::SegmentReady { engine, slot };
+    while let Err(unsent) = cores.try_send(engine, message) {
+        message = unsent;
+        std::thread::sleep(FULL_RETRY);
     }
 }
 
@@ -125,9 +143,10 @@ pub(super) fn start_manifest(
                 }
             }
 
+            // The membership has changed, so write the manifest.
             let written = files::retry_for_descriptor("the MANIFEST", || dir.replace(&manifest));
             if let Err(e) = cores.unless_files_lost(written) {
-                cores.fail(0, manifest_error(dir.path(), &e));
+                cores.fail(MANIFEST_FAILURE_ENGINE, manifest_error(dir.path(), &e));
                 return;
             }
         }

@@ -73,15 +73,15 @@ pub(super) fn join(
     let http_listener = bind("HTTP", "http", config.http)?;
     let redis_listener =
         config.resp.map(|address| bind("Redis clients", "resp", address)).transpose()?;
-    let resp = redis_listener.as_ref().and_then(|it| it.local_addr().ok());
+    let redis_address = redis_listener.as_ref().and_then(|it| it.local_addr().ok());
 
-    let (dir, manifest) = match existing {
+    let (dir, stored_manifest) = match existing {
         Some(locked) => locked,
         None => lock_dir()?,
     };
-    let manifest = prepare(&config, &dir, manifest)?;
+    let prepared_manifest = prepare(&config, &dir, stored_manifest)?;
 
-    let http = http_listener.local_addr().unwrap_or(config.http);
+    let http_address = http_listener.local_addr().unwrap_or(config.http);
     let startup = Startup::default();
     startup.set("it is contacting its peers to find its cluster");
     let security = guard.tls().cloned();
@@ -93,12 +93,12 @@ pub(super) fn join(
     let stop = Stop::new(post.clone());
     watch_signals(&stop)?;
 
-    let bound = listener.local_addr().map_err(|e| Failure::Join(JoinError::Listen(e)))?;
-    let advertised = config.advertised(bound);
+    let data_address = listener.local_addr().map_err(|e| Failure::Join(JoinError::Listen(e)))?;
+    let advertised = config.advertised(data_address);
     let plan = JoinPlan {
         listener: &listener,
         dir: Arc::clone(&dir),
-        manifest,
+        manifest: prepared_manifest,
         peers: config.peers.addresses(),
         advertised: advertised.clone(),
         cache_bytes_asked: config.cache_bytes_max,
@@ -123,9 +123,9 @@ pub(super) fn join(
         listener,
         control,
         redis,
-        http,
-        resp,
-        bound,
+        http: http_address,
+        resp: redis_address,
+        bound: data_address,
         advertised,
         post,
         inbox,

@@ -20,7 +20,7 @@ const RENEWALS_PER_TTL: u32 = 4;
 /// acquire, and needs its own release.
 const REPETITIONS_MAX: usize = 64;
 /// The start time that declares that a transaction holds at most one lock.
-const ONE_LOCK_ONLY: u64 = 0;
+const BEGUN_MS_FOR_ONE_LOCK: u64 = 0;
 
 pub async fn acquire(
     ctx: &RequestContext,
@@ -90,10 +90,12 @@ async fn wait(
     let name = &asked.name.0;
     let mut lock = match (asked.transaction, ctx.fingerprint) {
         (Some(transaction), _) => session.lock_in(name, transaction.number, transaction.begun_ms),
-        // Derive a transaction ID from the key. A retry then reacquires the same grant, with the
-        // same fencing token. `| 1` avoids the invalid number 0.
-        (None, Some(key)) => {
-            session.lock_in(name, u128::from_be_bytes(key) as u64 | 1, ONE_LOCK_ONLY)
+        // A request with an `Idempotency-Key` has a fingerprint. Derive the transaction from it, so
+        // that a retry reacquires the same grant, with the same fencing token.
+        (None, Some(fingerprint)) => {
+            // `| 1` avoids the invalid number 0.
+            let transaction_number = u128::from_be_bytes(fingerprint) as u64 | 1;
+            session.lock_in(name, transaction_number, BEGUN_MS_FOR_ONE_LOCK)
         }
         (None, None) => session.lock(name),
     };

@@ -49,8 +49,9 @@ impl Reply for TopicScrape {
 
 /// Collects the statistics of the topics and subscriptions in the shards that this node leads.
 async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape, Problem> {
+    // Fail with `Busy` if the caller already has too many response bytes waiting to be written.
     ctx.gateway.has_room_for_answers()?;
-    let topics = ctx.gateway.client().await?.topics();
+    let topics_api = ctx.gateway.client().await?.topics();
     let prefix = it.prefix.unwrap_or_default().0;
 
     // Find the shards that this node leads. `serves` is true for a confirmed leader, and `shard`
@@ -61,29 +62,35 @@ async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape,
     let led_shards =
         leaders.filter_map(|leader| Some((leader.group, leader.term, leader.group.shard()?)));
 
-    // Each budget is the number of partitions that the scrape may still report, over all shards.
-    let mut found = Vec::new();
-    let mut subscriptions = Vec::new();
-    let mut topic_budget = SCRAPED_PARTITIONS_MAX;
-    let mut subscription_budget = SCRAPED_SUBSCRIPTION_PARTITIONS_MAX;
+    // List each shard's topics, and then its subscriptions. The two kinds have separate limits on
+    // their partitions, and each limit applies to all shards together.
+    let mut scraped_topics = Vec::new();
+    let mut scraped_subscriptions = Vec::new();
+    let mut topic_partitions_left = SCRAPED_PARTITIONS_MAX;
+    let mut subscription_partitions_left = SCRAPED_SUBSCRIPTION_PARTITIONS_MAX;
     for (group, term, shard) in led_shards {
-        for stats in topics.list_some(prefix.clone(), vec![shard], topic_budget).await? {
-            topic_budget = topic_budget.saturating_sub(stats.partitions.len());
+        for stats in
+            topics_api.list_some(prefix.clone(), vec![shard], topic_partitions_left).await?
+        {
+            topic_partitions_left = topic_partitions_left.saturating_sub(stats.partitions.len());
             let name = Name::of(&stats.name).to_string();
-            found.push(ScrapedTopic { name, group, term, total: stats.total });
+            scraped_topics.push(ScrapedTopic { name, group, term, total: stats.total });
         }
 
-        let listed = match topics.subscriptions_in(prefix.clone(), shard, subscription_budget).await
-        {
+        let listing =
+            topics_api.subscriptions_in(prefix.clone(), shard, subscription_partitions_left);
+        let shard_subscriptions = match listing.await {
+            Ok(subscriptions) => subscriptions,
             // A cluster whose feature level is too low for subscriptions has none.
             Err(error) if error.code() == Some(wire::Code::LevelTooLow) => Vec::new(),
-            listed => listed?,
+            Err(error) => return Err(error.into()),
         };
-        for subscription in listed {
+        for subscription in shard_subscriptions {
             let stats = subscription.stats;
-            subscription_budget = subscription_budget.saturating_sub(stats.partitions.len());
+            subscription_partitions_left =
+                subscription_partitions_left.saturating_sub(stats.partitions.len());
             let topic = Name::of(&stats.name).to_string();
-            subscriptions.push(ScrapedSubscription {
+            scraped_subscriptions.push(ScrapedSubscription {
                 name: Name::of(&subscription.name).to_string(),
                 of: ScrapedTopic { name: topic, group, term, total: stats.total },
                 dropped: subscription.dropped,
@@ -92,6 +99,6 @@ async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape,
         }
     }
 
-    let is_cut = topic_budget == 0 || subscription_budget == 0;
-    Ok(TopicScrape { found, subscriptions, is_cut })
+    let is_cut = topic_partitions_left == 0 || subscription_partitions_left == 0;
+    Ok(TopicScrape { found: scraped_topics, subscriptions: scraped_subscriptions, is_cut })
 }

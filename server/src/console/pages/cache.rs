@@ -98,26 +98,27 @@ impl Value {
     }
 }
 
-/// Builds the page for one key.
-pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
+/// Builds the page for one key. `remembered_value` keeps the last value read between renderings.
+pub async fn one(cx: &Sources<'_>, key: &[u8], remembered_value: &mut Value) -> Sheet {
     let shard = cx.overview.layout.shard(key);
     let sheet = Sheet { kind: Some("Key"), ..Sheet::default() };
-    let (entry, mesi) = match cx.ask(async |client| client.cache().show_state(key).await).await {
+    let query = cx.ask(async |client| client.cache().show_state(key).await);
+    let (key_state, mesi) = match query.await {
         Ok(shown) => shown,
         Err(why) => return Sheet { cards: vec![Card::failed("State", why)], ..sheet },
     };
 
     let time = |ms| Cell::text(show::millis(ms));
     let facts = vec![
-        ("State", state(&entry, mesi)),
-        ("Owner, or one near cache that holds it", near_cache(&entry)),
-        ("Ownership lease expires in", time(entry.owned_ms)),
-        ("Write waiting for invalidations", time(entry.waited_ms)),
-        ("Sharing mode", Cell::text(show::term(entry.sharing))),
-        ("Write-hot, so not cached", Cell::text(if entry.restless > 0 { "yes" } else { "no" })),
+        ("State", state(&key_state, mesi)),
+        ("Owner, or one near cache that holds it", near_cache(&key_state)),
+        ("Ownership lease expires in", time(key_state.owned_ms)),
+        ("Write waiting for invalidations", time(key_state.waited_ms)),
+        ("Sharing mode", Cell::text(show::term(key_state.sharing))),
+        ("Write-hot, so not cached", Cell::text(if key_state.restless > 0 { "yes" } else { "no" })),
     ];
 
-    let exists = entry.version > 0;
+    let exists = key_state.version > 0;
     let subject = if exists { "It is" } else { "The key does not exist. It would be" };
     let actions = match delete(key) {
         Some(delete) if exists => vec![delete],
@@ -129,12 +130,12 @@ pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
         lead: format!("{subject} in shard {shard}."),
         actions,
         tiles: vec![
-            Tile::new("Version", entry.version.to_string()),
-            Tile::count("Near caches", entry.copies),
-            Tile::new("Expires in", show::millis(entry.left_ms)),
+            Tile::new("Version", key_state.version.to_string()),
+            Tile::count("Near caches", key_state.copies),
+            Tile::new("Expires in", show::millis(key_state.left_ms)),
         ],
         cards: vec![
-            value.card(cx, key, &entry).await,
+            remembered_value.card(cx, key, &key_state).await,
             Card::new("State", Content::Facts(facts)).command(why_command),
         ],
         ..sheet

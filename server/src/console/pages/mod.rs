@@ -50,6 +50,14 @@ struct Found<T> {
     missing: Vec<String>,
 }
 
+/// The reason why a listing of the shards ended without an error.
+enum ListEnd {
+    /// Every shard that has a leader was read to its end.
+    Finished,
+    /// The limit on rows or on requests was reached first.
+    AtLimit,
+}
+
 impl Renderer {
     pub fn new(
         gateway: Rc<Gateway>,
@@ -142,14 +150,14 @@ impl Sources<'_> {
     ) -> Found<T> {
         let mut rows = Vec::new();
 
-        // The query returns false if it stops at a limit. If it fails, the rows so far are kept.
+        // The query appends to `rows`, so the rows so far are kept if it fails.
         let query = self.ask_for_list(async |client| {
             let mut pages = 0;
             for shard in self.overview.led_shards() {
                 let mut rest = Some(of_shard(&client, shard));
                 while let Some(list) = rest {
                     if pages == LIST_PAGES_MAX || rows.len() >= rows_max {
-                        return Ok(false);
+                        return Ok(ListEnd::AtLimit);
                     }
 
                     let (page_rows, next) = page(list).await?;
@@ -158,17 +166,16 @@ impl Sources<'_> {
                     pages += 1;
                 }
             }
-            Ok(true)
+            Ok(ListEnd::Finished)
         });
 
         let cut = "The list is incomplete. Search by a longer prefix, or use the command.";
         let mut missing = Vec::new();
         match query.await {
-            Ok(is_whole) => {
+            Ok(ListEnd::Finished) => missing.extend(self.leaderless()),
+            Ok(ListEnd::AtLimit) => {
                 missing.extend(self.leaderless());
-                if !is_whole {
-                    missing.push(cut.into());
-                }
+                missing.push(cut.into());
             }
             Err(why) => missing.push(why),
         }

@@ -75,53 +75,57 @@ impl Shown<'_> {
 
 pub async fn sheet(
     cx: &Sources<'_>,
-    of: Shown<'_>,
+    shown: Shown<'_>,
     rates: &mut Rates,
     depths: &mut Depths,
 ) -> Sheet {
-    let kind = if of.subscription.is_some() { "Subscription" } else { "Queue" };
+    let kind = if shown.subscription.is_some() { "Subscription" } else { "Queue" };
     let mut sheet = Sheet { kind: Some(kind), ..Sheet::default() };
 
-    let stats = match cx.ask(async |client| of.handle(&client).stats().await).await {
+    let stats = match cx.ask(async |client| shown.handle(&client).stats().await).await {
         Ok(stats) => stats,
-        Err(why) => return Sheet { cards: without_stats(cx, of, why).await, ..sheet },
+        Err(why) => return Sheet { cards: without_stats(cx, shown, why).await, ..sheet },
     };
 
     // A plain queue has version 0. The numbers of a topic include those of its subscriptions.
-    let is_topic = stats.total.version > 0 && of.subscription.is_none();
-    let subscribed = match is_topic {
-        true => cx.ask(async |client| of.handle(&client).subscriptions().await).await,
+    let is_topic = stats.total.version > 0 && shown.subscription.is_none();
+    let subscriptions_or_error = match is_topic {
+        true => cx.ask(async |client| shown.handle(&client).subscriptions().await).await,
         false => Ok(Vec::new()),
     };
 
     // If the subscriptions cannot be read, their card shows the error, and the rest omits them.
-    let known_subscriptions = subscribed.as_deref().unwrap_or_default();
+    let known_subscriptions = subscriptions_or_error.as_deref().unwrap_or_default();
     let summary = Summary::of(&stats, known_subscriptions);
     let total = &summary.total;
 
     let push_and_ack_rates = rates.of_one(cx, &summary);
-    let dead = messages(cx, of, &stats, SubQueue::Dead);
-    let live = messages(cx, of, &stats, SubQueue::Live);
-    let ((dead, live), consumers) = zip(zip(dead, live), consumers(cx, of, &stats)).await;
+    let read_dead = messages(cx, shown, &stats, SubQueue::Dead);
+    let read_live = messages(cx, shown, &stats, SubQueue::Live);
+    let ((dead_card, live_card), consumers_card) =
+        zip(zip(read_dead, read_live), consumers(cx, shown, &stats)).await;
 
-    sheet.lead = lead(of, &summary);
+    sheet.lead = lead(shown, &summary);
     sheet.tiles = tiles(total, push_and_ack_rates);
-    sheet.actions = scoped_actions(of, &summary, known_subscriptions);
+    sheet.actions = scoped_actions(shown, &summary, known_subscriptions);
 
-    let command = |verb| format!("queue {verb} {}", of.arguments());
+    let command = |verb| format!("queue {verb} {}", shown.arguments());
     sheet.cards = vec![
         depths.card(total),
-        consumers.command(command("stats")).half(),
-        dead.missing(named_subscriptions_note(&summary, |it| it.dead)).command(command("dlq")),
-        live.missing(named_subscriptions_note(&summary, live_count)).command(command("peek")),
+        consumers_card.command(command("stats")).half(),
+        dead_card.missing(named_subscriptions_note(&summary, |it| it.dead)).command(command("dlq")),
+        live_card.missing(named_subscriptions_note(&summary, live_count)).command(command("peek")),
         partitions(&stats).command(command("stats")),
         policy(total),
     ];
     if is_topic {
         // The card of subscriptions comes first only if the topic has named ones.
         let place = if summary.subscriptions > 0 { 0 } else { sheet.cards.len() };
-        sheet.cards.insert(place, subscriptions(of, subscribed).command(command("subscriptions")));
-        sheet.cards.push(schedules(cx, of.name).await.command(command("schedule ls")));
+        sheet.cards.insert(
+            place,
+            subscriptions(shown, subscriptions_or_error).command(command("subscriptions")),
+        );
+        sheet.cards.push(schedules(cx, shown.name).await.command(command("schedule ls")));
     }
     sheet
 }
