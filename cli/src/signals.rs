@@ -21,7 +21,7 @@ static IS_ENDING: AtomicBool = AtomicBool::new(false);
 /// Makes a termination signal close the client before the process exits. Closing cancels the
 /// client's waits and releases anything that was granted meanwhile. A second signal exits
 /// immediately.
-pub fn close_client(client: &Client) -> Result<(), Failure> {
+pub fn close_client_on_signal(client: &Client) -> Result<(), Failure> {
     let mut signals = Signals::new(not_ignored(&ENDING)?)?;
     let mut open = Some(client.clone());
 

@@ -268,7 +268,7 @@ fn shared_state(config: &EngineConfig, wal: Wal) -> Shared {
 
 /// Returns the target placement of all groups, as stored in `nodes`. If none is stored, computes
 /// one from the member list.
-fn placements(config: &EngineConfig, nodes: &Meta) -> Vec<Replicas> {
+fn wanted_placement(config: &EngineConfig, nodes: &Meta) -> Vec<Replicas> {
     if let Some(stored) = nodes.placement() {
         return stored.to_vec();
     }
@@ -314,7 +314,7 @@ impl Engine {
 
         // Load the WAL and this engine's replicas from the disk.
         let initial_placement = initial_placement(&config);
-        let wanted_placement = placements(&config, &nodes);
+        let wanted_placement = wanted_placement(&config, &nodes);
         let initial_and_wanted =
             Placements { initial: &initial_placement, wanted: &wanted_placement };
         let page_files = disk.pages;
@@ -550,7 +550,7 @@ impl Engine {
     /// deleted replicas, the notifications of topology changes, and the failure detector's pulse.
     #[inline(always)]
     fn run_background_work(&mut self, now: Time, effects: &mut Effects) {
-        self.broadcast(now, effects);
+        self.do_periodic_work(now, effects);
         self.log_removals(now, effects);
         self.notify_subscribers(now, effects);
         self.shared.peers.pulse(now, effects);
@@ -741,7 +741,7 @@ impl Engine {
             Message::Append(append) => {
                 !self.has_room(append.entries) || self.has_page_backlog(at, append.entries)
             }
-            Message::Snapshot(snapshot) => self.must_defer_snapshot(now, at, snapshot.total),
+            Message::Snapshot(snapshot) => self.defer_snapshot_if_no_room(now, at, snapshot.total),
             // An engine that has lost its files resigns as leader, so it accepts no transfer.
             Message::TimeoutNow(_) => self.shared.wal.has_lost_files(),
             _ => false,

@@ -138,7 +138,7 @@ fn acquire(
     output: &Output,
 ) -> Done {
     let (client, wait) = connect_within(common, ttl, wait, output)?;
-    signals::close_client(&client)?;
+    signals::close_client_on_signal(&client)?;
 
     let done = acquire_and_print(&client, lock, ttl, wait, share, output);
     signals::park_if_terminating();

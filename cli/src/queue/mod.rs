@@ -270,7 +270,7 @@ fn pop(
 
     let client = common.config(session_ttl).connect()?;
     // From here on, a termination signal closes the client before the process exits.
-    signals::close_client(&client)?;
+    signals::close_client_on_signal(&client)?;
 
     let scope = Scope { client: &client, subscription, covers_all };
     let done = Pop { client: &scope, queue, wait, after, output }.run(how);

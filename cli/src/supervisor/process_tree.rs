@@ -26,7 +26,7 @@ pub struct Process {
 
 /// Returns the descendants of this process, parents first. A process for which `is_skipped` holds
 /// is left out with its own descendants.
-pub fn descendants(is_skipped: impl Fn(Process) -> bool) -> io::Result<Vec<Process>> {
+pub fn descendants_except(is_skipped: impl Fn(Process) -> bool) -> io::Result<Vec<Process>> {
     let mut children = BTreeMap::<i32, Vec<Process>>::new();
     for (pid, parent) in parents()? {
         children.entry(parent).or_default().push(Process { pid, parent });
@@ -44,11 +44,11 @@ pub fn descendants(is_skipped: impl Fn(Process) -> bool) -> io::Result<Vec<Proce
     Ok(found)
 }
 
-/// Like [`descendants`], but does not read all of `/proc` if the kernel lists children. That list
-/// can miss a child while another one exits.
+/// Like [`descendants_except`], but does not read all of `/proc` if the kernel lists children. That
+/// list can miss a child while another one exits.
 pub fn most_descendants() -> io::Result<Vec<Process>> {
     if !Path::new("/proc/thread-self/children").exists() {
-        return descendants(|_| false);
+        return descendants_except(|_| false);
     }
 
     let mut found = Vec::new();
@@ -87,7 +87,7 @@ impl Process {
     }
 
     /// True if the process belongs to a user whom this process may not signal.
-    pub fn is_out_of_reach(self) -> bool {
+    pub fn is_unstoppable(self) -> bool {
         Pid::from_raw(self.pid).is_some_and(|pid| test_kill_process(pid) == Err(Errno::PERM))
     }
 

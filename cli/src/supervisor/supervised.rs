@@ -249,7 +249,7 @@ impl Supervised {
         self.search_at = now.after(self.search_pause);
 
         let descendants = process_tree::most_descendants()?;
-        if let Some(process) = descendants.into_iter().find(|it| it.is_out_of_reach()) {
+        if let Some(process) = descendants.into_iter().find(|it| it.is_unstoppable()) {
             self.search_at = Moment::NEVER;
             warn(
                 output,
@@ -264,11 +264,11 @@ impl Supervised {
 /// Returns the descendants of this process, except each nested supervisor and its own descendants.
 fn descendants_outside_nested_supervisors() -> Result<Vec<Process>, Failure> {
     let is_skipped = Process::is_supervisor;
-    Ok(process_tree::descendants(is_skipped)?)
+    Ok(process_tree::descendants_except(is_skipped)?)
 }
 
 fn all_descendants() -> Result<Vec<Process>, Failure> {
-    Ok(process_tree::descendants(|_| false)?)
+    Ok(process_tree::descendants_except(|_| false)?)
 }
 
 /// Signals the processes, and returns those that may not be signalled.

@@ -14,7 +14,8 @@ const RAISE_RETRY: Duration = Duration::from_millis(20);
 
 impl Engine {
     /// Records the highest feature level that a peer supports. If that level rose, schedules
-    /// `broadcast` at once, because all nodes may now support a higher level than the cluster uses.
+    /// `do_periodic_work` at once, because all nodes may now support a higher level than the
+    /// cluster uses.
     pub(super) fn on_peer_level(&mut self, now: Time, peer: NodeId, level: Level) {
         let before = self.shared.peers.level(peer);
         self.shared.peers.on_level(peer, level);

@@ -10,7 +10,7 @@
 //! can redirect clients.
 
 use super::splits::is_split_message;
-use super::{Engine, KnownGroup, placements};
+use super::{Engine, KnownGroup, wanted_placement};
 use crate::effects::{Effects, Note, Outdated};
 use crate::ids::{GroupId, Incarnation, NodeId, Term};
 use crate::level::Level;
@@ -247,7 +247,7 @@ impl Engine {
         }
         self.shared.peers.retain(|node| self.nodes.node(node).is_some());
         if has_new_placement {
-            self.placement = placements(&self.config, &self.nodes);
+            self.placement = wanted_placement(&self.config, &self.nodes);
         }
         self.learn_groups(effects);
         for shard in self.shards.touch_all() {
@@ -261,8 +261,8 @@ impl Engine {
     /// replace `self.nodes`.
     fn schedule_work_for(&mut self, next: &Meta, has_new_policy: bool) {
         if next.level() > self.nodes.level() || self.has_due_settings(next) {
-            // Make `broadcast` run at the end of this iteration. It proposes the new feature level
-            // and settings in the shards that this engine leads.
+            // Make `do_periodic_work` run at the end of this iteration. It proposes the new feature
+            // level and settings in the shards that this engine leads.
             self.broadcast_at = Time::ZERO;
         }
 
@@ -386,7 +386,7 @@ impl Engine {
     /// Does the engine's periodic work, if it is due: sends the periodic messages, retries the
     /// requests of replicas that cannot continue, and proposes any pending feature level or
     /// settings in the groups that this engine leads.
-    pub(super) fn broadcast(&mut self, now: Time, effects: &mut Effects) {
+    pub(super) fn do_periodic_work(&mut self, now: Time, effects: &mut Effects) {
         // The work is due ahead of its timer if a leader has just begun to serve, because that
         // leader must report its expiry clock at once.
         let is_due = now >= self.broadcast_at || self.shared.readings.is_report_due;

@@ -242,7 +242,7 @@ impl Engine {
     /// disk space or memory. A snapshot that is too large for the disk may also be recorded as
     /// awaited, so that the node reports the space to free.
     #[cold]
-    pub(super) fn must_defer_snapshot(&mut self, now: Time, at: usize, bytes: u64) -> bool {
+    pub(super) fn defer_snapshot_if_no_room(&mut self, now: Time, at: usize, bytes: u64) -> bool {
         if self.shared.wal.has_lost_files() {
             return true;
         }
@@ -269,7 +269,7 @@ impl Engine {
         }
 
         // Finally, the snapshot itself must fit on the disk. This call records it if it does not.
-        let fits_on_disk = self.shared.rooms.admits_snapshot(now, bytes);
+        let fits_on_disk = self.shared.rooms.request_disk_for_snapshot(now, bytes);
         !fits_on_disk
     }
 
@@ -339,7 +339,7 @@ impl Engine {
             self.pacing.mark_at = now + MARK_AFTER;
         } else if now >= self.pacing.mark_at {
             self.pacing.mark_at = Time::MAX;
-            self.shared.wal.mark();
+            self.shared.wal.request_empty_batch();
             effects.write = self.shared.wal.seal();
         }
 

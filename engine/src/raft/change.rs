@@ -153,7 +153,7 @@ impl Raft {
         let next = self.changed(change)?;
 
         // A change without a majority of reachable voters could be neither committed nor undone.
-        let reachable_voters = self.heard(&next);
+        let reachable_voters = self.reachable_voters(&next);
         if reachable_voters < next.majority() {
             return Err(ChangeError::Silent);
         }
@@ -204,7 +204,7 @@ impl Raft {
         let index = self.append_members(&next);
 
         if let Role::Leader(leader) = &mut self.role {
-            leader.agreed = index;
+            leader.stickiness_index = index;
             leader.leased = None;
         }
         Ok(index)
@@ -249,7 +249,7 @@ impl Raft {
     }
 
     /// The number of voters in `configuration` that have replied recently, including this replica.
-    pub(super) fn heard(&self, configuration: &Configuration) -> usize {
+    pub(super) fn reachable_voters(&self, configuration: &Configuration) -> usize {
         let is_reachable =
             |f: &Progress| f.is_heard(self.now, self.election_timeout_max) && !f.is_absent();
         let is_heard = |member: &&Member| {

@@ -46,12 +46,12 @@ impl Raft {
     /// them to the new shard. The pin is honoured only while the in-memory log fits in
     /// [`LOG_FORKED_BYTES_MAX`](crate::limits::LOG_FORKED_BYTES_MAX). `None` removes the pin.
     pub fn pin_log(&mut self, after: Option<Index>) {
-        self.pinned = after;
+        self.split_needs_after = after;
     }
 
     /// Like `pin_log`, but keeps the last `bytes` bytes of the log and all later entries.
     pub fn pin_log_tail(&mut self, bytes: usize) {
-        self.pinned = Some(self.log.kept_from(bytes));
+        self.split_needs_after = Some(self.log.kept_from(bytes));
     }
 
     /// Accepts the next piece of the parent shard's snapshot, and returns the request to store it.

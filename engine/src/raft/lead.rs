@@ -153,18 +153,18 @@ impl Raft {
         let followers = others.map(|member| Progress::new(member, next)).collect();
         self.role = Role::Leader(Leader {
             followers,
-            opened: next,
+            term_first_index: next,
             since: self.now,
             confirmed: None,
-            agreed: next,
+            stickiness_index: next,
             leased: None,
             stamp: Time::ZERO,
             beat_at: self.next_beat(),
-            beat: true,
+            is_heartbeat_due: true,
             lease_given_up: false,
             transfer: None,
             offer: None,
-            asked_at: None,
+            snapshot_asked_at: None,
             making: None,
         });
 
@@ -212,7 +212,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         if now >= leader.beat_at {
             leader.beat_at = next_beat;
-            leader.beat = true;
+            leader.is_heartbeat_due = true;
         }
 
         if leader.transfer.is_some_and(|t| now >= t.until) {
@@ -340,7 +340,7 @@ impl Raft {
     /// True if the entry at `index` was appended in the leader's current term. Only such an entry
     /// is committed by counting replicas (figure 8 of the Raft paper).
     fn is_of_own_term(&self, leader: &Leader, index: Index) -> bool {
-        let own = index >= leader.opened;
+        let own = index >= leader.term_first_index;
         assert_eq!(
             own,
             self.log.term_at(index) == Some(self.term),
@@ -352,7 +352,7 @@ impl Raft {
     /// Whether this leader has committed an entry of its own term. Only then is its commit index
     /// known to be current.
     pub(super) fn has_committed_in_term(&self, leader: &Leader) -> bool {
-        self.commit >= leader.opened
+        self.commit >= leader.term_first_index
     }
 
     /// Tells Raft that the entries up to `index` are applied. Raft may then drop them from memory,
@@ -396,7 +396,7 @@ impl Raft {
         }
 
         // Keep what a shard split needs, which has a separate limit.
-        if let Some(split_needs_after) = self.pinned
+        if let Some(split_needs_after) = self.split_needs_after
             && held_bytes <= LOG_FORKED_BYTES_MAX as u64
         {
             drop_to = drop_to.min(split_needs_after);

@@ -253,7 +253,7 @@ pub struct Raft {
     /// The index and term of a fully received snapshot that is being saved and restored.
     installing: Option<(Index, Term)>,
     /// The entries after this index stay in memory, because a shard split still needs them.
-    pinned: Option<Index>,
+    split_needs_after: Option<Index>,
     /// True if the log may have lost its last entries, and no entry records that yet. See
     /// [`Raft::suspect_loss`].
     may_have_lost: bool,
@@ -428,7 +428,7 @@ impl Raft {
             timeout,
             campaign_at: now + campaign_delay,
             installing: None,
-            pinned: None,
+            split_needs_after: None,
             may_have_lost: false,
             pause: Some(Pause::from_start(now)),
             conflict: None,

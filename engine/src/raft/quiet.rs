@@ -238,15 +238,15 @@ impl Raft {
     /// Returns the stand-in for a leader that has nothing to do but send heartbeats, and `None` for
     /// any other leader.
     fn quiet_leader(&self, leader: &Leader, log: End) -> Option<QuietLeader> {
-        let has_entry_of_term = leader.opened <= log.index;
-        let is_heartbeat_due = leader.beat;
+        let has_entry_of_term = leader.term_first_index <= log.index;
+        let is_heartbeat_due = leader.is_heartbeat_due;
         let is_idle = self.is_voter()
             && has_entry_of_term
             && !is_heartbeat_due
             && leader.transfer.is_none()
             // No snapshot is on offer to followers, and none has been requested for them.
             && leader.offer.is_none()
-            && leader.asked_at.is_none();
+            && leader.snapshot_asked_at.is_none();
         let all_caught_up = leader.followers.iter().all(|follower| {
             follower.state == ProgressState::Replicate
                 && follower.matched == log.index

@@ -127,7 +127,7 @@ impl Raft {
 
         let is_sole_voter = self.is_sole_voter();
         let Role::Leader(leader) = &mut self.role else { return Read::NotLeader };
-        leader.beat |= !is_sole_voter;
+        leader.is_heartbeat_due |= !is_sole_voter;
 
         // A sole voter needs no confirmation. Other leaders need replies to a message sent after
         // the read arrived.
@@ -173,7 +173,7 @@ impl Raft {
 
         // The lease relies on followers refusing votes for the whole stickiness period. So an echo
         // counts towards it only if the follower has the log entry that set this period.
-        let stickiness_index = leader.agreed;
+        let stickiness_index = leader.stickiness_index;
         let voters = leader.followers.iter().filter(|f| f.is_voter());
         let echoes = voters.map(|f| if f.matched >= stickiness_index { f.echoed } else { None });
         let leased = self.log.configuration().majority_reaches(echoes.chain(leader_if_voter));

@@ -22,7 +22,8 @@ impl Raft {
     #[cold]
     pub(super) fn on_reverted(&mut self, node: NodeId, kept: Index, out: &mut Output) {
         let was_known = core::mem::replace(&mut self.progress_of(node).is_reverted, true);
-        let is_replaced = self.heard(self.configuration()) >= self.configuration().majority();
+        let is_replaced =
+            self.reachable_voters(self.configuration()) >= self.configuration().majority();
 
         let follower = self.progress_of(node);
         if !was_known || !is_replaced {

@@ -96,22 +96,22 @@ pub(super) struct Leader {
     /// The other members, in the order of their ids.
     pub followers: Vec<Progress>,
     /// The index of the term's first entry. Once that entry is committed, so are all earlier ones.
-    pub opened: Index,
+    pub term_first_index: Index,
     pub since: Time,
     /// The newest leader timestamp that a majority has echoed in its replies.
     pub confirmed: Option<Time>,
     /// A log index at or after the entry that set the stickiness period, for which followers refuse
     /// to vote. A follower's replies count towards the lease only once its match index has reached
     /// this index, because it may use a shorter period until then.
-    pub agreed: Index,
-    /// Like `confirmed`, but counts only the followers whose match index has reached `agreed`. The
-    /// leader lease is based on this time.
+    pub stickiness_index: Index,
+    /// Like `confirmed`, but counts only the followers whose match index has reached
+    /// `stickiness_index`. The leader lease is based on this time.
     pub leased: Option<Time>,
     /// The newest timestamp issued. Timestamps come from this node's clock, and strictly increase.
     pub stamp: Time,
     pub beat_at: Time,
     /// True if the next flush must send a round of heartbeats.
-    pub beat: bool,
+    pub is_heartbeat_due: bool,
     /// True once this leader has sent `TimeoutNow`. Voters may then elect the transfer's target
     /// even if they have just heard from this leader. The messages may be delayed for any length of
     /// time, so the lease is unsafe for the rest of the term.
@@ -120,7 +120,7 @@ pub(super) struct Leader {
     pub offer: Option<Offer>,
     /// The time at which Raft asked its caller to create a snapshot. `None` if no such request is
     /// outstanding.
-    pub asked_at: Option<Time>,
+    pub snapshot_asked_at: Option<Time>,
     /// The index of the snapshot being created. Its recipients will need the entries after that
     /// index.
     pub making: Option<Index>,
@@ -155,8 +155,8 @@ impl Leader {
 
     /// Asserts the leader's invariants. `last` is the log's last index.
     pub fn check(&self, last: Index) {
-        assert!(self.opened <= last, "a term begins with an entry");
-        assert!(self.agreed <= last, "the stickiness entry is in the log");
+        assert!(self.term_first_index <= last, "a term begins with an entry");
+        assert!(self.stickiness_index <= last, "the stickiness entry is in the log");
         assert!(self.confirmed <= Some(self.stamp), "no echo is newer than what was sent");
 
         for follower in &self.followers {

@@ -37,7 +37,7 @@ impl Raft {
             term: self.term,
             commit: self.commit,
             stamp: leader.take_stamp(now),
-            is_heartbeat_due: core::mem::take(&mut leader.beat),
+            is_heartbeat_due: core::mem::take(&mut leader.is_heartbeat_due),
             offer: leader.offer,
             limits: self.limits,
         };
@@ -58,9 +58,9 @@ impl Raft {
         }
 
         // A request for a snapshot is repeated only after a timeout.
-        let has_just_asked = leader.asked_at.is_some_and(|at| now.since(at) < timeout);
+        let has_just_asked = leader.snapshot_asked_at.is_some_and(|at| now.since(at) < timeout);
         if snapshot_wanted_by.is_some() && !has_just_asked {
-            leader.asked_at = Some(now);
+            leader.snapshot_asked_at = Some(now);
             out.snapshot_wanted = snapshot_wanted_by;
         }
 

@@ -36,7 +36,7 @@ impl Raft {
         }
 
         leader.offer = Some(Offer { index, term, total, needed_at: now });
-        leader.asked_at = None;
+        leader.snapshot_asked_at = None;
         leader.making = None;
 
         for follower in &mut leader.followers {

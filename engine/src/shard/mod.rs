@@ -73,7 +73,7 @@ pub struct Shard {
     /// The state with which the leader drives a shard split, while one is in progress.
     driver: Option<Box<split::Driver>>,
     /// The value of [`State::split_stage`] at the end of the last loop iteration.
-    stage: (Option<Range>, Phase),
+    split_stage: (Option<Range>, Phase),
     /// The leader's service counters, as they were when this replica last stopped leading.
     counters: Counters,
     /// Received cross-shard probes that no service recognized, each with its sender. Only tests
@@ -99,7 +99,7 @@ impl Shard {
             leader: None,
             led: None,
             driver: None,
-            stage: (None, Phase::Serving),
+            split_stage: (None, Phase::Serving),
             counters: Counters::default(),
             #[cfg(any(test, feature = "simulator"))]
             probes: Vec::new(),

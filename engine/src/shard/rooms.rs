@@ -87,7 +87,7 @@ impl Rooms {
     /// True if the disk can take a snapshot of `bytes` from another replica. The state may have
     /// grown past the reserve while this node was away. The reserve then grows too, so that the
     /// node reports the space to free.
-    pub fn admits_snapshot(&mut self, now: Time, bytes: u64) -> bool {
+    pub fn request_disk_for_snapshot(&mut self, now: Time, bytes: u64) -> bool {
         if !self.own.fits_on_disk(bytes) {
             self.awaited = Some((bytes.min(self.own.host.disk), now));
         }

@@ -167,16 +167,16 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     // it has no group's records, unless it opens a segment.
     let opens_segment = write.offset == 0;
     if !was_empty || opens_segment {
-        wal.needed = write.position;
+        wal.last_required_batch = write.position;
     }
 
     // Recovery refuses a WAL that ends below the high-water mark. Raise the mark on request, and
     // with each new segment, so that recovery detects the loss of that segment.
     let is_raise_requested = core::mem::take(&mut wal.raises_high_water);
     if is_raise_requested || opens_segment {
-        wal.high_water = wal.needed;
+        wal.high_water = wal.last_required_batch;
         write.high_water_mark =
-            Some(HighWaterMark { position: wal.needed, ..wal.high_water_mark() });
+            Some(HighWaterMark { position: wal.last_required_batch, ..wal.high_water_mark() });
     }
     Some(write)
 }

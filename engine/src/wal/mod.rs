@@ -73,8 +73,8 @@
 //! 4. Batch 42 is intact but unreachable, which is damage.
 //!
 //! The last batch has no successor to prove that it was synced, so damage to it would look like a
-//! torn write. An idle engine therefore writes one empty batch after it (`Wal::mark`), and so does
-//! an engine that stops in order.
+//! torn write. An idle engine therefore writes one empty batch after it
+//! (`Wal::request_empty_batch`), and so does an engine that stops in order.
 //!
 //! The records are then replayed in write order, noting only where each group's entries are. The
 //! entries that are still live at the end are returned, each group's in log order.
@@ -486,8 +486,8 @@ pub struct Wal {
     records: u32,
     /// True if the pending batch must be written even if it is empty.
     is_empty_batch_requested: bool,
-    /// True if the last sealed batch has no records, so that `Wal::mark` need not request another
-    /// empty batch.
+    /// True if the last sealed batch has no records, so that `Wal::request_empty_batch` need not
+    /// request another empty batch.
     ends_with_empty_batch: bool,
     /// The pending batch's number.
     next: Position,
@@ -496,7 +496,7 @@ pub struct Wal {
     synced: Position,
     /// The number of the last batch that recovery must find. Any later batch is empty, and opens no
     /// segment.
-    needed: Position,
+    last_required_batch: Position,
     /// The position in the last high-water mark that was handed to the caller.
     high_water: Position,
     /// True if the pending batch comes with a high-water mark, even if it opens no segment.
@@ -570,7 +570,11 @@ impl Wal {
     /// Returns the high-water mark. The caller must store it in both high-water mark files before
     /// the first write.
     pub fn high_water_mark(&self) -> HighWaterMark {
-        HighWaterMark { wal: self.id, position: self.needed.min(self.synced), is_closed: false }
+        HighWaterMark {
+            wal: self.id,
+            position: self.last_required_batch.min(self.synced),
+            is_closed: false,
+        }
     }
 
     /// True if the previous run closed the WAL. Otherwise recovery may have taken a damaged last
@@ -586,7 +590,7 @@ impl Wal {
     pub fn close(&mut self) -> Closing {
         assert!(self.in_flight.is_none(), "each write is synced before the next step");
 
-        self.mark();
+        self.request_empty_batch();
         match self.seal() {
             Some(write) => Closing::Write(write),
             None => {
@@ -704,7 +708,7 @@ impl Wal {
     ///
     /// Does nothing if the last batch is already empty, records are pending, no batch has been
     /// written, or only reserved space is left.
-    pub fn mark(&mut self) {
+    pub fn request_empty_batch(&mut self) {
         let last = self.records == 0 && self.sealed > Position::ZERO && !self.ends_with_empty_batch;
         self.is_empty_batch_requested |= last && self.has_room(0);
     }
@@ -712,7 +716,7 @@ impl Wal {
     /// Has the next batch, which may be empty, store a new high-water mark. Does nothing if the
     /// mark covers all records, or only reserved space is left.
     pub fn raise_high_water_mark(&mut self) {
-        if self.needed > self.high_water && self.has_room(0) {
+        if self.last_required_batch > self.high_water && self.has_room(0) {
             self.raises_high_water = true;
             self.is_empty_batch_requested = true;
         }

@@ -82,7 +82,8 @@ pub(super) fn recover(
     let stored_commits = groups.ids.iter().copied().zip(commits).collect();
 
     let next = draw_next_batch_number(&replayed, &mut rng);
-    // If the last batch has no group's record, `Wal::mark` need not add an empty one after it.
+    // If the last batch has no group's record, `Wal::request_empty_batch` need not add an empty one
+    // after it.
     let ends_with_empty_batch = replayed.last_of_groups < replayed.last;
 
     let mut wal = Wal {
@@ -108,7 +109,7 @@ pub(super) fn recover(
         next,
         sealed: replayed.last,
         synced: replayed.last,
-        needed: replayed.last,
+        last_required_batch: replayed.last,
         high_water: replayed.last,
         raises_high_water: false,
         was_closed,
@@ -254,7 +255,8 @@ fn find_torn(
             } else if replayed.misses(&header) {
                 // If replay skipped this file, and the header proves that a synced batch is
                 // missing, the damage is at the file's start.
-                let is_first_batch_lost = replayed_to.is_none() && replayed.lacks(&header);
+                let is_first_batch_lost =
+                    replayed_to.is_none() && replayed.lacks_synced_batch(&header);
                 return Err(if is_first_batch_lost {
                     unreadable_first_batch(slot)
                 } else {

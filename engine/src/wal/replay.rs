@@ -39,7 +39,7 @@ pub(super) struct Replayed {
     /// The highest batch number found in the header of any torn batch after `last`.
     pub torn: Position,
     /// The number of the last batch that has a record of some group, unlike the empty batch that
-    /// `Wal::mark` requests.
+    /// `Wal::request_empty_batch` requests.
     pub last_of_groups: Position,
 }
 
@@ -65,7 +65,7 @@ impl Replayed {
             // A batch's header says which earlier batches were synced, and replay must have seen
             // those. The oldest live batch is exempt, because its predecessors were freed.
             let is_oldest_batch = segment == 0 && batch.offset == 0;
-            let follows_gap = !is_oldest_batch && self.lacks(&batch.header);
+            let follows_gap = !is_oldest_batch && self.lacks_synced_batch(&batch.header);
             if follows_gap {
                 return Err(head.damaged(batch.offset, "a synced batch before this one is missing"));
             }
@@ -95,7 +95,7 @@ impl Replayed {
                 continue;
             }
 
-            if self.lacks(&claim) && batch::is_intact(head.bytes, page) {
+            if self.lacks_synced_batch(&claim) && batch::is_intact(head.bytes, page) {
                 return Err(head.damaged(end, "a synced batch is unreadable"));
             }
 
@@ -109,7 +109,7 @@ impl Replayed {
 
     /// True if the header `claim` says that a batch newer than the last replayed one was synced.
     /// That missing batch was then lost to damage, and not torn by a crash.
-    pub fn lacks(&self, claim: &BatchHeader) -> bool {
+    pub fn lacks_synced_batch(&self, claim: &BatchHeader) -> bool {
         claim.durable_below.0 > self.last.0 + 1
     }
 

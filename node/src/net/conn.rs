@@ -214,7 +214,7 @@ impl Conn {
     }
 
     /// The number of queued bytes that have not been sent.
-    pub fn waiting(&self) -> usize {
+    pub fn unsent_bytes(&self) -> usize {
         self.in_flight.len() - self.sent + self.pending.len()
     }
 

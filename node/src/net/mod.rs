@@ -269,7 +269,7 @@ impl Net {
     }
 
     /// True if `conn` is still open, and its slot has not been reused.
-    pub fn is(&self, conn: ConnId) -> bool {
+    pub fn is_open(&self, conn: ConnId) -> bool {
         let there = self.conns.get(conn.index as usize);
         there.is_some_and(|there| there.generation == conn.generation && there.is_open())
     }

@@ -35,7 +35,7 @@ impl Net {
         if !conn.is_open() || conn.shut || bytes.is_empty() {
             return Ok(());
         }
-        if conn.waiting() + bytes.len() > bytes_max {
+        if conn.unsent_bytes() + bytes.len() > bytes_max {
             return Err(Overflow { bytes: bytes.len() });
         }
 
@@ -50,7 +50,7 @@ impl Net {
     #[inline]
     pub(super) fn enqueue(&mut self, now: Time, index: u32, bytes: &mut Vec<u8>) {
         let conn = &mut self.conns[index as usize];
-        if conn.waiting() == 0 {
+        if conn.unsent_bytes() == 0 {
             conn.progressed_at = now;
         }
 
@@ -105,7 +105,7 @@ impl Net {
         // Shut down writing now if no output is queued. Otherwise `on_send` does that once the
         // output is sent.
         let conn = &mut self.conns[index as usize];
-        if conn.waiting() == 0 {
+        if conn.unsent_bytes() == 0 {
             conn.shut(Shutdown::Write);
         }
     }

@@ -234,7 +234,7 @@ impl Net {
         let index = id.index;
 
         // The connection may have been closed while it was queued.
-        let is_still_greeting = self.is(id) && self.role(index) == Role::Greeting;
+        let is_still_greeting = self.is_open(id) && self.role(index) == Role::Greeting;
         if !is_still_greeting {
             return Some((index, Received::Nothing));
         }
@@ -242,7 +242,7 @@ impl Net {
         // Postpone a connection that is still sending. Its buffered ciphertext may contain the
         // client's `Hello`, which may ask for an engine on another thread. The connection must then
         // move to that thread, and cannot do so with a send in flight.
-        let is_sending = self.conns[index as usize].waiting() > 0;
+        let is_sending = self.conns[index as usize].unsent_bytes() > 0;
         if is_sending {
             // Its handshake is already in progress, so it belongs in the urgent queue.
             self.tls.urgent.push_back(id);

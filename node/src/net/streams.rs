@@ -57,7 +57,7 @@ impl Net {
     /// The number of a connection's queued bytes that have not been sent.
     #[inline]
     pub fn unsent(&self, index: u32) -> usize {
-        self.conns[index as usize].waiting()
+        self.conns[index as usize].unsent_bytes()
     }
 
     /// Stops or resumes the receiving on a stream. Bytes that are on their way still arrive.
@@ -85,7 +85,7 @@ impl Net {
     pub fn give_back(&mut self, now: Time, index: u32) -> Option<Socket> {
         let conn = &mut self.conns[index as usize];
         assert!(conn.role == Role::Stream && conn.is_paused, "no new receive starts");
-        if conn.ops > 0 || conn.waiting() > 0 {
+        if conn.ops > 0 || conn.unsent_bytes() > 0 {
             return None;
         }
         Some(self.take_socket(now, index))

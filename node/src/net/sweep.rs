@@ -121,7 +121,7 @@ impl Net {
                 Role::Client { .. } if conn.splitter.age(now) > FRAME_MAX => Overdue::Unfinished,
                 Role::Client { .. }
                     if self.is_backpressured
-                        && conn.waiting() > 0
+                        && conn.unsent_bytes() > 0
                         && now.since(conn.progressed_at) > STUCK_MAX =>
                 {
                     Overdue::Stuck
@@ -187,7 +187,7 @@ impl Net {
     pub fn became_full(&mut self, index: u32) -> bool {
         let full_bytes = self.full_bytes();
         let conn = &mut self.conns[index as usize];
-        let filled = !conn.full && conn.waiting() > full_bytes;
+        let filled = !conn.full && conn.unsent_bytes() > full_bytes;
         conn.full |= filled;
         filled
     }
@@ -196,7 +196,7 @@ impl Net {
     pub fn has_room(&mut self, index: u32) -> bool {
         let full_bytes = self.full_bytes();
         let conn = &mut self.conns[index as usize];
-        let emptied = conn.full && conn.is_client() && conn.waiting() <= full_bytes / 2;
+        let emptied = conn.full && conn.is_client() && conn.unsent_bytes() <= full_bytes / 2;
         conn.full &= !emptied;
         emptied
     }

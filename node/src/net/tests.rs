@@ -125,15 +125,15 @@ fn a_slot_is_used_again_as_another_generation() {
     let first = echo.connect();
     echo.until("the first is taken in", |echo| echo.net.count() == 1);
     let old = echo.net.id(0);
-    assert!(echo.net.is(old));
+    assert!(echo.net.is_open(old));
     drop(first);
     echo.until("the first is gone", |echo| echo.net.count() == 0);
-    assert!(!echo.net.is(old));
+    assert!(!echo.net.is_open(old));
     let _second = echo.connect();
     echo.until("the second is taken in", |echo| echo.net.count() == 1);
     let new = echo.net.id(0);
     assert_eq!((new.index, new.generation), (old.index, old.generation + 1));
-    assert!(echo.net.is(new) && !echo.net.is(old));
+    assert!(echo.net.is_open(new) && !echo.net.is_open(old));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_slow_reader_is_dropped_and_others_are_served() {
         while let Ok(wrote) = (&slow).write(&bytes[at.get()..]) {
             at.set((at.get() + wrote) % bytes.len());
         }
-        !echo.net.is(ConnId { index: 0, generation: 0 }) && echo.net.conns.len() == 1
+        !echo.net.is_open(ConnId { index: 0, generation: 0 }) && echo.net.conns.len() == 1
     });
     assert!(echo.ended.iter().all(|(_, received)| !matches!(received, Received::Bad(_))));
     let mut good = echo.connect();

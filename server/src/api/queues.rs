@@ -499,7 +499,7 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
 
     // Fail with `Busy` if the caller already has too many response bytes waiting to be written.
     // Check this before the pop, because `Busy` means that the request had no effect.
-    ctx.gateway.has_room_for_answers()?;
+    ctx.gateway.check_room_for_answers()?;
 
     let topic = pop.source(&ctx).await?;
     let visibility = pop.visibility.map_or(ConsumerOptions::DEFAULT.visibility, |it| it.0);

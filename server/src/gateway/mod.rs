@@ -219,7 +219,7 @@ impl Gateway {
     /// before running a request that changes state and may have a large response. A check
     /// afterwards would be too late, because `Busy` tells the caller that the request had no
     /// effect.
-    pub fn has_room_for_answers(&self) -> Result<(), Problem> {
+    pub fn check_room_for_answers(&self) -> Result<(), Problem> {
         if self.site.is_clogged(self.principal) {
             Err(Problem::of(Code::Busy, http::CLOGGED))
         } else {

@@ -91,7 +91,7 @@ impl InSession {
     #[inline]
     fn of(in_shard: &mut ShardSession, session: SessionId, sequence: u64) -> InSession {
         let identity = in_shard.identity(session, sequence);
-        InSession { identity, needs_session_open: !in_shard.opening.is_known() }
+        InSession { identity, needs_session_open: !in_shard.opening.is_known_to_shard() }
     }
 }
 

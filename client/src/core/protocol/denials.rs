@@ -146,7 +146,7 @@ impl<A: ShardRequest> Core<A> {
         let in_shard = self.sessions[call.session.0 as usize].in_shard_mut(call.shard)?;
         let node_error =
             in_shard.last_error.as_deref().filter(|node_error| node_error.denial().is_some())?;
-        (!in_shard.opening.is_known()).then(|| node_error.clone())
+        (!in_shard.opening.is_known_to_shard()).then(|| node_error.clone())
     }
 
     /// Handles an access denial from node `by` for a call with no attempt in flight. If an earlier

@@ -37,7 +37,7 @@ enum Recovery {
     /// fails instead.
     Restart,
     /// The call is a gateway's waiting call. It is resent in the new session even if it may have
-    /// been applied; see `WaitSessions::repeats`.
+    /// been applied; see `WaitSessions::is_resent_after_session_loss`.
     Repeated,
     /// The call is unaffected.
     Unaffected,
@@ -321,7 +321,7 @@ impl<A: ShardRequest> Core<A> {
         let by_shard = self.sessions[key.0 as usize].by_shard();
         let due_shards: Vec<_> = by_shard
             .filter(|(_, in_shard)| in_shard.beat_at <= now)
-            .map(|(shard, in_shard)| (shard, in_shard.opening.is_known()))
+            .map(|(shard, in_shard)| (shard, in_shard.opening.is_known_to_shard()))
             .collect();
 
         // Group the due shards by the connection to their leader.
@@ -415,7 +415,8 @@ impl<A: ShardRequest> Core<A> {
         let mut expired_shard = None;
         let mut renewed = Vec::with_capacity(alive.len());
         for shard in alive.iter().copied().map(u32::from_le_bytes) {
-            let Some(in_shard) = session.in_shard_mut(shard).filter(|s| s.opening.is_known())
+            let Some(in_shard) =
+                session.in_shard_mut(shard).filter(|s| s.opening.is_known_to_shard())
             else {
                 continue;
             };
@@ -475,7 +476,7 @@ impl<A: ShardRequest> Core<A> {
     pub fn schedule_heartbeats(&mut self, at: Moment) {
         for session in &mut self.sessions[..self.settings.sessions as usize] {
             for (_, in_shard) in session.by_shard_mut() {
-                if in_shard.opening.is_known() {
+                if in_shard.opening.is_known_to_shard() {
                     in_shard.beat_at = in_shard.beat_at.min(at);
                 }
             }
@@ -549,7 +550,7 @@ impl<A: ShardRequest> Core<A> {
         let Some(call) = self.calls.get(id.0) else { return Recovery::Unaffected };
         let incarnation = self.sessions[call.session.0 as usize].incarnation;
         let begun = call.slot.is_some_and(|slot| slot.incarnation != incarnation);
-        if begun && self.waits.repeats(call) {
+        if begun && self.waits.is_resent_after_session_loss(call) {
             return Recovery::Repeated;
         }
         if begun && call.may_be_applied() {

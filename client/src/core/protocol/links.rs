@@ -605,7 +605,7 @@ impl<A: ShardRequest> Core<A> {
             let session_id = session.id;
             let in_shard = session.in_shard_mut(shard).expect("a numbered call has a window");
             identity = in_shard.identity(session_id, sequence);
-            if !in_shard.opening.is_known() {
+            if !in_shard.opening.is_known_to_shard() {
                 self.open_ahead(now, to, key, shard);
             }
         }

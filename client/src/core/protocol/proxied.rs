@@ -122,7 +122,7 @@ impl ProxiedSessions {
     /// affect only the session's own locks and messages, which are all released when the session
     /// ends. A call that is open at that point can fail with `SessionLost` instead of an unknown
     /// outcome, because it no longer matters whether the call was applied.
-    pub fn only_holds(&self, key: SessionKey) -> bool {
+    pub fn effects_end_with_session(&self, key: SessionKey) -> bool {
         self.usages.get(&key).is_some_and(|usage| usage.numbering == Numbering::Runs)
     }
 

@@ -470,7 +470,7 @@ impl<A: ShardRequest> Core<A> {
         let in_shard = self.sessions[session.0 as usize].in_shard_mut(call.shard);
         let in_shard = in_shard.expect("a numbered call has a window");
 
-        if !in_shard.opening.is_known() {
+        if !in_shard.opening.is_known_to_shard() {
             // The preceding `SessionOpen` did not succeed. It is resent with the next attempt.
             if let Opening::Sent { since, .. } = in_shard.opening {
                 in_shard.opening = Opening::Due { since: Some(since) };
@@ -483,14 +483,15 @@ impl<A: ShardRequest> Core<A> {
 
         // The shard knew the session, so it has ended there. A gateway's waiting call does not
         // fail: `end_session` resends it in the new session.
-        let is_gateway_wait = self.waits.repeats(call);
+        let is_gateway_wait = self.waits.is_resent_after_session_loss(call);
         if is_gateway_wait {
             return self.end_session(now, session, SessionEnd::Told(why));
         }
 
         // An earlier attempt may have been applied. That no longer matters in a proxied session
         // whose calls affect only its own locks and messages, because these ended with the session.
-        let may_have_lasting_effect = call.ambiguous && !self.proxied.only_holds(session);
+        let may_have_lasting_effect =
+            call.ambiguous && !self.proxied.effects_end_with_session(session);
         let failure = match may_have_lasting_effect {
             true => Failure::Unknown(UnknownReason::Told(why.clone())),
             false => Failure::SessionLost(SessionLoss::Told(why.clone())),

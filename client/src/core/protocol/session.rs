@@ -47,7 +47,7 @@ pub(in crate::core) enum Opening {
 
 impl Opening {
     /// Returns whether the shard is believed to know the session.
-    pub fn is_known(self) -> bool {
+    pub fn is_known_to_shard(self) -> bool {
         matches!(self, Opening::Confirmed | Opening::Resumed { .. })
     }
 }

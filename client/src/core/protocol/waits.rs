@@ -48,7 +48,7 @@ impl WaitSessions {
     /// This is true for a gateway's call that waits for a lock or a message. Resending is safe: the
     /// shard recognizes an acquire by its idempotency key, and a gateway's waiting receive takes no
     /// message.
-    pub fn repeats<A: ShardRequest>(&self, call: &Call<A>) -> bool {
+    pub fn is_resent_after_session_loss<A: ShardRequest>(&self, call: &Call<A>) -> bool {
         self.contains(call.session) && call.ask.facts().grants
     }
 

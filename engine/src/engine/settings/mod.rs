@@ -78,7 +78,7 @@ impl Engine {
 
     fn owes_profile(&self, meta: &Meta) -> bool {
         self.is_ours(GroupId::META)
-            && meta.takes_profile(self.config.node, &self.config.own_profile())
+            && meta.would_change_profile(self.config.node, &self.config.own_profile())
     }
 
     /// Does this module's periodic work: it reports this node's free resources and the budgets of
@@ -192,7 +192,7 @@ impl Engine {
         let node = NodeId(message.node);
         let profile = Profile::read(&mut Reader::new(message.profile))?;
         let would_change_state =
-            self.led_meta().is_some_and(|meta| meta.takes_profile(node, &profile));
+            self.led_meta().is_some_and(|meta| meta.would_change_profile(node, &profile));
         if !would_change_state {
             return Ok(());
         }
@@ -201,12 +201,12 @@ impl Engine {
         meta::write_profile(node, &profile, &mut payload);
 
         // Recording a new node's profile lets it get replicas, so it must have room for them.
-        // `can_host` starts a survey, and is false until the node has replied to it. The node
-        // repeats its announcement, so it is checked again.
+        // `survey_room_for_node` starts a survey, and is false until the node has replied to it.
+        // The node repeats its announcement, so it is checked again.
         let is_new = self.nodes.profile(node).is_none();
         let is_memory_known = profile.memory_bytes > 0;
         if is_new && is_memory_known {
-            let has_room = self.can_host(now, node, &payload, effects);
+            let has_room = self.survey_room_for_node(now, node, &payload, effects);
             if !has_room {
                 return Ok(());
             }

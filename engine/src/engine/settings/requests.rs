@@ -173,8 +173,8 @@ impl Engine {
 
         match (self.review(now, meta, request), request) {
             (Ok(cost), AdminRequest::ClusterPreview(preview)) => {
-                // A preview for a joining node only reads what `can_host` has found, so it must not
-                // end a survey that `can_host` is waiting for.
+                // A preview for a joining node only reads what `survey_room_for_node` has found, so
+                // it must not end a survey that `survey_room_for_node` is waiting for.
                 let is_for_joining_node = preview.joining != 0;
                 if !is_for_joining_node {
                     self.survey.end();
@@ -291,7 +291,8 @@ impl Engine {
             meta.check_split(preview.shards)?;
             self.review_split(now, meta)
         } else if preview.joining != 0 {
-            // Report the reason for which `can_host` has recently refused the node, if it has.
+            // Report the reason for which `survey_room_for_node` has recently refused the node, if
+            // it has.
             let unfit = self.survey.unfit.get(&NodeId(preview.joining));
             let recent = unfit.filter(|it| now.since(it.checked_at) < UNFIT_FOR);
             Ok(Cost { refusal: recent.map(|it| it.reason.clone()), ..Cost::default() })
@@ -304,7 +305,7 @@ impl Engine {
     /// True if a new node has room for the replicas that it would get from the `META_PROFILE` entry
     /// with this `payload`. The answer is also false until the node has replied to a survey, which
     /// this call starts. The node repeats its announcement, so it is checked again.
-    pub(super) fn can_host(
+    pub(super) fn survey_room_for_node(
         &mut self,
         now: Time,
         node: NodeId,

@@ -61,7 +61,7 @@ impl Machine {
                 QueueOp::Ack(QueueAck { name, id, .. }) | QueueOp::Nack(QueueNack { name, id, .. }),
             ) => {
                 // The request proceeds unless the delivery has outlived its consumer's session.
-                let overdue_session = self.queues.outlived(&self.registry, name, id)?;
+                let overdue_session = self.queues.overdue_consumer_of(&self.registry, name, id)?;
                 self.expire_session(overdue_session, context);
                 Some(Code::StaleDelivery)
             }

@@ -247,7 +247,7 @@ impl Machine {
                 // The grant has ended, or the record has another outcome, such as a cancellation.
                 Some(_) => return Err(Code::KeyUsed),
                 // Without a record the request runs, provided that there is room to store one.
-                None if self.registry.are_records_short() => return Err(Code::StateFull),
+                None if self.registry.are_records_full_or_short() => return Err(Code::StateFull),
                 None => {}
             }
         }
@@ -258,7 +258,7 @@ impl Machine {
         }
 
         // Each owner has a limit on its number of waits.
-        if wait_ms > 0 && self.registry.has_all_waits(owner) {
+        if wait_ms > 0 && self.registry.is_proxied_at_wait_limit(owner) {
             return Err(Code::WaitersFull);
         }
 
@@ -391,7 +391,7 @@ impl Machine {
         let lacks_room = if is_plain_delete {
             self.registry.are_records_full()
         } else {
-            self.registry.are_records_short()
+            self.registry.are_records_full_or_short()
         };
         if lacks_room {
             return Err(Code::StateFull);

@@ -265,7 +265,7 @@ impl Machine {
         }
 
         // Whatever the session still owns is left to a deferred job.
-        self.registry.note_ended(slot);
+        self.registry.update_cleanup_job(slot);
         self.advance(&affected, context);
     }
 

@@ -142,7 +142,12 @@ impl Locks {
     }
 
     /// True if an owner is waiting to upgrade its grant of a lock.
-    pub(super) fn upgrades(&self, registry: &SessionRegistry, lock: u32, owner: Owner) -> bool {
+    pub(super) fn waits_to_upgrade(
+        &self,
+        registry: &SessionRegistry,
+        lock: u32,
+        owner: Owner,
+    ) -> bool {
         let first = registry.first_in(&self.locks[lock].waitlist);
         let first = first.filter(|first| matches!(first.wait.ask, WaitRequest::Upgrade { .. }));
         first.is_some_and(|first| owner_of(first).is(owner))

@@ -64,7 +64,7 @@ impl Locks {
     /// Queues an owner for the deadlock check if it both holds and awaits locks, and so may have
     /// completed a cycle.
     #[inline]
-    pub(super) fn suspect(&mut self, registry: &SessionRegistry, owner: Owner) {
+    pub(super) fn queue_deadlock_check(&mut self, registry: &SessionRegistry, owner: Owner) {
         if owner.transaction.is_tracked() && registry.holds_and_waits(owner) {
             self.suspects.push(owner);
         }

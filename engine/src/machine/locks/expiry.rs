@@ -102,7 +102,7 @@ impl Locks {
     }
 
     /// Ends the owner's own grant of a lock if the grant's lease has expired.
-    pub(super) fn end_own_lease(
+    pub(super) fn end_owner_lease_if_expired(
         &mut self,
         registry: &mut SessionRegistry,
         name: &[u8],

@@ -266,7 +266,7 @@ impl Locks {
 
         // Timers may be late. If this owner has a grant of the lock whose lease has expired, end
         // it, so that the acquire does not count as re-entrant.
-        self.end_own_lease(registry, name, owner, context);
+        self.end_owner_lease_if_expired(registry, name, owner, context);
 
         // The latest acquire sets a semaphore's total number of permits.
         if mode == LockMode::Counted {
@@ -361,7 +361,7 @@ impl Locks {
         let waiter = registry.start_wait(self.waitlist(lock), Resource::Lock(lock), wait);
 
         if let Some(owner) = ask.owner(session) {
-            self.suspect(registry, owner);
+            self.queue_deadlock_check(registry, owner);
         }
         waiter
     }
@@ -415,7 +415,7 @@ impl Locks {
         fence: u64,
         context: &mut ApplyContext<'_>,
     ) -> Result<u32, Code> {
-        let Some(slot) = self.numbered_grant(registry, name, session, fence) else {
+        let Some(slot) = self.claimed_grant_by_fence(registry, name, session, fence) else {
             let other = self.locks.find(name).and_then(|lock| self.any_grant(lock, session));
             let other = other.filter(|slot| self.grants[*slot].deadline > context.now);
             return Err(if other.is_some() { Code::StaleFence } else { Code::NotHolder });
@@ -527,7 +527,7 @@ impl Locks {
         }
 
         // An upgrade will change the mode and fence that this caller would rely on.
-        let owner_waits_to_upgrade = self.upgrades(registry, lock, owner);
+        let owner_waits_to_upgrade = self.waits_to_upgrade(registry, lock, owner);
         if owner_waits_to_upgrade {
             return Outcome::refused(Code::HeldAgain);
         }
@@ -713,7 +713,7 @@ impl Locks {
         // deadlock check.
         if registry.session_waits(owner.session) {
             self.grant_other_waits(registry, lock, owner, context);
-            self.suspect(registry, owner);
+            self.queue_deadlock_check(registry, owner);
         }
     }
 
@@ -800,7 +800,7 @@ impl Locks {
     /// Finds the non-provisional grant with this fencing token that a session, or any of its
     /// transactions, holds on a lock. The session indexes its grants by token, so the lock's name
     /// is only compared, not hashed.
-    fn numbered_grant(
+    fn claimed_grant_by_fence(
         &self,
         registry: &SessionRegistry,
         name: &[u8],

@@ -30,7 +30,7 @@ impl Locks {
         // The watcher has lost the lock if its session has no grant with this fence. The read is
         // then refused, with the reason if the grant was revoked.
         let lock = self.locks.find(name);
-        let grant = self.numbered_grant(registry, name, session, fence);
+        let grant = self.claimed_grant_by_fence(registry, name, session, fence);
         let Some((lock, grant)) = lock.zip(grant) else {
             return match registry.refused_under(session, fence, Code::NotHolder) {
                 Outcome::Refused { code, detail: Some(detail) } => View::RefusedFor(code, detail),
@@ -41,7 +41,8 @@ impl Locks {
 
         // Do not count the holder's own pending upgrade as a waiter. If there is one, it is first
         // in the waitlist.
-        let holder_waits_to_upgrade = self.upgrades(registry, lock, self.grants[grant].owner());
+        let holder_waits_to_upgrade =
+            self.waits_to_upgrade(registry, lock, self.grants[grant].owner());
         let holder_waits = usize::from(holder_waits_to_upgrade);
         let waitlist = &self.locks[lock].waitlist;
         assert!(waitlist.len() >= holder_waits, "the upgrade is in the waitlist");
@@ -71,7 +72,8 @@ impl Locks {
     ) -> Option<u64> {
         let lock = self.locks.find(name)?;
         let owner = owner_of(registry.first_in(&self.locks[lock].waitlist)?);
-        let grant = self.grant_of(lock, owner).filter(|_| self.upgrades(registry, lock, owner))?;
+        let grant =
+            self.grant_of(lock, owner).filter(|_| self.waits_to_upgrade(registry, lock, owner))?;
         Some(self.grants[grant].fence())
     }
 }

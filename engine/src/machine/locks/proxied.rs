@@ -134,7 +134,7 @@ impl Locks {
 
         // To end the whole grant, release its remaining acquires as if they were one.
         let is_whole = scope != ReleaseScope::Acquire && matches!(outcome, Outcome::Done { .. });
-        match self.numbered_grant(registry, name, owner, fence).filter(|_| is_whole) {
+        match self.claimed_grant_by_fence(registry, name, owner, fence).filter(|_| is_whole) {
             Some(grant) => {
                 assert!(self.grants[grant].count > 0, "other acquires are left");
                 self.grants[grant].count = 1;
@@ -174,7 +174,7 @@ impl Locks {
         name: &[u8],
         fence: u64,
     ) -> bool {
-        let grant = self.numbered_grant(registry, name, owner, fence);
+        let grant = self.claimed_grant_by_fence(registry, name, owner, fence);
         grant.is_some_and(|grant| !self.is_grant_expired(registry, grant))
     }
 }

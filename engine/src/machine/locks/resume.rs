@@ -76,7 +76,7 @@ impl Locks {
         // deadlock cycle, which makes the owner a suspect for the deadlock check.
         if registry.session_waits(owner.session) {
             self.grant_other_waits(registry, lock, owner, context);
-            self.suspect(registry, owner);
+            self.queue_deadlock_check(registry, owner);
         }
 
         // If the previous owner was waiting to upgrade, `advance` refuses that wait, because that

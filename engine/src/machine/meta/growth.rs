@@ -181,7 +181,7 @@ impl Meta {
     }
 
     /// True if a `META_PROFILE` entry with this node and profile would change the state.
-    pub fn takes_profile(&self, node: NodeId, profile: &Profile) -> bool {
+    pub fn would_change_profile(&self, node: NodeId, profile: &Profile) -> bool {
         let differs =
             |row: &Node| row.engines != profile.engines || self.profile(node) != Some(profile);
         self.has_settings()
@@ -193,7 +193,7 @@ impl Meta {
     /// Applies a `META_PROFILE` entry, which records a node's profile.
     pub(super) fn record_profile(&mut self, payload: &[u8]) -> Option<MetaChange> {
         let (id, profile) = decode_exactly(payload, take_profile)?;
-        if !self.takes_profile(id, &profile) {
+        if !self.would_change_profile(id, &profile) {
             return None;
         }
 

@@ -171,7 +171,7 @@ impl Queues {
         pushed: &Pushed,
     ) -> Result<(), Code> {
         // A batch of writes was validated as a whole before its first write.
-        if self.is_batch {
+        if self.is_in_write_batch {
             return Ok(());
         }
 

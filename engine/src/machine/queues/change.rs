@@ -225,7 +225,7 @@ impl Queues {
         // A group's name is its routing key. If the policy assigns that key to another partition,
         // record that this partition has accepted another message with it.
         if choice == RedriveGroup::Former {
-            self.note_key(registry, self.topic_of(live), &group_name);
+            self.note_key_if_unmigrated(registry, self.topic_of(live), &group_name);
         }
         self.record_event(registry, message, Event::Redriven, id);
     }
@@ -243,7 +243,7 @@ impl Queues {
             return NIL;
         }
 
-        let group = self.group(registry, live, name);
+        let group = self.find_or_create_group(registry, live, name);
         self.group_state(group).is_detached = choice == RedriveGroup::Detached;
         group
     }
@@ -260,7 +260,7 @@ impl Queues {
         // partition, or if other messages or dead letters keep it here.
         let topic = self.topic_of(live);
         let has_moved = !extras.keeps_group
-            && self.is_unmigrated_key(topic, &extras.group)
+            && self.is_assigned_elsewhere(topic, &extras.group)
             && !self.must_keep_group(topic, &extras.group);
 
         if !has_moved {

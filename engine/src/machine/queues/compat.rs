@@ -30,7 +30,7 @@ impl Queues {
     /// Returns the slot of the session that holds in-flight message `id`, if that session has
     /// expired but the visibility timeout has not.
     #[cold]
-    pub(in crate::machine) fn outlived(
+    pub(in crate::machine) fn overdue_consumer_of(
         &self,
         registry: &SessionRegistry,
         name: &[u8],
@@ -106,7 +106,14 @@ impl Queues {
         ack: &QueueAck<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
-        let message = self.delivered(registry, None, ack.name, ack.id, ack.delivery, context)?;
+        let message = self.find_delivery_or_fail_overdue(
+            registry,
+            None,
+            ack.name,
+            ack.id,
+            ack.delivery,
+            context,
+        )?;
         self.finish(registry, message);
         self.prune_queue(message.queue);
         Ok(())
@@ -121,7 +128,14 @@ impl Queues {
         nack: &QueueNack<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
-        let message = self.delivered(registry, None, nack.name, nack.id, nack.delivery, context)?;
+        let message = self.find_delivery_or_fail_overdue(
+            registry,
+            None,
+            nack.name,
+            nack.id,
+            nack.delivery,
+            context,
+        )?;
         self.fail(registry, message, Event::Nacked, nack.delay_ms);
         if nack.delay_ms == 0 {
             self.advance(registry, message.queue, context);
@@ -175,7 +189,7 @@ impl Queues {
             self.validate_queues(SubQueue::ALL.len())?;
         }
 
-        let queue = self.queue(request.name, SubQueue::Live);
+        let queue = self.find_or_create_queue(request.name, SubQueue::Live);
         // A copied policy keeps the version that partition 0 gave it.
         let (version, place) = match request.how {
             PolicyAction::Adopt => (request.version, request.partition),

@@ -91,7 +91,7 @@ impl Queues {
     }
 
     /// Finds or creates a message group. If the group is new, the caller must add a message to it.
-    pub(super) fn group(
+    pub(super) fn find_or_create_group(
         &mut self,
         registry: &mut SessionRegistry,
         queue: QueueId,

@@ -142,7 +142,7 @@ pub(super) struct Queues {
     transitions: Transitions,
     /// True while a batch of writes is being applied. The batch has already been validated as a
     /// whole.
-    is_batch: bool,
+    is_in_write_batch: bool,
     /// The slot of the queue that the last call used. Only a lookup cache: the next call often uses
     /// the same queue.
     last: QueueId,
@@ -328,7 +328,7 @@ impl Queues {
             recorded_copies: None,
             totals: Totals::NONE,
             transitions: Transitions::default(),
-            is_batch: false,
+            is_in_write_batch: false,
             last: QueueId::NIL,
             gathered: Vec::new(),
             walk: QueuesWalk::default(),
@@ -437,10 +437,24 @@ impl Queues {
                 .validate_send_in_batch(registry, send, pushed)
                 .map_err(|refusal| self.note_refusal(registry, refusal)),
             QueueOp::Ack(ack) => self
-                .delivered(registry, Some(by), ack.name, ack.id, ack.delivery, context)
+                .find_delivery_or_fail_overdue(
+                    registry,
+                    Some(by),
+                    ack.name,
+                    ack.id,
+                    ack.delivery,
+                    context,
+                )
                 .map(drop),
             QueueOp::Nack(nack) => self
-                .delivered(registry, Some(by), nack.name, nack.id, nack.delivery, context)
+                .find_delivery_or_fail_overdue(
+                    registry,
+                    Some(by),
+                    nack.name,
+                    nack.id,
+                    nack.delivery,
+                    context,
+                )
                 .map(drop),
             _ => Err(Code::UnknownKind),
         }
@@ -449,13 +463,13 @@ impl Queues {
     /// Starts a batch of writes that were validated together. No write of the batch is then refused
     /// because of the effects of an earlier write.
     pub(super) fn begin_batch(&mut self) {
-        assert!(!self.is_batch, "batches do not nest");
-        self.is_batch = true;
+        assert!(!self.is_in_write_batch, "batches do not nest");
+        self.is_in_write_batch = true;
     }
 
     pub(super) fn end_batch(&mut self) {
-        assert!(self.is_batch, "it was begun");
-        self.is_batch = false;
+        assert!(self.is_in_write_batch, "it was begun");
+        self.is_in_write_batch = false;
     }
 
     /// Handles a message's timer.
@@ -539,7 +553,7 @@ impl Queues {
     }
 
     /// Finds or creates a queue. The caller must not leave a new queue unused.
-    fn queue(&mut self, name: &[u8], side: SubQueue) -> QueueId {
+    fn find_or_create_queue(&mut self, name: &[u8], side: SubQueue) -> QueueId {
         self.find_cached(name, side).unwrap_or_else(|probe| self.make_queue(probe, name, side))
     }
 

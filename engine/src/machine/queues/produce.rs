@@ -19,7 +19,7 @@ use wire::message::{QueuePush, QueueSend};
 use wire::queues::{Draft, Event, Receipt, Row, SendStatus, SubQueue, Unique};
 
 /// The routing key that the messages of a `QueueSendKeyed` batch share. That batch is a single
-/// send, and is unrelated to the batch of writes that `Queues::is_batch` refers to.
+/// send, and is unrelated to the batch of writes that `Queues::is_in_write_batch` refers to.
 pub(super) struct BatchKey<'a> {
     prefix: &'a [u8],
     key: &'a [u8],
@@ -123,7 +123,7 @@ impl Queues {
         let found = self.find_cached(send.name, SubQueue::Live).ok();
         let count = self.validate_send(registry, send, batch_key, found, &mut Pushed::default())?;
 
-        let queue = found.unwrap_or_else(|| self.queue(send.name, SubQueue::Live));
+        let queue = found.unwrap_or_else(|| self.find_or_create_queue(send.name, SubQueue::Live));
         let receipts = self.gather(|queues, receipts| {
             for draft in Draft::each(send.drafts).flatten() {
                 let (send_status, id) = queues.send_one(registry, queue, &draft, batch_key);
@@ -203,7 +203,7 @@ impl Queues {
         if needed.count > before.count {
             let queued = || drafts().filter(|draft| status_of(draft) == SendStatus::Queued);
             self.validate_capacity(send.name, Some(queue), (before, &mut needed), queued)?;
-        } else if records_dedup_id && !self.is_batch {
+        } else if records_dedup_id && !self.is_in_write_batch {
             // Nothing is queued, but recording a deduplication id takes memory. A batch of writes
             // skips this check, because it was validated as a whole before its first write.
             self.validate_memory(Some(queue))?;
@@ -264,10 +264,10 @@ impl Queues {
         // must stay here.
         let key = routing_key(draft, batch_key);
         let belongs_elsewhere =
-            || self.is_unmigrated_key(queue, key) && !self.must_keep_group(queue, draft.group);
+            || self.is_assigned_elsewhere(queue, key) && !self.must_keep_group(queue, draft.group);
 
         // A batch of writes has already passed this check, in `validate_send_in_batch`.
-        if !self.is_batch && belongs_elsewhere() {
+        if !self.is_in_write_batch && belongs_elsewhere() {
             return (SendStatus::Moved, 0);
         }
 
@@ -341,14 +341,14 @@ impl Queues {
                 // partition.
                 if !draft.key().is_empty() {
                     self.remember_push(registry, queue, draft.dedup, new_id);
-                    self.note_key(registry, queue, routing_key(draft, batch_key));
+                    self.note_key_if_unmigrated(registry, queue, routing_key(draft, batch_key));
                 }
                 new_id
             }
             // A retry of a coalesced message must be recognized as a duplicate.
             SendStatus::Coalesced if remembers_coalesced(registry, draft) => {
                 self.remember_push(registry, queue, draft.dedup, existing_id);
-                self.note_key(registry, queue, draft.key());
+                self.note_key_if_unmigrated(registry, queue, draft.key());
                 existing_id
             }
             SendStatus::Duplicate => {
@@ -392,7 +392,7 @@ impl Queues {
         let pushed = registry.clock();
         let mut group = NIL;
         if !draft.group.is_empty() {
-            group = self.group(registry, queue, draft.group);
+            group = self.find_or_create_group(registry, queue, draft.group);
             self.join_group(group, id, draft);
         }
 

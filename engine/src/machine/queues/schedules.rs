@@ -132,7 +132,7 @@ impl Queues {
         // An empty `when` asks to remove the schedule. Its queue exists, and may then be unused.
         if when.is_empty() {
             let slot = old_slot.ok_or(Code::ScheduleUnknown)?;
-            let queue = self.queue(name, SubQueue::Live);
+            let queue = self.find_or_create_queue(name, SubQueue::Live);
             self.take_schedule(slot);
             self.prune_queue(queue);
             return Ok(());
@@ -144,7 +144,7 @@ impl Queues {
         }
 
         // Create the queue if it is missing.
-        let queue = self.queue(name, SubQueue::Live);
+        let queue = self.find_or_create_queue(name, SubQueue::Live);
         let old = old_slot.map(|slot| self.take_schedule(slot));
 
         // If the timing is unchanged, keep the next tick and the counters. Otherwise a `next_ms` of

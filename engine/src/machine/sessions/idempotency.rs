@@ -201,7 +201,7 @@ impl SessionRegistry {
 
     /// Like `are_records_full`, but also true during a shortage, which does not stop deletes and
     /// cancellations.
-    pub(in crate::machine) fn are_records_short(&self) -> bool {
+    pub(in crate::machine) fn are_records_full_or_short(&self) -> bool {
         self.are_records_full() || self.shortage.has(Shortage::RECORDS)
     }
 

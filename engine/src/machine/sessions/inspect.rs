@@ -103,7 +103,10 @@ impl SessionRegistry {
         assert_eq!(ended.count(), self.sessions.ended_count, "ended sessions are counted");
 
         let separate_calls: usize = sessions().map(Session::separate_count).sum();
-        assert_eq!(separate_calls, self.sessions.separate, "separately numbered calls are counted");
+        assert_eq!(
+            separate_calls, self.sessions.separate_call_count,
+            "separately numbered calls are counted"
+        );
 
         // A deferred job either releases an ended session's objects, or serves a waiter.
         let release_jobs = sessions().filter(|it| has_pending_releases(it)).count();

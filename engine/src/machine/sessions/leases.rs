@@ -61,7 +61,7 @@ impl SessionRegistry {
         }
 
         let is_full = self.sessions.leases >= LEASES_MAX;
-        if is_full || (lease == Lease::Keyed && self.are_records_short()) {
+        if is_full || (lease == Lease::Keyed && self.are_records_full_or_short()) {
             return Err(Code::StateFull);
         }
 

@@ -100,7 +100,9 @@ impl SessionRegistry {
             SharedTable::Sessions => Fill::of(self.live_count(), SESSIONS_MAX),
             SharedTable::RecentSessions => Fill::of(rows - leases, SESSIONS_REMEMBERED_MAX),
             SharedTable::Leases => Fill::of(leases, LEASES_MAX),
-            SharedTable::WaitingCalls => Fill::of(self.sessions.separate, WAIT_CALLS_MAX),
+            SharedTable::WaitingCalls => {
+                Fill::of(self.sessions.separate_call_count, WAIT_CALLS_MAX)
+            }
             _ => unreachable!("{table:?} is not about sessions"),
         }
     }

@@ -73,7 +73,7 @@ impl SessionRegistry {
     }
 
     /// True if an owner has reached the limit of waits per session.
-    pub(in crate::machine) fn has_all_waits(&self, owner: u32) -> bool {
+    pub(in crate::machine) fn is_proxied_at_wait_limit(&self, owner: u32) -> bool {
         u64::from(self.sessions.table[owner].waits) >= wire::limits::WINDOW_WAITS_MAX
     }
 
@@ -140,7 +140,7 @@ impl SessionRegistry {
         outcome: Outcome,
         context: &mut ApplyContext<'_>,
     ) {
-        self.save_sessions_of(waiter);
+        self.save_sessions_for_snapshot(waiter);
         let proxy = self.proxy_mut(waiter);
         let keep_ms = proxy.keep_ms;
         let Some(caller) = proxy.caller.take() else { return };
@@ -169,7 +169,7 @@ impl SessionRegistry {
     /// Saves the sessions of a waiter's owner and gateway for the running snapshot. Must be called
     /// before the waiter changes.
     #[inline]
-    pub(super) fn save_sessions_of(&mut self, waiter: u32) {
+    pub(super) fn save_sessions_for_snapshot(&mut self, waiter: u32) {
         let wait = &self.waiters.rows[waiter].wait;
         let owner = wait.session;
         let caller = wait.proxy.as_ref().and_then(|proxy| proxy.caller);

@@ -39,7 +39,7 @@ pub(super) struct Sessions {
     /// The slots of the leases that may have become unused during the current log entry.
     pub(super) idle: Vec<u32>,
     /// The total number of calls in all sessions' `Session::separate` windows.
-    pub(super) separate: usize,
+    pub(super) separate_call_count: usize,
     /// The number of sessions that have expired since this replica started. Not replicated state.
     expired: u64,
     /// A lookup cache of the slots of recently used sessions, indexed by [`recent_place`]. A hit
@@ -153,7 +153,7 @@ impl Sessions {
             ended_count: 0,
             leases: 0,
             idle: Vec::new(),
-            separate: 0,
+            separate_call_count: 0,
             expired: 0,
             recent: Box::new([const { Cell::new(NIL) }; RECENT]),
             ended: EndedIds::default(),
@@ -239,14 +239,14 @@ impl SessionRegistry {
             self.subtract_usage(principal, Usage::GRANT);
         }
 
-        // An ended session has a deferred job that releases its objects. `note_ended` removes that
-        // job if this object was the last.
+        // An ended session has a deferred job that releases its objects. `update_cleanup_job`
+        // removes that job if this object was the last.
         //
         // Levels below `LOCK_FIXES` leave the job listed, which is a defect. Jobs are not stored in
         // snapshots, so a replica that loads a snapshot lacks the leftover job. It then divides its
         // step budget differently from the other replicas.
         if self.has_ended(session) && self.rules().lock_fixes {
-            self.note_ended(session);
+            self.update_cleanup_job(session);
         }
     }
 
@@ -426,7 +426,7 @@ impl SessionRegistry {
 
         // Of the separately numbered calls, keep only those that still wait. The shard counts such
         // calls over all sessions, so replace this session's part of that total.
-        let shard_total = &mut self.sessions.separate;
+        let shard_total = &mut self.sessions.separate_call_count;
         *shard_total -= session.separate_count();
         if let Some(separate) = &mut session.separate {
             separate.calls.retain(|(_, call_state)| matches!(call_state, CallState::Waiting(_)));
@@ -446,12 +446,12 @@ impl SessionRegistry {
         self.timers.arm(forget_at, number, Timer::SessionForget(slot));
 
         // Register the deferred job, if the session still owns anything.
-        self.note_ended(slot);
+        self.update_cleanup_job(slot);
     }
 
     /// Keeps a deferred cleanup job registered for an ended session while the session still owns
     /// objects, and removes the job once it owns none.
-    pub(in crate::machine) fn note_ended(&mut self, slot: u32) {
+    pub(in crate::machine) fn update_cleanup_job(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
         assert!(session.state == SessionState::Ended, "the session has ended");
 
@@ -466,7 +466,7 @@ impl SessionRegistry {
     /// session owns is loaded from a snapshot.
     pub(in crate::machine) fn note_if_ended(&mut self, slot: u32) {
         if self.has_ended(slot) {
-            self.note_ended(slot);
+            self.update_cleanup_job(slot);
         }
     }
 
@@ -492,7 +492,7 @@ impl SessionRegistry {
     pub(super) fn remove_row(&mut self, slot: u32) {
         let row = self.sessions.table.remove(slot);
         assert!(row.owned.is_empty(), "nothing refers to a removed row");
-        self.sessions.separate -= row.separate_count();
+        self.sessions.separate_call_count -= row.separate_count();
         match row.lease {
             Some(_) => self.sessions.leases -= 1,
             None => self.sessions.ended_count -= 1,
@@ -538,7 +538,7 @@ impl SessionRegistry {
     ) -> Option<u32> {
         let window = self.sessions.table.row_mut(slot).window_of_mut(Call::WAIT_WINDOW_START);
         while let Some(call_state) = window.take_below(below) {
-            self.sessions.separate -= 1;
+            self.sessions.separate_call_count -= 1;
             if let CallState::Waiting(waiter) = call_state {
                 return Some(waiter);
             }
@@ -551,7 +551,7 @@ impl SessionRegistry {
     /// one waiting call keeps all later calls in the window.
     pub(in crate::machine) fn has_room_for_separate_call(&self, slot: u32) -> bool {
         let of_session = self.sessions.table[slot].separate_count() as u64;
-        of_session < WINDOW_WAITS_MAX && self.sessions.separate < WAIT_CALLS_MAX
+        of_session < WINDOW_WAITS_MAX && self.sessions.separate_call_count < WAIT_CALLS_MAX
     }
 
     /// Returns the waiter slot of a session's call, or `None` if the call is not waiting.
@@ -594,7 +594,7 @@ impl SessionRegistry {
     /// caller must first save the session's row for that snapshot.
     #[inline(always)]
     pub(in crate::machine) fn remember(&mut self, slot: u32, sequence: u64, call_state: CallState) {
-        self.sessions.separate += usize::from(Call::is_in_wait_window(sequence));
+        self.sessions.separate_call_count += usize::from(Call::is_in_wait_window(sequence));
         self.sessions.table.row_mut(slot).window_of_mut(sequence).set(sequence, call_state);
     }
 }

@@ -350,7 +350,7 @@ impl SessionRegistry {
 
         // A wait is stored in its sessions' snapshot rows. Save those for a snapshot in progress,
         // before the wait changes.
-        self.save_sessions_of(slot);
+        self.save_sessions_for_snapshot(slot);
 
         waitlist.list.unlink(&mut self.waiters.rows, slot);
         let Waiter { ticket, resource, wait, .. } = self.waiters.rows.remove(slot);
@@ -400,11 +400,11 @@ impl SessionRegistry {
             // An ended session stores no outcomes, so forget the call. It was a separately numbered
             // call, because an ended session keeps no others, and the shard counts those.
             window.forget(sequence);
-            let separate_calls_in_shard = &mut self.sessions.separate;
+            let separate_calls_in_shard = &mut self.sessions.separate_call_count;
             *separate_calls_in_shard -= 1;
 
             // Remove the session's cleanup job, if this wait was the last object that it owned.
-            self.note_ended(caller);
+            self.update_cleanup_job(caller);
         } else if sequence >= window.answered_below {
             // Store the outcome for retries. A call below `answered_below` is skipped, because it
             // was cancelled and has already left the window.

@@ -65,7 +65,7 @@ impl Leader {
         let mut prefetched = core::mem::take(&mut replica.prefetched);
 
         // This predicate compares a read's barrier with the replica's progress as of now.
-        let is_barrier_passed = replica.passed();
+        let is_barrier_passed = replica.barrier_test();
 
         // Until an outage is counted, the state may show keys that expired during it. So only reads
         // that have timed out are answered meanwhile.
@@ -90,7 +90,7 @@ impl Leader {
             }
 
             // Scans are expensive, so those beyond the limit of one loop iteration must retry.
-            if read.scans {
+            if read.is_scan {
                 scan_count += 1;
                 if scan_count > CACHE_SCANS_TURN_MAX {
                     step.responder().error(read.caller, Code::Busy, Hint::retry(5));

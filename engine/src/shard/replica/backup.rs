@@ -218,7 +218,7 @@ impl Replica {
 
     #[cold]
     fn review_backup(&mut self, step: &mut Step<'_>) {
-        let passed = self.passed();
+        let passed = self.barrier_test();
         let Some(Backup { state, .. }) = &mut self.backup else { return };
         match state {
             BackupState::Asked { caller, until } => {

@@ -34,7 +34,7 @@ impl Replica {
 
     /// Returns a predicate that tells whether a read barrier has been passed as of this call.
     #[inline]
-    pub(in crate::shard) fn passed(&self) -> impl Fn(ReadBarrier) -> bool + use<> {
+    pub(in crate::shard) fn barrier_test(&self) -> impl Fn(ReadBarrier) -> bool + use<> {
         let applied = self.applied;
         let commit = self.raft.commit();
         let confirmed_at = self.raft.confirmed_at();

@@ -432,7 +432,7 @@ impl State {
 
     /// The time since which a wait has been blocked by the same holder. See
     /// `Machine::blocked_since`.
-    pub(in crate::shard) fn kept_since(&self, wait: &LocalWait) -> Option<Elapsed> {
+    pub(in crate::shard) fn blocked_since(&self, wait: &LocalWait) -> Option<Elapsed> {
         match self {
             State::Meta(..) => None,
             State::Data(machine) => machine.blocked_since(wait),

@@ -73,7 +73,7 @@ impl Shard {
     /// the new state.
     #[inline]
     pub(super) fn update_split(&mut self, step: &mut Step<'_>) {
-        if self.is_splitting() || self.stage != self.state().split_stage() {
+        if self.is_splitting() || self.split_stage != self.state().split_stage() {
             self.advance_split(step);
         }
     }
@@ -84,7 +84,7 @@ impl Shard {
     #[cold]
     fn advance_split(&mut self, step: &mut Step<'_>) {
         // Remember the stage, so that `update_split` notices its next change.
-        self.stage = self.state().split_stage();
+        self.split_stage = self.state().split_stage();
 
         // Announce the new layout to this engine's clients as soon as `SPLIT` is applied, without
         // waiting for the meta shard.

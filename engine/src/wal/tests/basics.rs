@@ -75,7 +75,7 @@ fn a_segment_opens_with_a_checkpoint_and_batches_begin_on_pages() {
     world.truncate(0, 1);
     world.snapshot(0, 3);
     world.turn();
-    world.wal.mark();
+    world.wal.request_empty_batch();
     world.turn();
     use RecordKind::*;
     let expected = vec![vec![Checkpoint, Vote, Entries], vec![Truncate, Snapshot], Vec::new()];

@@ -97,7 +97,7 @@ fn run(world: &mut World, op: &Op) {
             }
         }
         Op::Reclaim => world.reclaim(),
-        Op::Mark => world.wal.mark(),
+        Op::Mark => world.wal.request_empty_batch(),
         Op::Seal => world.seal(),
         Op::Sync => world.sync(),
         Op::Request => world.request(),

@@ -95,12 +95,12 @@ fn an_empty_batch_proves_that_the_previous_one_was_synced() {
     let (mut world, writes) = long();
     let last = writes.last().expect("there were writes");
     let at = last.offset as usize;
-    world.wal.mark();
+    world.wal.request_empty_batch();
     world.seal();
     world.sync();
     let marked = world.wal.synced();
     assert!(marked > last.position);
-    world.wal.mark();
+    world.wal.request_empty_batch();
     world.seal();
     world.sync();
     assert_eq!(world.wal.synced(), marked, "one mark is enough");

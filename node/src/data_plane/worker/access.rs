@@ -179,7 +179,7 @@ impl Worker {
     pub(super) fn close_clients(&mut self, now: Time, local: usize) {
         for conn in std::mem::take(&mut self.engines[local].effects.closes) {
             let served_roles = [Role::Client { local }, Role::Local { local }];
-            if self.net.is(conn) && served_roles.contains(&self.net.role(conn.index)) {
+            if self.net.is_open(conn) && served_roles.contains(&self.net.role(conn.index)) {
                 self.notify_closed(now, conn.index);
                 self.net.close_gracefully(now, conn.index);
                 self.again = true;

@@ -39,7 +39,7 @@ fn queue_or_drop(
     frames: &mut Vec<u8>,
 ) {
     let is_queued = match link.and_then(Link::conn) {
-        Some(conn) if net.is(conn) => {
+        Some(conn) if net.is_open(conn) => {
             net.queue(now, conn.index, frames, PEER_OUTBOX_BYTES_MAX).is_ok()
         }
         _ => false,
@@ -165,8 +165,8 @@ impl Worker {
     /// Queues the replies of `self.engines[at]` on their connections, or passes them to the front.
     /// Closes each connection whose output buffer has no room for its replies.
     fn queue_clients(&mut self, now: Time, at: usize) -> std::io::Result<()> {
-        // `self.indices` is a reused buffer, which avoids an allocation.
-        let mut too_slow = std::mem::take(&mut self.indices);
+        // `self.slots_to_close` is a reused buffer, which avoids an allocation.
+        let mut too_slow = std::mem::take(&mut self.slots_to_close);
         let Worker { net, front, .. } = self;
         let Hosted { engine, effects, .. } = &mut self.engines[at];
 
@@ -205,7 +205,7 @@ impl Worker {
             self.close_now(now, index)?;
             self.again = true;
         }
-        self.indices = too_slow;
+        self.slots_to_close = too_slow;
         Ok(())
     }
 

@@ -86,7 +86,7 @@ impl FrontIo<'_> {
     #[inline]
     pub fn send(&mut self, conn: ConnId, bytes: &mut Vec<u8>) {
         match self.net.role(conn.index) {
-            _ if !self.net.is(conn) => {}
+            _ if !self.net.is_open(conn) => {}
             Role::Local { local } => {
                 let mut rest = &bytes[..];
                 while let Some(frame) =
@@ -107,13 +107,13 @@ impl FrontIo<'_> {
     /// The number of bytes that wait to be sent on a stream.
     #[inline]
     pub fn unsent(&self, conn: ConnId) -> usize {
-        if self.net.is(conn) { self.net.unsent(conn.index) } else { 0 }
+        if self.net.is_open(conn) { self.net.unsent(conn.index) } else { 0 }
     }
 
     /// Stops or resumes the receiving on a stream. Bytes that are on their way still arrive.
     #[inline]
     pub fn set_paused(&mut self, conn: ConnId, is_paused: bool) {
-        if !self.net.is(conn) {
+        if !self.net.is_open(conn) {
             return;
         }
         if let Err(error) = self.net.set_paused(self.ring, conn.index, is_paused) {
@@ -124,7 +124,7 @@ impl FrontIo<'_> {
     /// Pauses a stream, and returns its socket once its output is sent. The socket is `None` if the
     /// stream was closed.
     pub fn give_back(&mut self, conn: ConnId) -> Poll<Option<Socket>> {
-        if !self.net.is(conn) {
+        if !self.net.is_open(conn) {
             return Poll::Ready(None);
         }
 
@@ -137,7 +137,7 @@ impl FrontIo<'_> {
 
     /// Closes a connection at once.
     pub fn close(&mut self, conn: ConnId) {
-        if !self.net.is(conn) {
+        if !self.net.is_open(conn) {
             return;
         }
 

@@ -106,7 +106,7 @@ pub(super) struct Worker {
     /// The number of frames received in this iteration.
     frames: u64,
     /// A reused buffer for the connections to close.
-    indices: Vec<u32>,
+    slots_to_close: Vec<u32>,
     overdue: Vec<(ConnId, Overdue)>,
     descriptor_shortage: sockets::Shortage,
     slot_shortage: sockets::Shortage,
@@ -170,7 +170,7 @@ impl Worker {
             again: false,
             is_work_paused: false,
             frames: 0,
-            indices: Vec::new(),
+            slots_to_close: Vec::new(),
             overdue: Vec::new(),
             descriptor_shortage: sockets::Shortage::default(),
             slot_shortage: sockets::Shortage::default(),

@@ -257,7 +257,7 @@ impl Worker {
 
         let replaced = self.links.on_up(link, self.net.id(index));
         if let Some(old) = replaced
-            && self.net.is(old)
+            && self.net.is_open(old)
         {
             self.net.close(now, &mut self.ring, old.index)?;
         }
@@ -323,7 +323,7 @@ impl Worker {
                 tracing::info!(node = %gone.peer, "link closed: {why}");
                 self.engines[gone.local].on(now, Input::PeerDown { peer: gone.peer });
             }
-            if !self.net.is(gone.conn) {
+            if !self.net.is_open(gone.conn) {
                 continue;
             }
 

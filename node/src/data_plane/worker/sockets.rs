@@ -536,7 +536,7 @@ impl Worker {
         let mut overdue = std::mem::take(&mut self.overdue);
         self.net.sweep(now, &mut overdue);
         for (conn, why) in overdue.drain(..) {
-            if self.net.is(conn) {
+            if self.net.is_open(conn) {
                 let ended = self.close_overdue(now, conn.index, why);
                 ended.map_err(|error| self.ring_failed(error))?;
             }

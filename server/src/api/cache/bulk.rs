@@ -75,7 +75,7 @@ async fn get_many(
         let why = format!("keys must have 1 to {READ_KEYS_MAX} items; got {}", keys.len());
         return Err(Problem::malformed(why));
     }
-    ctx.gateway.has_room_for_answers()?;
+    ctx.gateway.check_room_for_answers()?;
 
     let freshness = match it.freshness {
         Some(Freshness::Asked(freshness)) => freshness,

@@ -50,7 +50,7 @@ impl Reply for TopicScrape {
 /// Collects the statistics of the topics and subscriptions in the shards that this node leads.
 async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape, Problem> {
     // Fail with `Busy` if the caller already has too many response bytes waiting to be written.
-    ctx.gateway.has_room_for_answers()?;
+    ctx.gateway.check_room_for_answers()?;
     let topics_api = ctx.gateway.client().await?.topics();
     let prefix = it.prefix.unwrap_or_default().0;
 

@@ -37,7 +37,7 @@ impl Survivor {
     }
 
     /// Returns this node's salvaged state of the meta shard, and of each shard in `self.layout`.
-    pub(super) fn kept(&self) -> impl Iterator<Item = &Salvaged> {
+    pub(super) fn local_states(&self) -> impl Iterator<Item = &Salvaged> {
         self.groups.range(..=GroupId(self.layout.count())).map(|(_, kept)| kept)
     }
 

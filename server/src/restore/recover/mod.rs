@@ -141,8 +141,7 @@ pub struct Survivor {
     sources: BTreeMap<GroupId, PathBuf>,
     /// The damaged directories, each with a description of the damage.
     damage: Vec<(PathBuf, String)>,
-    /// The other survivors, from `--with`. A merge numbers its sources: this node is 0, and
-    /// `others[i]` is `i + 1`.
+    /// The other survivors, from `--with`.
     others: Vec<OtherSurvivor>,
     conflicts: Conflicts,
     /// The timestamp of the backup that will be written, in Unix microseconds. It is the time of
@@ -314,7 +313,7 @@ impl Survivor {
             let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
             !voters.is_empty() && voters.iter().filter(is_alive).count() > voters.len() / 2
         };
-        let local_replicas = self.kept();
+        let local_replicas = self.local_states();
         let groups_with_quorum: Vec<u32> =
             local_replicas.filter(has_quorum).map(|replica| replica.group.0).collect();
 
@@ -367,7 +366,7 @@ impl Survivor {
     /// file operation fails.
     pub fn plan(&self) -> Result<Plan, RecoverError> {
         let mut groups = BTreeMap::new();
-        for kept in self.kept() {
+        for kept in self.local_states() {
             let mut page_bytes = 0;
             let (merged, taken) =
                 self.merge_group(kept.group, &mut |file| page_bytes += file.len() as u64)?;
@@ -450,7 +449,7 @@ impl Survivor {
         // Each row compares this node's state of a group with the state that the plan has chosen.
         let Plan(group_plans) = plan;
         let mut without_replica = Vec::new();
-        for local in self.kept() {
+        for local in self.local_states() {
             let group = local.group;
             let shard = group.shard().map_or(String::from("-"), |shard| shard.to_string());
             let chosen = group_plans[&group].taken;

@@ -664,7 +664,8 @@ impl Queues {
         }
 
         // Later rows refer to the queue by its position in `walk.read`.
-        let queue = self.queue(name, SubQueue::from_number(side).ok_or(Corrupt::Malformed)?);
+        let queue =
+            self.find_or_create_queue(name, SubQueue::from_number(side).ok_or(Corrupt::Malformed)?);
         self.walk.read.push(queue);
 
         for _ in 0..turn_count {

@@ -27,8 +27,14 @@ impl Queues {
             return self.ack_inline(registry, ack, context);
         }
 
-        let message =
-            self.delivered(registry, Some(by), ack.name, ack.id, ack.delivery, context)?;
+        let message = self.find_delivery_or_fail_overdue(
+            registry,
+            Some(by),
+            ack.name,
+            ack.id,
+            ack.delivery,
+            context,
+        )?;
         self.finish(registry, message);
         self.advance(registry, message.queue, context);
         Ok(())
@@ -45,8 +51,14 @@ impl Queues {
             return self.nack_inline(registry, nack, context);
         }
 
-        let message =
-            self.delivered(registry, Some(by), nack.name, nack.id, nack.delivery, context)?;
+        let message = self.find_delivery_or_fail_overdue(
+            registry,
+            Some(by),
+            nack.name,
+            nack.id,
+            nack.delivery,
+            context,
+        )?;
         self.fail(registry, message, Event::Nacked, nack.delay_ms);
         self.advance(registry, message.queue, context);
         Ok(())
@@ -74,7 +86,14 @@ impl Queues {
             for Receipt { id, number } in Receipt::each(request.receipts).flatten() {
                 // The lookup need not check the caller, because `ack_or_nack_one` does that.
                 let by = None;
-                let in_flight = queues.delivered(registry, by, request.name, id, number, context);
+                let in_flight = queues.find_delivery_or_fail_overdue(
+                    registry,
+                    by,
+                    request.name,
+                    id,
+                    number,
+                    context,
+                );
                 let result = in_flight.and_then(|message| {
                     queues.ack_or_nack_one(registry, session, message, request)
                 });
@@ -144,7 +163,7 @@ impl Queues {
     /// If `by`, the caller's session, is given, a delivery to another principal is refused with
     /// `NotConsumer`.
     #[inline(always)]
-    pub(in crate::machine::queues) fn delivered(
+    pub(in crate::machine::queues) fn find_delivery_or_fail_overdue(
         &mut self,
         registry: &mut SessionRegistry,
         by: Option<u32>,

@@ -114,7 +114,7 @@ impl Queues {
             return refused(code);
         }
 
-        let queue = found.unwrap_or_else(|| self.queue(name, options.side));
+        let queue = found.unwrap_or_else(|| self.find_or_create_queue(name, options.side));
         if self.waitlist(queue, ask).len() >= self.waiters_max {
             return refused(Code::WaitersFull);
         }

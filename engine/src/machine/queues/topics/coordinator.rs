@@ -121,7 +121,7 @@ impl Queues {
         }
 
         // Any new partitions have agreed, so commit the policy.
-        let queue = self.queue(topic, SubQueue::Live);
+        let queue = self.find_or_create_queue(topic, SubQueue::Live);
         let version = registry.issue();
 
         // A topic keeps its incarnation. That of a new topic is the version of its first policy.

@@ -303,8 +303,11 @@ impl Queues {
 
     pub(super) fn make_partition(&mut self, queue: QueueId, partition: Partition) {
         let name = self.queues[queue].name.clone();
-        let sub_queues =
-            [queue, self.queue(&name, SubQueue::Dead), self.queue(&name, SubQueue::Kept)];
+        let sub_queues = [
+            queue,
+            self.find_or_create_queue(&name, SubQueue::Dead),
+            self.find_or_create_queue(&name, SubQueue::Kept),
+        ];
         for side in sub_queues {
             self.queues.rows_mut()[side].sub_queues = Some(sub_queues);
         }
@@ -509,15 +512,20 @@ impl Queues {
     }
 
     /// True if the topic's policy assigns `key` to a partition other than `queue`.
-    pub(super) fn is_unmigrated_key(&self, queue: QueueId, key: &[u8]) -> bool {
+    pub(super) fn is_assigned_elsewhere(&self, queue: QueueId, key: &[u8]) -> bool {
         let it = self.queues[queue].partition.as_ref();
         it.is_some_and(|it| partition::of(key, it.policy.partitions) != it.place)
     }
 
     /// Called when a message with `key` is accepted. If the policy assigns the key to another
     /// partition, extends `Partition::unmigrated_keys` to cover the message.
-    pub(super) fn note_key(&mut self, registry: &SessionRegistry, queue: QueueId, key: &[u8]) {
-        if self.is_unmigrated_key(queue, key) {
+    pub(super) fn note_key_if_unmigrated(
+        &mut self,
+        registry: &SessionRegistry,
+        queue: QueueId,
+        key: &[u8],
+    ) {
+        if self.is_assigned_elsewhere(queue, key) {
             self.note_unmigrated_key(registry, queue);
         }
     }

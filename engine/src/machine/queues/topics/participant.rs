@@ -104,7 +104,7 @@ impl Queues {
             self.validate_partition()?;
         }
 
-        let queue = self.queue(name, SubQueue::Live);
+        let queue = self.find_or_create_queue(name, SubQueue::Live);
         self.set_held(queue, true);
         Ok(())
     }
@@ -134,7 +134,7 @@ impl Queues {
     ) {
         assert!((1..policy.partitions).contains(&id.place), "the policy has this partition");
 
-        let queue = self.queue(name, SubQueue::Live);
+        let queue = self.find_or_create_queue(name, SubQueue::Live);
         let before = self.queues[queue].partition.as_ref();
         // A partition with this name but another index belongs to a different topic.
         if before.is_some_and(|it| it.place != id.place) {

@@ -56,7 +56,7 @@ pub fn node(node: &Node, to: &Renaming) -> String {
         now: _,
         limits: _,
         level_max: _,
-        pinned: _,
+        split_needs_after: _,
         may_have_lost: _,
         conflict,
         second_leader_term,
@@ -102,18 +102,18 @@ fn write_role(key: &mut String, role: &Role, to: &Renaming) {
 fn write_leader(key: &mut String, leader: &Leader, to: &Renaming) {
     let Leader {
         followers,
-        opened,
+        term_first_index: opened,
         since: _,
         confirmed: _,
-        agreed: _,
+        stickiness_index: _,
         leased: _,
         stamp: _,
         beat_at: _,
-        beat,
+        is_heartbeat_due: beat,
         lease_given_up: _,
         transfer: _,
         offer: _,
-        asked_at: _,
+        snapshot_asked_at: _,
         making: _,
     } = leader;
     let mut rows: Vec<String> = followers

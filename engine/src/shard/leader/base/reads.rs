@@ -55,7 +55,7 @@ pub struct HeldRead {
     /// The time at which the caller gives up; [`Time::MAX`] = never.
     pub deadline: Time,
     /// True if the read may have to scan many keys or messages.
-    pub scans: bool,
+    pub is_scan: bool,
     kind: Kind,
     body_bytes: usize,
 }
@@ -84,7 +84,7 @@ impl HeldReads {
         let Encoded { kind, body } = ask;
         let scans = read.footprint().scans;
         let body_bytes = body.len();
-        self.held.push_back(HeldRead { caller, until, deadline, scans, kind, body_bytes });
+        self.held.push_back(HeldRead { caller, until, deadline, is_scan: scans, kind, body_bytes });
         self.bodies.extend_from_slice(body);
     }
 

@@ -234,7 +234,7 @@ impl Deadlocks {
         wait: LocalWait,
         checks: usize,
     ) {
-        let Some(held_since) = cx.replica.state.kept_since(&wait) else {
+        let Some(held_since) = cx.replica.state.blocked_since(&wait) else {
             // The wait has ended.
             self.holder_cursors.remove(&wait.id);
             return;
@@ -394,7 +394,7 @@ impl Deadlocks {
     /// For each deadlock cycle whose read barrier has been passed, confirms the cycle's edges in
     /// this shard.
     fn confirm_ready(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        let reached = cx.replica.passed();
+        let reached = cx.replica.barrier_test();
         let count = self.to_confirm.iter().take_while(|(until, _)| reached(*until)).count();
         for (_, cycle) in self.to_confirm.drain(..count).collect::<Vec<_>>() {
             self.confirm(cx, step, cycle);

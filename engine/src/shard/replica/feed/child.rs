@@ -57,7 +57,7 @@ impl Replica {
         // is sent again.
         let begins = piece.offset == 0 && self.raft.receiving().is_none();
         if begins {
-            let fits = step.shared.rooms.admits_snapshot(step.now, piece.total);
+            let fits = step.shared.rooms.request_disk_for_snapshot(step.now, piece.total);
             if !fits {
                 return;
             }

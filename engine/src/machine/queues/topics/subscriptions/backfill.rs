@@ -413,17 +413,18 @@ impl Queues {
         // The group has moved if the policy assigns it to another partition, and no message keeps
         // it here. Decide that first, because the copy itself would keep it here.
         let topic = self.topic_of(copy.queue);
-        let has_moved = self.is_unmigrated_key(topic, name) && !self.must_keep_group(topic, name);
+        let has_moved =
+            self.is_assigned_elsewhere(topic, name) && !self.must_keep_group(topic, name);
 
         // Like a redriven message, the copy does not bring back a group that has moved: the new
         // messages of a detached group still go to the other partition.
-        let group = self.group(registry, copy.queue, name);
+        let group = self.find_or_create_group(registry, copy.queue, name);
         self.group_state(group).is_detached = has_moved;
         self.set_group(copy, group);
 
         // In a group that is still here, the copy counts as an accepted message with that key.
         if !has_moved {
-            self.note_key(registry, topic, name);
+            self.note_key_if_unmigrated(registry, topic, name);
         }
     }
 }

@@ -98,7 +98,7 @@ impl Queues {
 
         if !has_ended {
             // The topic's own row may come later in the snapshot.
-            let topic = self.queue(&topic_name, SubQueue::Live);
+            let topic = self.find_or_create_queue(&topic_name, SubQueue::Live);
             let is_position_taken = self.find_position(topic, position).is_ok();
             if is_position_taken {
                 return Err(Corrupt::Malformed);

@@ -75,7 +75,7 @@ impl Queues {
         pushed.copies = pushed.count * row.subscriptions().len();
 
         // A batch of writes was validated as a whole before its first write.
-        if self.is_batch {
+        if self.is_in_write_batch {
             return Ok(());
         }
 
@@ -459,7 +459,7 @@ impl Queues {
             if self.has_excess(queue) {
                 // A later write of a batch may acknowledge a message that would be dropped, so a
                 // batch leaves it to the timer.
-                let most = if self.is_batch { 0 } else { count + MESSAGES_PER_STEP };
+                let most = if self.is_in_write_batch { 0 } else { count + MESSAGES_PER_STEP };
                 self.drop_oldest(registry, queue, most, Queues::has_excess);
                 self.plan_work(registry, queue);
                 self.advance(registry, queue, context);

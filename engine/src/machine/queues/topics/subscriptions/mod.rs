@@ -232,7 +232,8 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) {
         // Find or create the plain queue that becomes the partition.
-        let queue = self.queue(&self.name_beside(topic, definition.name), SubQueue::Live);
+        let queue =
+            self.find_or_create_queue(&self.name_beside(topic, definition.name), SubQueue::Live);
 
         let partition_index = self.partition(topic).place;
         let policy_id = PolicyId {

@@ -115,11 +115,11 @@ pub struct Directory {
     ticket: u64,
     /// The log index of the last proposed write, in a table indexed by key hash. A key may not be
     /// cached until the index in its slot is applied. Empty until the first near cache polls.
-    written: Vec<Index>,
+    last_write_by_slot: Vec<Index>,
     /// No key may be cached until the log is applied up to this index, because entries up to it may
     /// affect keys that `written` does not record. Set when the first near cache registers, and by
     /// `cut_all_off`.
-    unseen: Index,
+    untracked_up_to: Index,
     /// The time until which near caches may serve entries that earlier leaders granted. `None` if
     /// there are no such entries.
     closed_until: Option<Time>,
@@ -219,8 +219,8 @@ impl Directory {
             released: VecDeque::new(),
             orphaned_polls: Vec::new(),
             ticket: 0,
-            written: Vec::new(),
-            unseen: Index::ZERO,
+            last_write_by_slot: Vec::new(),
+            untracked_up_to: Index::ZERO,
             closed_until: None,
             paused_until: Time::ZERO,
             lease_holders: LeaseHolders::default(),
@@ -261,7 +261,7 @@ impl Directory {
     /// True if a write of the key is waiting for invalidations, or may have been proposed but not
     /// yet applied.
     fn is_being_written(&self, key: &[u8], applied: Index) -> bool {
-        self.written.get(self.slot(key)).is_some_and(|index| applied < *index)
+        self.last_write_by_slot.get(self.slot(key)).is_some_and(|index| applied < *index)
             || self.keys.get(key).is_some_and(CachedKey::is_being_invalidated)
     }
 
@@ -292,9 +292,9 @@ impl Directory {
 
     /// Notes that a write of the key was proposed at `index`.
     fn note_written(&mut self, key: &[u8], index: Index) {
-        if !self.written.is_empty() {
+        if !self.last_write_by_slot.is_empty() {
             let slot = self.slot(key);
-            self.written[slot] = index;
+            self.last_write_by_slot[slot] = index;
         }
     }
 
@@ -385,8 +385,8 @@ impl Directory {
     /// instead, which makes every near cache drop its entries. No key may be cached until the log
     /// entry is applied.
     fn cut_all_off(&mut self, index: Index) {
-        assert!(index > self.unseen, "it is the newest entry");
-        self.unseen = index;
+        assert!(index > self.untracked_up_to, "it is the newest entry");
+        self.untracked_up_to = index;
         for near_cache in self.near_caches.values_mut() {
             near_cache.is_cut_off = true;
         }
@@ -557,8 +557,8 @@ impl Directory {
         // may have bypassed the directory, so the whole log counts as unseen: no key is cached
         // until all of it is applied.
         if self.near_caches.is_empty() {
-            self.unseen = last_log_index;
-            self.written = alloc::vec![Index::ZERO; WRITTEN_SLOTS];
+            self.untracked_up_to = last_log_index;
+            self.last_write_by_slot = alloc::vec![Index::ZERO; WRITTEN_SLOTS];
         }
 
         let near_cache = NearCacheState {
@@ -601,7 +601,8 @@ impl Directory {
 
         // The log may have an unapplied write of this key: among the entries that the directory has
         // not seen, or as the last write that it recorded in the key's hash slot.
-        let may_be_outdated = applied < self.unseen || applied < self.written[slot];
+        let may_be_outdated =
+            applied < self.untracked_up_to || applied < self.last_write_by_slot[slot];
 
         // A key gets no new holder during its invalidation, and all of its holders must have the
         // same kind of entry.

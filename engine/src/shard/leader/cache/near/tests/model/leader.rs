@@ -490,22 +490,23 @@ impl Leader {
     }
 
     fn pack(&mut self) {
-        if !self.directory.written.is_empty() {
-            let places = KEYS.map(|key| self.directory.written[self.directory.slot(key)]);
+        if !self.directory.last_write_by_slot.is_empty() {
+            let places =
+                KEYS.map(|key| self.directory.last_write_by_slot[self.directory.slot(key)]);
             assert!(
                 self.directory.slot(KEYS[0]) != self.directory.slot(KEYS[1]),
                 "the keys have different slots"
             );
-            (self.written, self.directory.written) = (Some(places), Vec::new());
+            (self.written, self.directory.last_write_by_slot) = (Some(places), Vec::new());
         }
     }
 
     fn unpack(&mut self) {
         if let Some(places) = self.written.take() {
-            self.directory.written = vec![Index::ZERO; WRITTEN_SLOTS];
+            self.directory.last_write_by_slot = vec![Index::ZERO; WRITTEN_SLOTS];
             for (key, index) in KEYS.iter().zip(places) {
                 let place = self.directory.slot(key);
-                self.directory.written[place] = index;
+                self.directory.last_write_by_slot[place] = index;
             }
         }
     }
@@ -524,8 +525,8 @@ impl Leader {
             released,
             orphaned_polls,
             ticket: _,
-            written: _,
-            unseen,
+            last_write_by_slot: _,
+            untracked_up_to: unseen,
             closed_until,
             leases_logged,
             paused_until: _,
