@@ -275,6 +275,7 @@ impl Task for Notices {
         let Some(watch) = self.watches.get_mut(&key) else { return };
 
         match outcome {
+            // The notice reports waiters, which is the event `Waiters`. Pass it to the callers.
             CoreOutcome::Done { reply: Reply::Notice(notice), .. } if notice.waiters > 0 => {
                 let given = OwnedReply::Notice(notice);
                 let answer = Answer::without_grant(given);
@@ -290,6 +291,8 @@ impl Task for Notices {
                     self.watches.remove(&key);
                 }
             }
+            // Any refusal ends a `Waiters` watch. A `Loss` watch ends only if the lock is lost,
+            // because its callers take the error as the report of that loss.
             CoreOutcome::Refused { code, by, said } => {
                 let error = Error::refused(op, code, &by, &said);
                 let is_lost = watch.held.note_loss(&error);
@@ -305,7 +308,7 @@ impl Task for Notices {
                 }
                 self.end(key, &Err(error), cx);
             }
-            // The client is at its limit of open calls, so retry later.
+            // The client is at its limit of open calls. That is no loss either, so poll later.
             CoreOutcome::Failed(Failure::TooManyCalls { .. }) if key.event == LockEvent::Loss => {
                 self.delay(cx.now, key, NOTICE_REST);
             }

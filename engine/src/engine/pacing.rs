@@ -243,6 +243,7 @@ impl Engine {
     /// awaited, so that the node reports the space to free.
     #[cold]
     pub(super) fn defer_snapshot_if_no_room(&mut self, now: Time, at: usize, bytes: u64) -> bool {
+        // An engine whose files have been deleted has nowhere to store a snapshot.
         if self.shared.wal.has_lost_files() {
             return true;
         }
@@ -253,7 +254,8 @@ impl Engine {
             return false;
         }
 
-        // The disk must also have room for the snapshots that are being received or written.
+        // On a tight disk, wait for the other snapshots that are being received or written, unless
+        // there is space to write this one beside them.
         let uses_disk = |shard: &&Shard| is_receiving(shard) || shard.replica.is_snapshotting();
         let others_using_disk = self.shards.iter().filter(uses_disk).count();
         if self.is_disk_tight() && !self.has_disk_for(bytes, others_using_disk) {
@@ -268,7 +270,8 @@ impl Engine {
             return true;
         }
 
-        // Finally, the snapshot itself must fit on the disk. This call records it if it does not.
+        // The snapshot need not wait for others, but it may be too large for the disk even alone.
+        // In that case, this call records it as awaited.
         let fits_on_disk = self.shared.rooms.request_disk_for_snapshot(now, bytes);
         !fits_on_disk
     }

@@ -145,6 +145,8 @@ impl Replayed {
                 RecordKind::Checkpoint => self.apply_checkpoint(is_oldest_segment, body),
                 // `find_live` has already left out the segments that this record frees.
                 RecordKind::Free => Ok(()),
+                // Every other kind of record belongs to one group, so this batch is now the last
+                // one with a group's record.
                 _ => {
                     self.last_of_groups = batch.header.number;
                     let place = Extent::At { segment, offset: body_at, length: body.len() };
@@ -260,6 +262,8 @@ impl Replayed {
             }
 
             for span in self.groups.spans[at].iter() {
+                // Entries that are still live must not be in a freed segment (`Extent::Freed`).
+                // That segment is gone, so report the damage at the start of the oldest live one.
                 let Extent::At { segment, offset, length } = span.place else {
                     return Err(live[0].damaged(0, "entries from before this segment are nowhere"));
                 };

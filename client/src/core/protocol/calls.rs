@@ -298,7 +298,7 @@ impl<A: ShardRequest> Core<A> {
         assert!(self.map.is_some(), "calls are made once the topology is known");
 
         // `patience` is the time by which sessions may outlast their leases, to survive an outage.
-        // A lock must end with its session's lease, so the first request for a lock sets it to 0.
+        // A lock must end with its session's lease, so the first lock request ends the patience.
         if !self.patience.is_zero() && asks_for_lock(order.ask.facts()) {
             self.end_patience(now);
         }
@@ -310,7 +310,8 @@ impl<A: ShardRequest> Core<A> {
         };
         assert!(shard < self.layout.count(), "the shard exists");
 
-        // A gateway makes the calls that wait in sessions with a short TTL.
+        // Only a gateway uses *wait sessions*, which have a short TTL. Move a call that may wait
+        // into one of them, so that its wait ends soon if the gateway dies.
         if self.waits.are_used() && order.ask.facts().is_call && order.ask.wait_ms() > 0 {
             order.session = self.wait_session(now, shard);
         }
@@ -405,8 +406,10 @@ impl<A: ShardRequest> Core<A> {
     /// The steps share one body so that the call is looked up only once on the fast path.
     pub(in crate::core) fn dispatch(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
-        call.routed = Routed::Yes;
         let shard = call.shard;
+
+        // Forget an earlier failure to find a route. `park` sets `No` if this attempt fails too.
+        call.routed = Routed::Yes;
 
         // Step 1: a call that changes state needs its session's id and a sequence number.
         let in_session = if call.ask.facts().is_call {
@@ -454,6 +457,7 @@ impl<A: ShardRequest> Core<A> {
             && let Some(link) = self.links.get_mut(to.0)
             && link.takes_at_once(&call.ask)
         {
+            // A sent call needs its timer only for the deadline.
             call.timer = call.deadline;
             self.timers.set(id.0.index() as u32, call.deadline);
 
@@ -487,10 +491,11 @@ impl<A: ShardRequest> Core<A> {
                 self.place(id, Place::Queued(link));
                 self.pump(now, link);
             }
-            // Wait until the address's backoff ends. If no leader is known, use the call's own.
             Err((why, backoff_until)) => {
                 let retry_at = match backoff_until {
+                    // The leader's address is in backoff, so wait until it may be dialled again.
                     Some(until) => until,
+                    // No leader is known, so wait for the call's own retry pause.
                     None => now + self.pause(id),
                 };
                 self.park(now, id, retry_at, why);

@@ -124,8 +124,8 @@ async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>,
         while continues && partitions < partitions_max {
             let (shard, cursor) = pages.next();
             let op = Op::new(QueueList { cursor, prefix: &pages.prefix });
-            let page = pages.handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of));
-            let page = page.await?;
+            let call = pages.handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of));
+            let page = call.await?;
 
             for row in page.rows::<QueueState<'_>>()? {
                 let topic = partition::topic(row.name, row.partition).to_vec();
@@ -136,8 +136,8 @@ async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>,
         }
     }
 
-    let stats = |(name, parts): (_, BTreeMap<_, _>)| Stats::of(name, parts.into_values().collect());
-    Ok(found.into_iter().map(stats).collect())
+    let topics = found.into_iter();
+    Ok(topics.map(|(name, by_number)| Stats::of(name, by_number.into_values().collect())).collect())
 }
 
 impl Stats {

@@ -312,31 +312,58 @@ impl Sending {
         for (row, at) in indexes.into_iter().enumerate() {
             let receipt = receipts.as_ref().map(|all| &all[row]);
             let is_redirected = receipt.is_ok_and(|it| it.send_status() == Some(SendStatus::Moved));
-            if !is_redirected && !is_batch_key_refused {
-                self.results[at] = Some(self.result_of(partition, receipt));
-                continue;
-            }
 
-            let message_key = self.messages[at].draft().key();
-            let next = match self.batch_key_of(at) {
-                // The message was routed by the batch key, and now starts over with its own key.
-                Some(_) if gives_up_batch_key => Some(partition::first(message_key, &known.policy)),
-                // The message was redirected, so it follows the route of the key that it uses.
-                Some(batch) => partition::next(&batch.key, &known.policy, partition),
-                None if is_redirected => partition::next(message_key, &known.policy, partition),
-                // The message was refused only because others in its request use the batch key.
-                None => Some(partition),
-            };
-
-            // If the known policy has no next partition, `run` refreshes it and starts over.
-            if let Some(next) = next {
+            if is_redirected {
+                // If the known policy has no next partition, `run` refreshes it and starts over.
+                let next = self.partition_after_redirect(at, partition, gives_up_batch_key, known);
+                if let Some(next) = next {
+                    next_round.entry(next).or_default().push(at);
+                }
+            } else if is_batch_key_refused {
+                let next = self.partition_after_refused_batch_key(at, partition, known);
                 next_round.entry(next).or_default().push(at);
+            } else {
+                self.results[at] = Some(self.result_of(partition, receipt));
             }
         }
 
-        // Clear the key only now, because `batch_key_of` needs it in the loop.
+        // Clear the key only now, because the loop needs it to tell which messages it had routed.
         if gives_up_batch_key {
             self.batch = None;
+        }
+    }
+
+    /// Returns the partition to try after `moved_from` has redirected the message at index `at`, or
+    /// `None` if the policy `known` has no later partition for it.
+    fn partition_after_redirect(
+        &self,
+        at: usize,
+        moved_from: u32,
+        gives_up_batch_key: bool,
+        known: &KnownPolicy,
+    ) -> Option<u32> {
+        let message_key = self.messages[at].draft().key();
+        match self.batch_key_of(at) {
+            // The message was routed by the batch key, and now starts over with its own key.
+            Some(_) if gives_up_batch_key => Some(partition::first(message_key, &known.policy)),
+            Some(batch) => partition::next(&batch.key, &known.policy, moved_from),
+            None => partition::next(message_key, &known.policy, moved_from),
+        }
+    }
+
+    /// Returns the partition to try for the message at index `at`, after `refused_by` has refused
+    /// its whole request because of the batch key.
+    fn partition_after_refused_batch_key(
+        &self,
+        at: usize,
+        refused_by: u32,
+        known: &KnownPolicy,
+    ) -> u32 {
+        match self.batch_key_of(at) {
+            // The message was routed by the batch key, and now starts over with its own key.
+            Some(_) => partition::first(self.messages[at].draft().key(), &known.policy),
+            // Only other messages in the request used the batch key, so this one keeps its route.
+            None => refused_by,
         }
     }
 
