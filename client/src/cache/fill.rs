@@ -198,13 +198,18 @@ pub(crate) fn get_or_fill(
             Some(_) | None => None,
         };
 
-        // Try once to become the filler. If the lock is unavailable, use the stale copy or wait.
-        match (fill.lock_exclusively(Duration::ZERO).await, stale) {
-            (Ok(guard), _) => fill.begin(Some(guard)).await,
-            (Err(error), _) if !is_taken(&error) && !is_at_quota(&error) => Err(error),
-            (Err(_), Some(stale)) => Ok(stale),
-            (Err(error), None) if wait.is_zero() => fill.read_or(error).await,
-            (Err(_), None) => fill.await_filler(until).await,
+        // Try once to become the filler.
+        let unavailable = match fill.lock_exclusively(Duration::ZERO).await {
+            Ok(guard) => return fill.begin(Some(guard)).await,
+            Err(error) if is_taken(&error) || is_at_quota(&error) => error,
+            Err(error) => return Err(error),
+        };
+
+        // The lock is unavailable. Use the stale copy, or else wait if the caller allows it.
+        match stale {
+            Some(stale) => Ok(stale),
+            None if wait.is_zero() => fill.read_or(unavailable).await,
+            None => fill.await_filler(until).await,
         }
     })
 }
@@ -237,31 +242,33 @@ impl Fill {
         // Wait for at least 1 ms, because a wait of zero would not end in a timeout.
         let left = || until.since(Moment::now()).clamp(Duration::from_millis(1), LOCK_WAIT_MAX);
 
-        // Try to queue as the standby. The result is `Ok` if the filler has finished and this
-        // caller has not taken over from it.
-        let filler_finished = match self.lock_exclusively(left()).await {
+        // Try to queue as the standby, which gets the lock once the filler has finished.
+        match self.lock_exclusively(left()).await {
             Ok(guard) => {
-                let has_last_store_failed = self.has_failure_marker().await;
-                if !has_last_store_failed {
-                    return self.begin(Some(guard)).await;
+                if self.has_failure_marker().await {
+                    // The filler's value could not be stored, and this caller's would probably fail
+                    // too. Release the lock, so that the others need not wait for that attempt.
+                    drop(guard);
+                    self.read_or_compute().await
+                } else {
+                    self.begin(Some(guard)).await
                 }
-
-                // The filler's value could not be stored, and this caller's would probably fail
-                // too. Release the lock, so that the other callers need not wait for that attempt.
-                drop(guard);
-                Ok(())
             }
-            // Another caller is the standby already.
-            Err(error) if error.code() == Some(Code::WaitersFull) => self.wait_shared(left()).await,
-            Err(error) => Err(error),
-        };
-
-        match filler_finished {
-            Ok(()) => self.read_or_compute().await,
-            // The lock is still taken, but the value may have been written meanwhile.
-            Err(error) if is_taken(&error) => self.read_or(error).await,
-            Err(error) => Err(error),
+            // Another caller is the standby already, so wait behind it.
+            Err(error) if error.code() == Some(Code::WaitersFull) => {
+                match self.wait_shared(left()).await {
+                    Ok(()) => self.read_or_compute().await,
+                    Err(error) => self.on_wait_failed(error).await,
+                }
+            }
+            Err(error) => self.on_wait_failed(error).await,
         }
+    }
+
+    /// Handles the error of a wait for the fill lock. If the lock is merely still taken, the value
+    /// may have been written meanwhile, and is then returned instead of the error.
+    async fn on_wait_failed(&self, error: Error) -> Result<Filled, Error> {
+        if is_taken(&error) { self.read_or(error).await } else { Err(error) }
     }
 
     /// Waits for the fill lock in shared mode. The grant only shows that the filler has finished,
@@ -368,28 +375,32 @@ pub(crate) fn own_key(handle: Arc<Handle>, key: Vec<u8>) -> Operation<Vec<u8>> {
 /// Chooses the names of a key's fill lock and of its note (the cache entry for a stale copy or a
 /// negative result), according to the caller's permissions.
 ///
-/// `shared` has the two default names, which start with `fill/`. They are returned if the caller
+/// `defaults` has the two default names, which start with `fill/`. They are returned if the caller
 /// may use them. Otherwise they are moved under the shortest prefix of `key` on which the caller
-/// has all `FILL` permissions.
-fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u8>; 2], Error> {
-    let [lock, note] = &shared;
+/// has all `FILL` permissions. `permitted_prefix` decides the case in which there is none.
+fn permitted(grants: &Grants, key: &[u8], defaults: [Vec<u8>; 2]) -> Result<[Vec<u8>; 2], Error> {
+    let [lock, note] = &defaults;
     if grants.allow(&[Verb::LockUse], lock)
         && grants.allow(&[Verb::CacheRead, Verb::CacheWrite], note)
     {
-        return Ok(shared);
+        return Ok(defaults);
     }
 
-    let Some(prefix) = permitted_prefix(grants, key, note) else { return Ok(shared) };
+    let Some(prefix) = permitted_prefix(grants, key, note) else {
+        // No prefix would help. Keep the defaults, and let the shard refuse what is not permitted.
+        return Ok(defaults);
+    };
 
     // The prefix must neither make a name too long, nor change its hash tag.
-    let names = shared.map(|it| [prefix, RESERVED, it.as_slice()].concat());
+    let names = defaults.map(|it| [prefix, RESERVED, it.as_slice()].concat());
     if names.iter().all(|it| name::is_valid(it) && name::tag(it) == name::tag(key)) {
         return Ok(names);
     }
 
     // Report the longest key for which the note's name would fit.
-    let [_, note] = &names;
-    let most = NAME_BYTES_MAX.saturating_sub(note.len() - key.len());
+    let [_, prefixed_note] = &names;
+    let bytes_added_to_key = prefixed_note.len() - key.len();
+    let most = NAME_BYTES_MAX.saturating_sub(bytes_added_to_key);
     let what = format!(
         "a key to fill under the principal's prefix must have at most {most} bytes, and that prefix must not end inside a hash tag"
     );

@@ -316,9 +316,13 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         let mut known = self.layout.unwrap_or(layout);
         let mut children = Vec::new();
         while known < layout {
+            // `split()` is the index of the next shard to split. Its child gets the first unused
+            // index.
             let parent = known.split();
             let child = known.count();
             known = known.next();
+
+            // A shard that this near cache does not follow has no entries to drop.
             if !self.shards.contains_key(&parent) {
                 continue;
             }

@@ -296,6 +296,7 @@ impl<A: ShardRequest> Core<A> {
 
         let why = || Obstacle::refused(&address, &refusal);
         let asked_pause = Duration::from_millis(u64::from(refusal.retry_ms));
+        // Only an arm for `SequenceStale` needs this, but it must precede the borrow of `call`.
         let is_sequence_superseded = code == Code::SequenceStale && self.was_superseded(now, id);
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let Call { shard, attempts, .. } = *call;
@@ -334,6 +335,7 @@ impl<A: ShardRequest> Core<A> {
             Code::DeadlineExceeded | Code::OutcomeUnknown if call.ask.is_owed() => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
+            // Neither this attempt nor an earlier one was applied.
             Code::DeadlineExceeded if !call.ambiguous => {
                 self.fail(now, id, Failure::Deadline { waited, last: why() });
             }
@@ -355,6 +357,7 @@ impl<A: ShardRequest> Core<A> {
             }
             // Another gateway has used later sequence numbers in the shared session.
             Code::SequenceStale if is_sequence_superseded => self.renumber(now, id, why()),
+            // The call may have been applied, and the shard cannot report its result.
             Code::OutcomeUnknown | Code::SequenceStale => {
                 self.fail(now, id, Failure::Unknown(UnknownReason::Told(why())));
             }
@@ -475,10 +478,12 @@ impl<A: ShardRequest> Core<A> {
             if let Opening::Sent { since, .. } = in_shard.opening {
                 in_shard.opening = Opening::Due { since: Some(since) };
             }
-            let last_error =
+
+            // If the shard has refused the opening, that explains the retry better than `why`.
+            let opening_error =
                 in_shard.last_error.as_ref().map(|said| Obstacle::Unopened(said.clone()));
             let pause = self.pause(id);
-            return self.retry(now, id, pause, last_error.unwrap_or(why));
+            return self.retry(now, id, pause, opening_error.unwrap_or(why));
         }
 
         // The shard knew the session, so it has ended there. A gateway's waiting call does not
@@ -488,8 +493,9 @@ impl<A: ShardRequest> Core<A> {
             return self.end_session(now, session, SessionEnd::Told(why));
         }
 
-        // An earlier attempt may have been applied. That no longer matters in a proxied session
-        // whose calls affect only its own locks and messages, because these ended with the session.
+        // If an earlier attempt may have been applied (`ambiguous`), the outcome is unknown. The
+        // exception is a proxied session whose calls affect only its own locks and messages,
+        // because these ended with the session.
         let may_have_lasting_effect =
             call.ambiguous && !self.proxied.effects_end_with_session(session);
         let failure = match may_have_lasting_effect {

@@ -224,13 +224,14 @@ impl ShardSession {
         if class == CallClass::LongWait {
             let first_sequence = wire::Call::WAIT_WINDOW_START | self.first;
             let wait_window = self.wait_window.get_or_insert_with(|| Window::new(first_sequence));
-            // Fall back to the ordinary window if `wait_window` is full. A single very long wait
-            // can fill it, because a window assigns only numbers within a fixed distance of its
-            // oldest open call.
-            return match wait_window.take(call_index, class.room()) {
-                None => self.window.take(call_index, CallClass::Call.room()),
-                sequence => sequence,
-            };
+            if let Some(sequence) = wait_window.take(call_index, class.room()) {
+                return Some(sequence);
+            }
+
+            // `wait_window` is full, so the wait takes the place of an ordinary call. A single very
+            // long wait can fill a window, because it assigns only numbers within a fixed distance
+            // of its oldest open call.
+            return self.window.take(call_index, CallClass::Call.room());
         }
 
         self.window.take(call_index, class.room())

@@ -164,6 +164,8 @@ impl Shared {
         self.submissions.push_or(call, |call| self.with(|inner, now| inner.submit(now, call)));
     }
 
+    /// Runs `f` under the mutex, after submitting the queued calls. Also returns the work that the
+    /// caller must then `perform` without the mutex.
     fn change<R>(&self, f: impl FnOnce(&mut Inner, Moment) -> R) -> (R, Todo) {
         let mut inner = self.lock();
         let now = inner.submit_queued();
@@ -283,12 +285,15 @@ impl Shared {
             read.run();
         }
 
-        // Handle the frames. Publish the layout before any caller sees a reply that depends on it.
+        // Handle the frames under the mutex. That fills `completions`, which comes back as
+        // `todo.done`. Publish the layout before any caller sees a reply that depends on it.
         let ((), mut todo) = self.change(|inner, now| {
             inner.on_reads(now, &mut reads, completions);
             self.publish(inner.core.layout());
         });
         drop(reader);
+
+        // Wake the callers, which empties `todo.done` again.
         self.perform(&mut todo);
 
         // Keep both lists for the next read. That fails only if the thread is exiting.

@@ -148,8 +148,8 @@ impl Borrowing {
         }
     }
 
-    /// Returns true if a write was staged to wait for a loan, or refused as `Busy` because a node
-    /// lacks memory or lags.
+    /// Returns true if a write was held back to wait for a loan, or refused as `Busy` because a
+    /// node lacks memory or lags.
     #[inline]
     pub fn delays(
         &mut self,
@@ -163,7 +163,7 @@ impl Borrowing {
     }
 
     /// Decides on a write that has exhausted the credit, and renews the credit if later writes need
-    /// no inspection. Returns true if the write was refused or staged.
+    /// no inspection. Returns true if the write was refused or held back.
     #[cold]
     fn inspect(
         &mut self,
@@ -172,7 +172,9 @@ impl Borrowing {
         proposal: &Proposal<'_>,
         command: &Command<'_>,
     ) -> bool {
+        // The next write is inspected too, unless the credit is renewed below.
         self.credit = 0;
+        // The meta shard does not borrow.
         let State::Data(machine) = &cx.replica.state else { return false };
 
         let pressure = Pressure::of(cx.replica, machine, step);
@@ -187,17 +189,17 @@ impl Borrowing {
             }
         }
 
-        // Estimate the demand once this write and the unapplied entries are applied. If the limits
-        // are too tight for that demand, a wait for a loan begins.
-        let request_bytes = self.uncounted_log_bytes(cx.replica) + proposal.body.len() as u64;
-        self.add_incoming(machine, command, request_bytes);
-        let room_bytes = self.ask_for_loan_if_needed(cx.replica, step);
+        // Estimate the demand once this write and the unapplied entries are applied.
+        let pending_bytes = self.uncounted_log_bytes(cx.replica) + proposal.body.len() as u64;
+        self.add_incoming(machine, command, pending_bytes);
 
+        // If the limits are too tight for that demand, this makes `is_waiting` true.
+        let room_bytes = self.ask_and_wait_for_loan_if_needed(cx.replica, step);
         if !self.is_waiting() {
             // The write goes ahead. Reset each resource's estimate, because the next inspection
             // computes it afresh from the log.
             self.incoming = [0; 3];
-            self.renew_credit(&pressure, room_bytes.saturating_sub(request_bytes));
+            self.renew_credit(&pressure, room_bytes.saturating_sub(pending_bytes));
             return false;
         }
 
@@ -268,8 +270,9 @@ impl Borrowing {
     /// Makes writes wait for a loan if they need one. Asks for a loan, by reporting the shard's
     /// demand, when such a wait begins or the demand has risen above a limit. Returns the bytes of
     /// requests that the limits have room for, or `u64::MAX` if the shard cannot borrow.
-    fn ask_for_loan_if_needed(&mut self, replica: &Replica, step: &mut Step<'_>) -> u64 {
+    fn ask_and_wait_for_loan_if_needed(&mut self, replica: &Replica, step: &mut Step<'_>) -> u64 {
         let machine = replica.state.machine();
+        // There is no report while the shard accepts no grant.
         let Some(report) = machine.budget_report(self.incoming) else { return u64::MAX };
 
         // A shard whose range covers all names has no other shard to borrow from.
@@ -278,12 +281,14 @@ impl Borrowing {
             return u64::MAX;
         }
 
-        // An earlier denial must not prevent a new wait, nor an earlier peak a new report.
+        // A wait that timed out is a denial, which prevents further waits until it is outdated.
         self.forget_outdated_denials(&report.demands);
+        // A high demand that was reported earlier must not hide a new rise from `has_risen`.
         self.forget_reported_peaks(&report.demands);
 
         let begins_wait = !self.is_waiting() && self.needs_loan(machine);
         if begins_wait {
+            // Writes wait for as long as `wake_at` is set.
             self.wake_at = step.now + REPEAT_EVERY;
             self.waits_until = step.now + WAIT_MAX;
         }

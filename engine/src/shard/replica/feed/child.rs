@@ -49,12 +49,14 @@ impl Replica {
     pub fn on_feed_piece(&mut self, step: &mut Step<'_>, piece: &FeedPiece<'_>) {
         let Some(forming) = &mut self.forming else { return };
         forming.is_beside_leader = piece.leads == 1;
+
+        // Ignore the piece while this replica's old state is being freed or reloaded. The child
+        // keeps asking, so an ignored piece is sent again.
         if self.defers_pieces() {
             return;
         }
 
-        // Ignore a new snapshot that does not fit on the disk. The child keeps asking, so the piece
-        // is sent again.
+        // Also ignore the first piece of a snapshot that does not fit on the disk.
         let begins = piece.offset == 0 && self.raft.receiving().is_none();
         if begins {
             let fits = step.shared.rooms.request_disk_for_snapshot(step.now, piece.total);
@@ -63,6 +65,8 @@ impl Replica {
             }
         }
 
+        // Raft decides whether to accept the piece, and `on_piece` stores its bytes. Only a replica
+        // that has not joined its group yet may be seeded with the parent's snapshot.
         if let Some(install) = self.raft.adopt_piece(step.now, piece, &mut step.shared.out) {
             assert!(!self.raft.is_member(), "a member takes no seed");
             self.on_piece(&install, piece.bytes);
