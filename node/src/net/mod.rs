@@ -387,12 +387,6 @@ impl Net {
         conn.progressed_at = now;
         self.set_role(now, index, role);
 
-        // Schedule the receive that reads the hello. `set_role` schedules a receive for the other
-        // roles that need one, but not for this role.
-        if role == Role::Greeting {
-            self.to_arm.push(index);
-        }
-
         // The periodic checks pause while there are no connections.
         let are_checks_paused = self.check_at == Time::MAX;
         if are_checks_paused {
@@ -436,14 +430,9 @@ impl Net {
             sockets::tune(fd, sockets::Timeouts::PEER);
         }
 
-        let schedules_receive = match role {
-            // `occupy` schedules the receive that reads the hello.
-            Role::Greeting => false,
-            // The socket is not connected yet, or is no longer read.
-            Role::Dialing { .. } | Role::Closing => false,
-            _ => true,
-        };
-        if schedules_receive && !conn.receiving {
+        // Schedule a receive, unless the socket is not connected yet or is no longer read.
+        let wants_input = !matches!(role, Role::Dialing { .. } | Role::Closing);
+        if wants_input && !conn.receiving {
             self.to_arm.push(index);
         }
 

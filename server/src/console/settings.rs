@@ -30,6 +30,45 @@ pub(super) enum Source {
     Default,
 }
 
+/// A configuration file, and the settings in it.
+struct ConfigFile {
+    path: PathBuf,
+    table: toml::Table,
+}
+
+/// Reads the file that the argument `id` names. Returns `None` if the argument is absent, or the
+/// file cannot be read or parsed.
+fn read_file(arguments: &clap::ArgMatches, id: &str) -> Option<ConfigFile> {
+    let Ok(Some(path)) = arguments.try_get_one::<PathBuf>(id) else { return None };
+    let table = std::fs::read_to_string(path).ok()?.parse().ok()?;
+    Some(ConfigFile { path: path.clone(), table })
+}
+
+/// Returns the source of the setting `key`, whose command-line option is `option`. A flag or an
+/// environment variable takes precedence over the files, and an earlier file over a later one.
+fn source_of(
+    option: &clap::Arg,
+    key: &str,
+    arguments: &clap::ArgMatches,
+    files: &[ConfigFile],
+) -> Option<Source> {
+    Some(match arguments.value_source(option.get_id().as_str()) {
+        Some(ValueSource::CommandLine) => Source::Flag,
+        Some(ValueSource::EnvVariable) => {
+            Source::Environment(option.get_env()?.to_string_lossy().into_owned())
+        }
+        _ => match files.iter().find(|file| file.table.contains_key(key)) {
+            Some(file) => Source::File(file.path.clone()),
+            None => Source::Default,
+        },
+    })
+}
+
+/// Formats a value as TOML does, except that a string has no quotes.
+fn without_quotes(value: &toml::Value) -> String {
+    value.as_str().map_or(value.to_string(), String::from)
+}
+
 impl Configured {
     /// Finds the source of each setting. `config` was just loaded from the arguments of this
     /// process.
@@ -38,35 +77,17 @@ impl Configured {
         let values = toml::Table::try_from(config.settings()).expect("settings are plain values");
 
         // Read the configuration files again, to find out which keys each one sets.
-        let read_file = |id: &str| {
-            let Ok(Some(path)) = arguments.try_get_one::<PathBuf>(id) else { return None };
-            let text = std::fs::read_to_string(path).ok()?;
-            Some((path, text.parse::<toml::Table>().ok()?))
-        };
-        let files: Vec<_> = FILES.into_iter().filter_map(read_file).collect();
-
-        let setting = |argument: &clap::Arg| {
-            let key = String::from(argument.get_long()?);
-            let file = files.iter().find(|(_, file)| file.contains_key(&key));
-            let source = match (arguments.value_source(argument.get_id().as_str()), file) {
-                (Some(ValueSource::CommandLine), _) => Source::Flag,
-                (Some(ValueSource::EnvVariable), _) => {
-                    Source::Environment(argument.get_env()?.to_string_lossy().into_owned())
-                }
-                (_, Some((path, _))) => Source::File(PathBuf::clone(path)),
-                _ => Source::Default,
-            };
-
-            // Show a string without the quotes of TOML.
-            let value = values
-                .get(&key)
-                .map(|value| value.as_str().map_or(value.to_string(), String::from));
-            Some(Setting { key, value, source })
-        };
+        let files: Vec<_> = FILES.into_iter().filter_map(|id| read_file(&arguments, id)).collect();
 
         // A throwaway command lists the command-line option of every setting.
-        let all = <Settings as clap::Args>::augment_args(clap::Command::new("settings"));
-        let settings = all.get_arguments().filter_map(setting).collect();
+        let command = <Settings as clap::Args>::augment_args(clap::Command::new("settings"));
+        let mut settings = Vec::new();
+        for option in command.get_arguments() {
+            let Some(key) = option.get_long() else { continue };
+            let Some(source) = source_of(option, key, &arguments, &files) else { continue };
+            let value = values.get(key).map(without_quotes);
+            settings.push(Setting { key: key.into(), value, source });
+        }
         Configured { config: config.clone(), settings }
     }
 
@@ -76,9 +97,10 @@ impl Configured {
         let facts = &overview.facts;
         let shards = overview.layout.count();
         let config = &self.config;
+
+        // `Config::settings` always fills in these two.
         let segment = facts.settings.segment_size?;
         let segments = facts.settings.segments_max?;
-        let wal_bytes = u64::from(facts.engines * segments) * segment.0;
 
         Some(match key {
             "engines" => facts.engines.to_string(),
@@ -101,7 +123,10 @@ impl Configured {
                 None => facts.settings.cache_size?.to_string(),
             },
             "queue-memory" => Bytes(config.queue_bytes()).to_string(),
-            "queue-disk" => Bytes(config.queue_disk_bytes(wal_bytes)).to_string(),
+            "queue-disk" => {
+                let wal_bytes = u64::from(facts.engines * segments) * segment.0;
+                Bytes(config.queue_disk_bytes(wal_bytes)).to_string()
+            }
             _ => return None,
         })
     }

@@ -351,6 +351,8 @@ impl GroupSaver<'_> {
         for new_group in conversion.successors(old_group) {
             let restored =
                 backup.convert(conversion, old_group, new_group, &snapshot, &saved_pages)?;
+
+            // Keep the meta shard's state for the manifest, which stores it as the member list.
             if new_group == GroupId::META {
                 self.meta_state =
                     Restoration::state(&restored.snapshot).unwrap_or_default().to_vec();

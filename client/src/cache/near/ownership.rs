@@ -153,8 +153,12 @@ impl Near {
         admitted.await.unwrap_or_else(|| Err(self.gave_up(intent.access, key, last)))
     }
 
-    /// Returns the result of [`Near::admit`], or `None` if the call must wait for the key's
-    /// write-back.
+    /// One attempt of [`Near::admit`]. Returns:
+    ///
+    /// - `None` if the call must wait for the key's write-back;
+    /// - `Some(Err(_))` if buffered writes to the key may have been lost;
+    /// - `Some(Ok(entry))` if the call is admitted. There is an entry only if this near cache owns
+    ///   the key and the call is not a put.
     fn try_admit(
         &self,
         state: &mut Ownership,
@@ -246,6 +250,7 @@ impl Near {
         drop(state);
         self.wake_waiters();
 
+        // A reply has the version at which this near cache owns the key, or 0 if it does not.
         let is_owned = matches!(answer, WriteBackOutcome::Done(version) if version > 0);
         if is_owned {
             // Keep polling the key's shard, because recalls of owned keys arrive with its

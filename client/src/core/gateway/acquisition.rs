@@ -198,8 +198,11 @@ impl Acquisition {
     pub fn on_answer(&mut self, now: Moment, answer: Result<u64, Option<Code>>) -> Progress {
         let ttl = Duration::from_millis(self.order.ttl_ms.into());
         let has_lease = !ttl.is_zero();
+
+        // A grant and a renewal both start the lease's TTL anew, no earlier than their call was
+        // sent. If the last call succeeded, this is how long the caller may rely on the lock.
         let last_sent = self.sent;
-        let held_for = has_lease.then(|| self.guaranteed_hold(last_sent, ttl));
+        let new_hold = has_lease.then(|| self.guaranteed_hold(last_sent, ttl));
 
         match (self.stage, answer) {
             // The lock is held by others, and the caller is willing to wait.
@@ -217,7 +220,7 @@ impl Acquisition {
             (Stage::Try | Stage::Wait, Err(_)) => Progress::Failed,
             (Stage::Try | Stage::Wait, Ok(fence)) => {
                 // If the grant came late, little of the lease may be left, so renew it first.
-                let granted = Granted { fence, held_for };
+                let granted = Granted { fence, held_for: new_hold };
                 if has_lease && now.since(last_sent) > ttl / LATE_DIVISOR {
                     self.continue_with(now, Stage::Renew(granted))
                 } else {
@@ -226,7 +229,9 @@ impl Acquisition {
             }
 
             // The renewal has extended the time for which the lock is held.
-            (Stage::Renew(granted), Ok(_)) => Progress::Granted(Granted { held_for, ..granted }),
+            (Stage::Renew(granted), Ok(_)) => {
+                Progress::Granted(Granted { held_for: new_hold, ..granted })
+            }
             // The lease expired before the renewal.
             (Stage::Renew(_), Err(Some(Code::OwnerUnknown))) => Progress::Failed,
             // Report the grant although the renewal failed: the caller needs the fencing token to

@@ -127,6 +127,7 @@ impl Topic {
         amount: u32,
         rate: Option<NonZeroU32>,
     ) -> Result<u64, Error> {
+        // Only a delay can be this large, because a priority is at most 255.
         if amount > DELAY_MS_MAX {
             return Err(
                 self.invalid("modify messages in queue", "the delay must be at most 30 days")
@@ -136,7 +137,7 @@ impl Topic {
         let mut changing = Changing { which, action, amount, rate, count: 0 };
         for (partition, state) in (0..).zip(self.stats().await?.partitions) {
             // In a topic created below feature level 14, a partition's name may belong to an
-            // unrelated queue. Skip that queue.
+            // unrelated queue, which reports a different partition number (0 for a plain queue).
             let is_unrelated = partition > 0 && state.partition != partition;
             if is_unrelated || !changing.which.reaches(partition) {
                 continue;

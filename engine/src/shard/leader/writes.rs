@@ -153,8 +153,6 @@ impl Leader {
         command: &Command<'_>,
     ) -> Result<(), SharedTable> {
         let conns = &step.shared.conns;
-        let rights = &conns.tenant_of(proposal.caller.conn).rights;
-        let holder = Holder { principal: proposal.sender.principal, rights };
 
         // Let a gateway (the server's client for HTTP and Redis callers) open its own session even
         // if the principal has used up its share of the session table. Without that session, the
@@ -166,14 +164,20 @@ impl Leader {
             return Ok(());
         }
 
-        self.shares.admit(step.now, replica, &Write { holder, command }, |table| {
+        // Shares are measured against the capacity that a table can really reach on this node,
+        // which may differ from its replicated limit. A test can substitute a small capacity.
+        let attainable_fill_of = |table| {
             let fill = replica.state.machine().fill_of(table);
             #[cfg(test)]
             if let Some((_, capacity)) = conns.access.small_table.filter(|it| it.0 == table) {
                 return Fill { capacity, ..fill };
             }
             attainable(step, table, fill)
-        })
+        };
+
+        let rights = &conns.tenant_of(proposal.caller.conn).rights;
+        let holder = Holder { principal: proposal.sender.principal, rights };
+        self.shares.admit(step.now, replica, &Write { holder, command }, attainable_fill_of)
     }
 
     /// Proposes a write. Returns false, without replying to the client, if the WAL has no room or
@@ -339,7 +343,8 @@ impl Leader {
         outcome: Outcome,
     ) {
         let mut responder = step.responder();
-        let wanted = match outcome {
+        let messages = match outcome {
+            // These outcomes have no message bodies, so they are answered at once.
             Outcome::Done { token } => return responder.done(caller, token, replica.applied),
             Outcome::Refused {
                 code: code @ (Code::StateFull | Code::QueueMemory | Code::QueueDisk),
@@ -357,10 +362,12 @@ impl Leader {
                 return responder.detailed_error(caller, code, &detail);
             }
             Outcome::Receipts(receipts) => return step.receipts(caller, &receipts),
+
+            // These name queue messages, which the services send.
             Outcome::Delivered { id, delivery } => Wanted::Popped((id, delivery)),
             Outcome::Deliveries(all) => Wanted::Received(all),
         };
-        self.services.answer_with(&mut self.base.with(replica), step, caller, wanted);
+        self.services.answer_with(&mut self.base.with(replica), step, caller, messages);
     }
 }
 

@@ -12,7 +12,7 @@ use crate::limits::{
     ANSWER_PAGES_MAX, FIRINGS_AT_ONCE_MAX, PAGE_BYTES_MAX, PAGE_BYTES_MIN, QUEUE_SHARE_OF_FREE,
     TICK_LATE_MS_MAX,
 };
-use crate::machine::{BackfillTurn, Machine, Phase, QueueRoom, ScheduleTick};
+use crate::machine::{BackfillTurn, BodyAt, Machine, Phase, QueueRoom, ScheduleTick};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::leader::base::Context;
@@ -76,10 +76,12 @@ impl QueueDuties {
         let bodies_bytes = machine.bodies_bytes();
         let halted = machine.queues_halted();
 
-        // A queue refuses pushes once it uses `QUEUE_SHARE_OF_FREE` times the free space. Warn at
-        // half that ratio, so that the warning comes first.
-        let is_nearly_full =
-            |used: u64, limit: u64| 2 * used / QUEUE_SHARE_OF_FREE >= limit.saturating_sub(used);
+        // A queue refuses pushes once `used / QUEUE_SHARE_OF_FREE` reaches the free space. Warn
+        // when it reaches half of the free space, so that the warning comes first.
+        let is_nearly_full = |used: u64, limit: u64| {
+            let free = limit.saturating_sub(used);
+            2 * used / QUEUE_SHARE_OF_FREE >= free
+        };
         let mut warn = |note| {
             step.effects.notes.push(note);
             self.warn_at = step.now + WARN_EVERY;
@@ -110,11 +112,11 @@ impl QueueDuties {
         self.needed_page = None;
         let machine = replica.state.machine();
         let pages = &replica.pages;
+        let body_in_memory = |at: BodyAt| pages.get(at.page())?.body(at.place());
 
-        // Backfills take turns, so start after the one that was handled last. The closure looks a
-        // body up in the pages that are in memory.
-        let backfills =
-            machine.backfill_steps(self.last_backfill, |at| pages.get(at.page())?.body(at.place()));
+        // Backfills take turns, so start after the one that was handled last. Each yields the
+        // payload of its next entry, or else the number of a page that it needs in memory first.
+        let backfills = machine.backfill_steps(self.last_backfill, body_in_memory);
         for (backfill, payload_or_page) in backfills.take(BACKFILLS_AT_ONCE_MAX) {
             self.last_backfill = backfill;
             match payload_or_page {
@@ -123,8 +125,8 @@ impl QueueDuties {
             }
         }
 
-        // Load only the first missing page, and try again soon. The page may have just been sealed,
-        // so move such pages to the page store first.
+        // Load only the first missing page, and try again soon. A page that has just filled up is
+        // still in the state machine, so `take_page_updates` first moves it to `replica.pages`.
         if let Some(page) = self.needed_page {
             replica.take_page_updates();
             replica.need_page(step, page);
