@@ -218,15 +218,15 @@ impl Bootstrap {
         };
 
         if let Some(halt) = halt {
-            // An earlier run halted this node. It stays halted if it belongs to a cluster, or if
-            // `--peers` names no other node.
+            // An earlier run halted this node. A member of a cluster stays halted. So does a lone
+            // node (`--peers` names no other), because it could found a second cluster on its own.
             let stays_halted = bootstrap.record.has_cluster() || bootstrap.is_lone();
             if stays_halted {
                 bootstrap.finish(Err(BootstrapError::Halted(halt)));
                 return bootstrap;
             }
 
-            // Clear the halt, because a node with peers cannot found a second cluster on its own.
+            // This node has no cluster, and cannot found one without its peers, so clear the halt.
             bootstrap.act(BootstrapAction::SaveHalt(None));
         }
 

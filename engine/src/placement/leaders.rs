@@ -107,11 +107,13 @@ fn relieve(
 }
 
 /// Searches breadth-first for a chain of leadership transfers from the engine `start` that improves
-/// the balance.
+/// the balance. In a chain, `start` loses a leadership, and only the last engine gains one.
 ///
-/// Only the last engine of a chain gains a leadership. `floors[engine]` is a lower bound on the
-/// `Cost` of that gain, for any chain through `engine`. A failed search raises the bound of each
-/// engine that it visited, so that later searches can skip those engines.
+/// - `eligible[shard]` lists the nodes that may lead the shard.
+/// - `led[engine]` lists the shards that the engine leads now.
+/// - `floors[engine]` is a lower bound on the last engine's added cost, for any chain through
+///   `engine`. A failed search raises the bound of each engine that it visited, so that later
+///   searches can skip those engines.
 fn search(
     start: usize,
     eligible: &[Vec<usize>],
@@ -119,7 +121,8 @@ fn search(
     floors: &mut [Cost],
     loads: &Loads,
 ) -> Option<Vec<Transfer>> {
-    // A chain improves the balance if its last engine gains less cost than `start` saves.
+    // `start` saves this cost by leading one shard fewer. A chain improves the balance if the extra
+    // shard adds less than that to its last engine.
     let saved = loads.last_cost(start);
 
     // Maps each visited engine to the transfer that reached it.
@@ -138,7 +141,8 @@ fn search(
                 // End the chain at `to` if that improves the balance. Otherwise `to` must pass
                 // another shard on, so search from there.
                 let transfer = Transfer { shard, from, to };
-                if loads.next_cost(to) < saved {
+                let added = loads.next_cost(to);
+                if added < saved {
                     return Some(chain_ending_with(transfer, &reached));
                 }
                 reached.insert(to, transfer);

@@ -134,10 +134,12 @@ impl Raft {
             return;
         }
 
-        let is_ignored = self.ignores_snapshot(from, m, out);
-        if is_ignored {
+        // Ignore a snapshot that may replace committed entries with others.
+        if self.ignores_snapshot(from, m, out) {
             return;
         }
+
+        // Follow the sender, unless the term already has another leader.
         let is_following = self.follow_leader(from, Term(m.term), m.sent_at, out);
         if !is_following {
             return;
@@ -177,9 +179,7 @@ impl Raft {
         }
 
         // Pass the piece to the caller.
-        if !m.bytes.is_empty() {
-            out.install = Some(piece);
-        }
+        out.install = Some(piece);
     }
 
     /// Reports that the fully received snapshot is unusable. The log is unchanged, and the leader
@@ -251,13 +251,19 @@ impl Progress {
             return;
         }
 
-        if m.received > *received {
+        let has_advanced = m.received > *received;
+        let lacks_sent_bytes = m.received < *sent;
+        // `floor` is raised when the leader changes what it sends, as in the rewind below. A reply
+        // to an earlier message says nothing about the pieces that were sent since.
+        let is_current_reply = Time(m.sent_at) >= self.floor;
+
+        if has_advanced {
             *received = m.received;
             *sent = (*sent).max(m.received);
             *moved_at = now;
-        } else if m.received < *sent && Time(m.sent_at) >= self.floor {
-            // A piece was lost, or the follower discarded its pieces, so resume from the offset
-            // that it reports.
+        } else if lacks_sent_bytes && is_current_reply {
+            // A piece was lost, or the follower discarded its pieces, so rewind to the offset that
+            // it reports.
             *received = m.received;
             *sent = m.received;
 

@@ -117,6 +117,7 @@ pub(crate) fn block_until<T>(
         }
 
         let Awaited::Client(shared) = awaited else {
+            // The poll recorded no client, so there are no sockets to read. Wait for the waker.
             parker.park(deadline);
             continue;
         };

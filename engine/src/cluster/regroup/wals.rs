@@ -98,11 +98,12 @@ pub fn rewrite_wals(
             let new_engine = engine_of_group(group.0, engines);
             writers[new_engine as usize].copy(replay, write)
         })?;
-        let is_empty = recovered.is_fresh();
 
-        // An initial member's WAL is empty only if its data is lost, or if it has yet to create its
-        // Raft groups. The new WALs, which are never empty, would hide either case.
-        if is_empty && record.is_initial_member() && may_found_groups(record, engine) {
+        // An initial member's engine creates its Raft groups itself, unless a repair has emptied
+        // it. If its WAL is empty, it has lost its data or has yet to create the groups. Refuse,
+        // because the new WALs are never empty, and would hide either case from the engine.
+        let founds_groups = record.is_initial_member() && may_found_groups(record, engine);
+        if founds_groups && recovered.is_fresh() {
             return Err(RegroupError::Empty { engine });
         }
     }

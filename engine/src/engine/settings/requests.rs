@@ -51,6 +51,8 @@ impl Engine {
             id: node.node.0,
             address: node.address.clone(),
             is_drained: node.standing == Standing::Drained,
+            // Profiles are stored only once the settings are. Until then, no node has to announce
+            // one.
             is_announced: !meta.has_settings() || meta.profile(node.node).is_some(),
             profile: meta.profile(node.node).cloned().unwrap_or(Profile::plain(node.engines)),
         };
@@ -69,6 +71,7 @@ impl Engine {
             target_shards: meta.target_shards(),
             settings: meta.settings_or(&self.config.bootstrap_settings()),
             nodes: meta.nodes().map(member).collect(),
+            // The meta group and each shard, including the shards that splits have yet to create.
             groups: self.placement.iter().take(meta.groups() as usize).map(wanted).collect(),
         }
     }
@@ -165,16 +168,24 @@ impl Engine {
         }
 
         // The review needs the cluster's settings, and a state that no unapplied entry can change.
+        // Until then, the client is told to retry.
         let is_applied = shard.raft().last_index() == shard.applied();
         let meta = match shard.state().meta() {
             Some(meta) if is_applied && meta.has_settings() => meta,
             _ => return self.defer_review(frame.caller, effects),
         };
 
+        // To compute a change's cost, the review may need a survey of the nodes' free resources and
+        // the shards' sizes. The client is told to retry until the survey has its findings.
         match (self.review(now, meta, request), request) {
+            (Err(Objection::Unsurveyed), _) => {
+                self.ask_usage(now, effects);
+                self.defer_review(frame.caller, effects);
+            }
             (Ok(cost), AdminRequest::ClusterPreview(preview)) => {
-                // A preview for a joining node only reads what `survey_room_for_node` has found, so
-                // it must not end a survey that `survey_room_for_node` is waiting for.
+                // A finished review ends the survey, so that the next one gets fresh findings. But
+                // a preview for a joining node only borrows the survey of `survey_room_for_node`,
+                // which may still be waiting for it.
                 let is_for_joining_node = preview.joining != 0;
                 if !is_for_joining_node {
                     self.survey.end();
@@ -187,10 +198,6 @@ impl Engine {
             }
             (Err(Objection::Refused(refusal)), _) => {
                 self.propose_or_refuse(now, frame, request, Some(refusal), effects);
-            }
-            (Err(Objection::Unsurveyed), _) => {
-                self.ask_usage(now, effects);
-                self.defer_review(frame.caller, effects);
             }
         }
     }

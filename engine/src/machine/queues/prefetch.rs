@@ -25,24 +25,26 @@ impl Queues {
             probes.clone().map(|probe| self.message_rows.touch_bucket(&probe)).sum::<usize>(),
         );
 
-        // Step 2: the slots that those buckets point to.
-        let mut slots = [None; PREFETCH_MAX];
-        for (slot, probe) in slots.iter_mut().zip(probes) {
-            *slot = self.message_rows.guess(&probe);
+        // Step 2: the messages' slot numbers in those buckets. `guess` returns only a reference to
+        // each number, and the fold then loads them all together.
+        let mut slot_refs = [None; PREFETCH_MAX];
+        for (slot_ref, probe) in slot_refs.iter_mut().zip(probes) {
+            *slot_ref = self.message_rows.guess(&probe);
         }
-        let slots = slots[..ids.len()].iter().flatten().map(|slot| **slot);
-        black_box(slots.clone().fold(0, |all, slot| all ^ slot));
+        let message_slots = slot_refs[..ids.len()].iter().flatten().map(|slot_ref| **slot_ref);
+        black_box(message_slots.clone().fold(0, |all, slot| all ^ slot));
 
-        // Step 3: the message rows, which name their groups.
-        let mut groups = [None; PREFETCH_MAX];
-        for (group, slot) in groups.iter_mut().zip(slots) {
-            *group = self.message_rows.get(slot).map(|it| it.handle.group);
+        // Step 3: the message rows, which have the slot numbers of their groups.
+        let mut group_slots = [None; PREFETCH_MAX];
+        for (group_slot, message_slot) in group_slots.iter_mut().zip(message_slots) {
+            *group_slot = self.message_rows.get(message_slot).map(|it| it.handle.group);
         }
 
         // Steps 4 and 5: the groups' rows, and then their first pending ids.
-        let groups = groups[..ids.len()].iter().flatten().filter_map(|slot| self.groups.get(*slot));
-        black_box(groups.clone().fold(0, |all, it| all ^ it.in_flight ^ it.group_state.turn));
-        black_box(groups.fold(0, |all, it| all ^ it.pending.first().unwrap_or(0)));
+        let group_rows =
+            group_slots[..ids.len()].iter().flatten().filter_map(|slot| self.groups.get(*slot));
+        black_box(group_rows.clone().fold(0, |all, it| all ^ it.in_flight ^ it.group_state.turn));
+        black_box(group_rows.fold(0, |all, it| all ^ it.pending.first().unwrap_or(0)));
     }
 }
 

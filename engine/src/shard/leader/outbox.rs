@@ -204,14 +204,20 @@ impl Outbox {
     pub fn on_outbox_batch(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
         let from = GroupId(mail.from);
 
-        // Ignore a batch that comes too early, for example before the feature level allows one of
-        // its topic control messages.
-        if !cx.allows_cross_shard() || has_early_control_message(cx, step, mail) {
+        if !cx.allows_cross_shard() {
             return;
         }
 
-        // If the whole batch was accepted before, only acknowledge it again.
+        // A topic control message is early if this shard lacks the feature level for it, or the
+        // hash range by which to route the reply. The whole batch then waits for a resend.
+        if has_early_control_message(cx, step, mail) {
+            return;
+        }
+
+        // Drop a batch that is empty, malformed or over a limit.
         let Some(batch_count) = message_count(mail.mails) else { return };
+
+        // If the whole batch was accepted before, only acknowledge it again.
         let last_accepted = cx.replica.state.last_accepted_from(from);
         let next_expected = last_accepted.saturating_add(1);
         let batch_end = mail.first.saturating_add(batch_count);

@@ -192,7 +192,8 @@ impl Epoll {
             std::thread::yield_now();
         }
 
-        // Any completions of the `inline` sends are still unhandled, so they shorten the sleep.
+        // If there are `inline` sends, sleep only briefly. The caller can handle their completions
+        // only after this wait, and should not be kept from them for the whole `timeout`.
         let sleep_max = Timespec::try_from(block_max(inline, timeout)).ok();
 
         // Block with `poll` on the epoll descriptor, because that allows a timeout below a

@@ -343,11 +343,12 @@ impl Deadlocks {
             return;
         }
 
-        // A search follows only some of the holders. The next one resumes at the cursor.
-        let before = self.holder_cursors.get(&wait).copied().unwrap_or_default();
-        let mut cursor = before;
+        // If the lock has many holders, a search follows only some of them, and the next search
+        // resumes at the cursor. With few holders the cursor does not move, and need not be stored.
+        let old_cursor = self.holder_cursors.get(&wait).copied().unwrap_or_default();
+        let mut cursor = old_cursor;
         let holders = cx.replica.state.holders_against(&wait, &mut cursor, CYCLE_HOLDERS_MAX);
-        if cursor != before {
+        if cursor != old_cursor {
             self.holder_cursors.insert(wait, cursor);
         }
 
