@@ -125,9 +125,10 @@ impl Cache {
             return Pending::failed(invalid("read", first_key, what));
         }
 
-        let mut more = Vec::new();
+        // The request has one field for the first key, and one for all the others.
+        let mut other_keys = Vec::new();
         for key in &keys[1..] {
-            put_key(&mut more, key.as_ref());
+            put_key(&mut other_keys, key.as_ref());
         }
 
         // `at_least` is the watermark that a replica must have reached to serve this read. If it is
@@ -136,7 +137,7 @@ impl Cache {
         let asked = Moment::now();
         let shard = Watermarks::key(layout, first_key);
         let at_least = self.handle.watermarks().at_least(asked, shard, freshness);
-        let op = Op::new(CacheRead { at_least, key: first_key, more: &more });
+        let op = Op::new(CacheRead { at_least, key: first_key, more: &other_keys });
 
         self.handle.call(op, Duration::ZERO, None, move |handle, outcome| {
             let OwnedReply::Rows { cursor: mark, rows } = outcome?.reply else {
@@ -149,11 +150,13 @@ impl Cache {
                 handle.watermarks().on_watermark(asked, shard, mark);
             }
 
+            // `client::core` accepts a reply only if its rows decode, so this cannot fail.
+            let values = read_values(&rows).expect("the core has read them");
             // Version 0 means that the key is missing.
             let entry = |(version, value)| {
                 (version > 0).then(|| Entry { version, value: rows.slice_ref(value) })
             };
-            Ok(read_values(&rows).expect("the core has read them").into_iter().map(entry).collect())
+            Ok(values.into_iter().map(entry).collect())
         })
     }
 

@@ -163,8 +163,8 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     // Note an empty batch, so that no second one is requested as a proof of the same sync.
     wal.ends_with_empty_batch = was_empty;
 
-    // `wal.needed` is the last batch that recovery must find. An empty batch may be lost, because
-    // it has no group's records, unless it opens a segment.
+    // Recovery must find a batch that has a group's records or opens a segment. Any other batch may
+    // be lost.
     let opens_segment = write.offset == 0;
     if !was_empty || opens_segment {
         wal.last_required_batch = write.position;
@@ -175,6 +175,7 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     let is_raise_requested = core::mem::take(&mut wal.raises_high_water);
     if is_raise_requested || opens_segment {
         wal.high_water = wal.last_required_batch;
+        // `high_water_mark()` stops at the last synced batch, but this mark may name the new one.
         write.high_water_mark =
             Some(HighWaterMark { position: wal.last_required_batch, ..wal.high_water_mark() });
     }

@@ -201,15 +201,15 @@ impl Streams {
         let stream = &mut self.streams[slot];
         stream.receiving = completion.more();
 
-        // A receive without bytes means that the stream has ended or failed, unless it only ran out
-        // of buffers.
         let is_out_of_buffers = completion.result == -libc::ENOBUFS;
-        if let Some(bytes) = bytes
-            && !stream.closing
-        {
-            on(slot, Event::Received(bytes));
-        } else if !is_out_of_buffers {
-            self.close(slot)?;
+        match bytes {
+            // Bytes that arrive while the stream is closing are dropped.
+            Some(_) if stream.closing => {}
+            Some(bytes) => on(slot, Event::Received(bytes)),
+            // The stream itself is intact, and only needs a new receive.
+            None if is_out_of_buffers => {}
+            // The stream has ended or failed.
+            None => self.close(slot)?,
         }
         self.buffers.give_back(completion);
 

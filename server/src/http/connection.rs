@@ -57,18 +57,20 @@ pub async fn converse(
     let at_eof = &Cell::new(AtEof::Finish);
     let service = service_fn(|request: Request<Incoming>| {
         slot.on_request();
+        // The end of input always cancels a waiting request. It cancels any other only if it comes
+        // late, because an early end is a half-close by a client that still wants the response.
         at_eof.set(if asks_to_wait(&request) { AtEof::Cancel } else { AtEof::CancelIfLate });
 
         Box::pin(async move {
             let is_event_source = is_event_source(&request);
-            let answer = answer(slot, site, front, visitor, request).await;
-            let answer = adapt(answer, visitor, is_event_source);
+            let response = answer(slot, site, front, visitor, request).await;
+            let response = adapt(response, visitor, is_event_source);
 
             // A response that is in memory is always sent. A stream ends when the client hangs up.
-            let whole_body = answer.body().bytes();
+            let whole_body = response.body().bytes();
             at_eof.set(if whole_body.is_some() { AtEof::Finish } else { AtEof::Cancel });
             slot.set_answer_bytes(whole_body.map_or(0, Bytes::len));
-            Ok::<_, Infallible>(answer.map(|body| Tracked { body, slot: Arc::clone(slot) }))
+            Ok::<_, Infallible>(response.map(|body| Tracked { body, slot: Arc::clone(slot) }))
         })
     });
 

@@ -22,7 +22,8 @@ impl Pool {
 }
 
 impl Cache {
-    /// Checks the invariants of every entry and pool.
+    /// Checks the invariants of every entry and pool. Adds the cache's timers to `census`: one for
+    /// each entry with a TTL, and one for each owned key.
     ///
     /// # Panics
     /// When an invariant does not hold.
@@ -56,10 +57,15 @@ impl Cache {
                 "TTLs are summed"
             );
 
-            // Below `Level::EVICTION_CONTROL`, a pool can exceed its budget only after a namespace
-            // policy has lowered that budget.
-            let may_exceed = self.pools.len() > 1 || level.rules().eviction_control;
+            // A pool can exceed its budget for two reasons:
+            // - A namespace has been given a pool. Its policy can lower the budget of that pool, or
+            //   of the common one, below what the pool already holds.
+            // - With `eviction_control`, a write does not evict. The leader does so later.
+            let has_namespace_pool = self.pools.len() > 1;
+            let may_exceed = has_namespace_pool || level.rules().eviction_control;
             assert!(pool.bytes <= pool.bytes_max || may_exceed, "the budget is kept");
+
+            // A log entry that has to evict does so before the next one is applied.
             assert_eq!(pool.owed_bytes, 0, "an entry makes the room that it needs");
 
             assert!(entries().is_sorted_by_key(|entry| entry.version));

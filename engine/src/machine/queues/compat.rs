@@ -168,6 +168,7 @@ impl Queues {
 
         let found = self.queues.find(request.name);
         let current_version = self.version(found);
+        // Only a topic's partition has a policy. A plain or missing queue has version 0.
         let is_partition = current_version > 0;
 
         // `Open` and `Set` go to partition 0. A client then copies the resulting policy to each
@@ -190,12 +191,14 @@ impl Queues {
         }
 
         let queue = self.find_or_create_queue(request.name, SubQueue::Live);
-        // A copied policy keeps the version that partition 0 gave it.
-        let (version, place) = match request.how {
+        let (version, partition) = match request.how {
+            // A copied policy keeps the version that partition 0 gave it.
             PolicyAction::Adopt => (request.version, request.partition),
+            // `Open` or `Set`: partition 0 takes a new version from the shard's counter.
             _ => (registry.issue(), 0),
         };
-        self.set_policy(registry, queue, PolicyId { incarnation: 0, version, place }, policy);
+        let id = PolicyId { incarnation: 0, version, place: partition };
+        self.set_policy(registry, queue, id, policy);
         self.advance(registry, queue, context);
         Ok(version)
     }

@@ -125,13 +125,17 @@ impl Replica {
         let unknown = *known == Configuration::UNKNOWN;
         let members = if unknown { Configuration::of_voters(only_self) } else { known.clone() };
 
-        // Encode the pages that are in memory, including those that the entries have just sealed.
+        // Move the pages that the entries have just sealed to the page store, `self.pages`.
         self.take_page_updates();
+
+        // Encode each page that the store has in memory, with all its bodies, used or not.
         let level = self.state.level();
-        let pages = self.state.bodies().into_iter().flat_map(|bodies| bodies.pages_from(0));
-        let with_file =
-            |page| Some((page, self.pages.get(page)?.to_file((self.group, page), level, None)));
-        let sealed = pages.filter_map(with_file).collect();
+        let mut sealed = BTreeMap::new();
+        for page in self.state.bodies().into_iter().flat_map(|bodies| bodies.pages_from(0)) {
+            if let Some(in_memory) = self.pages.get(page) {
+                sealed.insert(page, in_memory.to_file((self.group, page), level, None));
+            }
+        }
 
         let mut snapshot = Vec::new();
         members.encode(&mut snapshot);

@@ -73,6 +73,7 @@ impl Shown<'_> {
     }
 }
 
+/// Renders the page. `rates` and `depths` keep samples from one rendering to the next.
 pub async fn sheet(
     cx: &Sources<'_>,
     shown: Shown<'_>,
@@ -87,7 +88,7 @@ pub async fn sheet(
         Err(why) => return Sheet { cards: without_stats(cx, shown, why).await, ..sheet },
     };
 
-    // A plain queue has version 0. The numbers of a topic include those of its subscriptions.
+    // Only a topic has subscriptions. A plain queue has version 0.
     let is_topic = stats.total.version > 0 && shown.subscription.is_none();
     let subscriptions_or_error = match is_topic {
         true => cx.ask(async |client| shown.handle(&client).subscriptions().await).await,
@@ -96,25 +97,33 @@ pub async fn sheet(
 
     // If the subscriptions cannot be read, their card shows the error, and the rest omits them.
     let known_subscriptions = subscriptions_or_error.as_deref().unwrap_or_default();
+    // The numbers of a topic include those of its subscriptions.
     let summary = Summary::of(&stats, known_subscriptions);
     let total = &summary.total;
 
     let push_and_ack_rates = rates.of_one(cx, &summary);
+
+    // The queries for these three cards run concurrently.
     let read_dead = messages(cx, shown, &stats, SubQueue::Dead);
     let read_live = messages(cx, shown, &stats, SubQueue::Live);
+    let read_consumers = consumers(cx, shown, &stats);
     let ((dead_card, live_card), consumers_card) =
-        zip(zip(read_dead, read_live), consumers(cx, shown, &stats)).await;
+        zip(zip(read_dead, read_live), read_consumers).await;
 
     sheet.lead = lead(shown, &summary);
     sheet.tiles = tiles(total, push_and_ack_rates);
     sheet.actions = scoped_actions(shown, &summary, known_subscriptions);
 
+    // The cards of messages leave out those of named subscriptions, and say how many these are.
+    let omitted_dead = named_subscriptions_note(&summary, |it| it.dead);
+    let omitted_live = named_subscriptions_note(&summary, live_count);
+
     let command = |verb| format!("queue {verb} {}", shown.arguments());
     sheet.cards = vec![
         depths.card(total),
         consumers_card.command(command("stats")).half(),
-        dead_card.missing(named_subscriptions_note(&summary, |it| it.dead)).command(command("dlq")),
-        live_card.missing(named_subscriptions_note(&summary, live_count)).command(command("peek")),
+        dead_card.missing(omitted_dead).command(command("dlq")),
+        live_card.missing(omitted_live).command(command("peek")),
         partitions(&stats).command(command("stats")),
         policy(total),
     ];

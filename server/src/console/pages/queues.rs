@@ -43,6 +43,28 @@ struct Sample {
     totals: Totals,
 }
 
+impl Sample {
+    fn of(summary: &Summary) -> Sample {
+        Sample {
+            at: Instant::now(),
+            partitions: partition_count(summary),
+            totals: summary.total.totals,
+        }
+    }
+
+    /// Formats a counter's growth per second, from this sample to the `current` counters. Returns
+    /// `None` if the counter has shrunk.
+    fn rate_until(&self, current: &Totals, counter: fn(&Totals) -> u64) -> Option<String> {
+        let growth = counter(current).checked_sub(counter(&self.totals))?;
+        Some(show::rate(growth as f64 / self.at.elapsed().as_secs_f64()))
+    }
+}
+
+/// Counts a topic's own partitions, and as many again for each named subscription.
+fn partition_count(summary: &Summary) -> u64 {
+    u64::from(summary.own.policy.partitions) * u64::from(summary.subscriptions + 1)
+}
+
 impl Rates {
     /// Returns each topic's push and ack rates per second, from the growth of its counters since
     /// the previous call.
@@ -52,33 +74,24 @@ impl Rates {
     /// replica counts from its own start, so their difference would be meaningless.
     pub fn of(&mut self, cx: &Sources<'_>, all: &[Summary]) -> Vec<[String; 2]> {
         let cluster_changed_at = cx.overview.changes.front().map(|(at, _)| *at);
-        let partitions_of = |summary: &Summary| {
-            u64::from(summary.own.policy.partitions) * u64::from(summary.subscriptions + 1)
-        };
 
-        let sample = |summary: &Summary| Sample {
-            at: Instant::now(),
-            partitions: partitions_of(summary),
-            totals: summary.total.totals,
-        };
-        let samples = all.iter().map(|summary| (summary.name.clone(), sample(summary)));
+        // Keep the current samples for the next call.
+        let samples = all.iter().map(|summary| (summary.name.clone(), Sample::of(summary)));
         let previous_samples = std::mem::replace(&mut self.0, samples.collect());
 
-        let rate = |summary: &Summary, count: fn(&Totals) -> u64| {
-            let previous = previous_samples.get(&summary.name)?;
-            let is_comparable = cluster_changed_at.is_none_or(|at| at < previous.at)
-                && previous.partitions == partitions_of(summary);
-            if !is_comparable {
-                return None;
-            }
+        let mut rates = Vec::with_capacity(all.len());
+        for summary in all {
+            let comparable = previous_samples.get(&summary.name).filter(|previous| {
+                cluster_changed_at.is_none_or(|at| at < previous.at)
+                    && previous.partitions == partition_count(summary)
+            });
 
-            let growth = count(&summary.total.totals).checked_sub(count(&previous.totals))?;
-            Some(show::rate(growth as f64 / previous.at.elapsed().as_secs_f64()))
-        };
-        let both = |summary| {
-            [rate(summary, |it| it.pushed), rate(summary, |it| it.acked)].map(show::or_nothing)
-        };
-        all.iter().map(both).collect()
+            let current = &summary.total.totals;
+            let pushed = comparable.and_then(|sample| sample.rate_until(current, |it| it.pushed));
+            let acked = comparable.and_then(|sample| sample.rate_until(current, |it| it.acked));
+            rates.push([pushed, acked].map(show::or_nothing));
+        }
+        rates
     }
 
     /// Like [`Rates::of`], for a page that shows a single topic.
@@ -150,28 +163,32 @@ fn table(cx: &Sources<'_>, listing: &Listing, mut all: Vec<Summary>, rates: &mut
 
     // The bars in the Ready column are relative to the deepest queue of all pages.
     let deepest = all.iter().map(|it| it.total.ready).max().unwrap_or(0).max(1);
-    let row = |(summary, [pushed, acked]): (&Summary, [String; 2])| {
-        let total = &summary.total;
-        let state = match summary.is_default_unread() && total.halt == Halt::No {
-            true => Cell::badge("default unread", Tone::Warn),
-            false => state(total),
-        };
-        vec![
-            Cell::name(&summary.name, Page::Queue).note(kind(summary)),
-            state,
-            Cell::count(total.ready).meter(total.ready as f64, deepest as f64),
-            Cell::count(total.in_flight),
-            Cell::count(total.delayed),
-            Cell::alarm(total.dead, Tone::Bad),
-            Cell::number(show::millis(total.oldest_ms)),
-            Cell::number(pushed),
-            Cell::number(acked),
-            Cell::action(redrive(&summary.name, total).map(|it| for_all(it, summary))),
-        ]
-    };
+    let with_rates = shown.iter().zip(rates.of(cx, shown));
+    let rows = with_rates.map(|(summary, rates)| row(summary, rates, deepest)).collect();
 
-    let rows = shown.iter().zip(rates.of(cx, shown)).map(row).collect();
-    listing.table(&LIST, rows, all.len()).missing(cx.leaderless().into_iter().chain(cut_note))
+    let omissions = cx.leaderless().into_iter().chain(cut_note);
+    listing.table(&LIST, rows, all.len()).missing(omissions)
+}
+
+/// Renders one queue's cells. The bar in the Ready column is full at `deepest` messages.
+fn row(summary: &Summary, [pushed, acked]: [String; 2], deepest: u64) -> Vec<Cell> {
+    let total = &summary.total;
+    let state = match summary.is_default_unread() && total.halt == Halt::No {
+        true => Cell::badge("default unread", Tone::Warn),
+        false => state(total),
+    };
+    vec![
+        Cell::name(&summary.name, Page::Queue).note(kind(summary)),
+        state,
+        Cell::count(total.ready).meter(total.ready as f64, deepest as f64),
+        Cell::count(total.in_flight),
+        Cell::count(total.delayed),
+        Cell::alarm(total.dead, Tone::Bad),
+        Cell::number(show::millis(total.oldest_ms)),
+        Cell::number(pushed),
+        Cell::number(acked),
+        Cell::action(redrive(&summary.name, total).map(|it| for_all(it, summary))),
+    ]
 }
 
 fn kind(summary: &Summary) -> String {

@@ -292,7 +292,8 @@ impl NearCaches {
     fn log_leases(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         // Wait until the previous entry is applied. A shard without lease holders, now or in the
         // logged list, has nothing to record.
-        let is_in_flight = self.directory.leases_logged > cx.replica.applied;
+        let previous_index = self.directory.leases_logged;
+        let is_in_flight = previous_index > cx.replica.applied;
         if is_in_flight || !self.directory.has_holder_list() {
             return;
         }
@@ -319,6 +320,8 @@ impl NearCaches {
         // Without lease holders, there is no lease to extend, so log the current time. This cannot
         // shorten an earlier lease, because the state machine keeps the latest time ever logged.
         let until = if has_holders { clock + horizon } else { clock };
+
+        // The payload is that time, followed by the holders' ids.
         let payload: Vec<u8> = [&u64_bytes(until.0), near_caches.as_flattened()].concat();
 
         if let Some(index) = cx.propose_own(step, kind::NEAR_CACHE_LEASE, &payload) {
