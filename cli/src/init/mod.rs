@@ -94,8 +94,8 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
     let admin = dir.read_admin()?;
 
     // The instructions are a numbered list. Step 1 is always to copy the files, and `later_steps`
-    // is the text that follows "2.".
-    let (headline, later_steps) = if init.add_ca {
+    // follow it.
+    let (headline, later_steps): (&str, &[&str]) = if init.add_ca {
         if secret.fingerprints().len() > 1 {
             let why = "a rotation is already under way. Continue with --promote-ca, or finish with --retire-ca";
             return Err(Failure::Other(exit::FAILED, why.into()));
@@ -103,17 +103,20 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
         secret.add_ca();
         (
             "added a CA",
-            "Running clients reread @FILE and ca-file. Restart those with a literal string, which needs both fingerprints.\n3. When all nodes and clients have the CA, run `tercet init --promote-ca`",
+            &[
+                "Running clients reread @FILE and ca-file. Restart those with a literal string, which needs both fingerprints",
+                "When all nodes and clients have the CA, run `tercet init --promote-ca`",
+            ],
         )
     } else if init.promote_ca {
         secret.promote_ca()?;
         (
             "the other CA now issues certificates; repeating this command switches back",
-            "When all nodes have it, run `tercet init --retire-ca`",
+            &["When all nodes have it, run `tercet init --retire-ca`"],
         )
     } else {
         secret.retire_ca()?;
-        ("retired the CA that did not issue certificates", "Check `tercet status`")
+        ("retired the CA that did not issue certificates", &["Check `tercet status`"])
     };
 
     // Write the node secret last. An interrupted command then leaves it unchanged, so running the
@@ -128,12 +131,16 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
     }
     files::replace(&dir.secret, &secret.to_pem(), PRIVATE)?;
 
-    Ok(format!(
-        "{headline}\n1. Copy {} to every node. Clients need {}, or this in their connection string:\n     ca={}\n2. {later_steps}.",
+    let mut text = format!(
+        "{headline}\n1. Copy {} to every node. Clients need {}, or this in their connection string:\n     ca={}",
         dir.secret.display(),
         dir.ca.display(),
         fingerprints(secret).join(",")
-    ))
+    );
+    for (number, step) in (2..).zip(later_steps) {
+        text += &format!("\n{number}. {step}.");
+    }
+    Ok(text)
 }
 
 fn addresses(common: &Common) -> Result<Vec<String>, Failure> {

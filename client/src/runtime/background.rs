@@ -157,18 +157,20 @@ impl Wake for Job {
         // One poll handles all `unhandled` wake-ups that arrived before it.
         let mut unhandled = 1;
         while unhandled > 0 {
-            let mut future = self.future.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(running) = future.as_mut() {
-                let polled = running.as_mut().poll(&mut Context::from_waker(&waker));
+            let mut guard = self.future.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(future) = guard.as_mut() {
+                let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
                 if polled.is_ready() {
-                    drop(future.take());
+                    let finished = guard.take();
+                    drop(finished);
                 }
             }
-            drop(future);
+            drop(guard);
 
             // The wake-ups that arrived during this poll need another one.
-            let total = self.wakes.fetch_sub(unhandled, Ordering::AcqRel);
-            unhandled = total - unhandled;
+            let handled = unhandled;
+            let wakes_before = self.wakes.fetch_sub(handled, Ordering::AcqRel);
+            unhandled = wakes_before - handled;
         }
     }
 }

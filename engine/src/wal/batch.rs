@@ -140,21 +140,24 @@ pub(super) fn seal_verified(batch: &mut [u8], header: &BatchHeader) {
     put_header(batch, header);
     let (content, padding) = batch.split_at(header.length as usize);
 
-    // `sum` covers the bytes before the offset `summed_to`. Entries are added by way of their own
-    // checksums, and all bytes between them are read.
+    // `sum` covers `content[AT_MAGIC..summed_to]`. A batch's checksum begins at the magic number.
     let mut sum = 0;
     let mut summed_to = AT_MAGIC;
-    let mut at = BATCH_HEADER_BYTES;
-    while let Some((record, body, _)) = record::split(&content[at..]) {
-        let body_at = at + record::RECORD_HEADER_BYTES;
-        at = body_at + body.len();
+    let mut record_start = BATCH_HEADER_BYTES;
+    while let Some((record, body, _)) = record::split(&content[record_start..]) {
+        let body_start = record_start + record::RECORD_HEADER_BYTES;
+        let body_end = body_start + body.len();
         if record.kind == record::RecordKind::Entries {
-            sum = wire::crc::append(sum, &content[summed_to..body_at]);
+            // Catch up by reading the headers and the records of other kinds before this body.
+            // Then add the entries by way of their own checksums.
+            sum = wire::crc::append(sum, &content[summed_to..body_start]);
             sum = crate::entry::append_sum(sum, body);
-            summed_to = at;
+            summed_to = body_end;
         }
+        record_start = body_end;
     }
 
+    // Add whatever follows the last entries, and the padding, which is all zeros.
     sum = wire::crc::append(sum, &content[summed_to..]);
     sum = wire::crc::append_zeros(sum, padding);
     put_u32_at(batch, AT_CHECKSUM, sum);

@@ -39,6 +39,7 @@ impl SecurityConfig {
             is_explicit: s.security.is_some(),
             node_secret: s.node_secret.clone(),
             names: names(s.tls_names.as_deref().unwrap_or_default())?,
+            // An incomplete `certificate` or `jwt` is `None` here, and is refused below.
             certificate: s.tls_cert.clone().zip(s.tls_key.clone()),
             client_ca: s.client_ca.clone(),
             jwt: match (&s.jwt_keys, &s.jwt_issuer, &s.jwt_audience) {
@@ -59,8 +60,10 @@ impl SecurityConfig {
         all_or_none(&pair)?;
         all_or_none(&jwt)?;
 
-        // Refuse TLS settings without a node secret, unless `--security open` is explicit.
-        // Otherwise a forgotten secret would silently switch TLS off.
+        // Every mode but `open` needs a node secret. So do the TLS and JWT settings, unless
+        // `--security open` is explicit. Otherwise a forgotten secret would silently switch TLS
+        // off.
+        let is_explicitly_open = s.security == Some(SecurityMode::Open);
         let needs_secret = [
             ("security", config.mode != SecurityMode::Open),
             ("client-ca", s.client_ca.is_some()),
@@ -68,7 +71,7 @@ impl SecurityConfig {
             ("jwt-keys", s.jwt_keys.is_some()),
         ];
         if s.node_secret.is_none()
-            && s.security != Some(SecurityMode::Open)
+            && !is_explicitly_open
             && let Some((key, _)) = needs_secret.into_iter().find(|(_, is_set)| *is_set)
         {
             let why = format!(

@@ -366,6 +366,7 @@ impl<A: ShardRequest> Core<A> {
         let is_same = self.map.as_ref().is_some_and(|old| *old == map);
         self.delay_fetch(now, if is_same { FetchResult::Unchanged } else { FetchResult::Changed });
 
+        // Keep the current map if the reply is from an earlier epoch.
         let is_outdated = self.map.as_ref().is_some_and(|old| map.epoch < old.epoch);
         if !is_outdated {
             self.install_map(now, link, map);

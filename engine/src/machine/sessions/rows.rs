@@ -361,7 +361,8 @@ impl SessionRegistry {
             return Outcome::refused(Code::StateFull);
         }
 
-        // This limit includes ended sessions, whose rows expire, so a retry can succeed.
+        // This limit counts live and ended sessions, but not the leases that share their table.
+        // The rows of ended sessions expire, so a retry can succeed.
         let remembered = self.sessions.table.len() - self.sessions.leases;
         if remembered >= SESSIONS_REMEMBERED_MAX {
             return Outcome::refused(Code::Busy);
@@ -424,16 +425,16 @@ impl SessionRegistry {
         session.window = Window::default();
         session.taken = Vec::new();
 
-        // Of the separately numbered calls, keep only those that still wait. The shard counts such
-        // calls over all sessions, so replace this session's part of that total.
-        let shard_total = &mut self.sessions.separate_call_count;
-        *shard_total -= session.separate_count();
+        // Of the separately numbered calls, keep only those that still wait. Subtract the others
+        // from the shard's count over all sessions.
+        let count_before = session.separate_count();
         if let Some(separate) = &mut session.separate {
             separate.calls.retain(|(_, call_state)| matches!(call_state, CallState::Waiting(_)));
         }
-        *shard_total += session.separate_count();
+        let still_waiting = session.separate_count();
+        self.sessions.separate_call_count -= count_before - still_waiting;
 
-        let remaining_waits = session.separate_count() + self.waiters.proxied_of(slot).count();
+        let remaining_waits = still_waiting + self.waiters.proxied_of(slot).count();
         assert!(session.waits as usize == remaining_waits, "all others have ended");
 
         // A lease's row is not kept: the end of the entry removes it if it owns nothing.

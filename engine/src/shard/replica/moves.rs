@@ -111,34 +111,29 @@ impl Moves {
             return members.member(gone.node).map(remove);
         }
 
-        // Observers stay learners. Any other learner is removed or promoted.
+        // Observers stay learners. Any other learner is removed, unless it is wanted as a voter.
         let learners = members.members().iter().filter(|m| m.suffrage == Suffrage::Learner);
-        let mut learners = learners.filter(|learner| !self.stays_learner(learner));
-        if let Some(learner) = learners.clone().find(|learner| !self.wants(learner)) {
+        let mut non_observers = learners.filter(|learner| !self.stays_learner(learner));
+        let unwanted_learner = non_observers.clone().find(|learner| !self.wants(learner));
+        if let Some(learner) = unwanted_learner {
             return Some(remove(learner));
         }
 
-        // Choose the next voter to remove: unreachable nodes first, and the leader last.
-        let removal_order = |voter: &&Member| {
-            let is_leader = raft.leader() == Some(voter.node);
-            let is_reachable = linked.contains(&voter.node);
-            (is_leader, is_reachable)
-        };
-        let unwanted_voter =
-            members.voters().filter(|it| !self.wants(it)).min_by_key(removal_order);
-
-        // A group with `VOTERS_MAX` voters has no room for a promotion until one is removed.
-        if let Some(Member { node, incarnation, .. }) = learners.next().copied() {
+        // The remaining ones are all wanted, so promote the first. A group with `VOTERS_MAX` voters
+        // has no room for that, and removes an unwanted voter first.
+        let wanted_learner = non_observers.next();
+        let unwanted_voter = self.next_voter_to_remove(raft, linked);
+        if let Some(&Member { node, incarnation, .. }) = wanted_learner {
             return Some(match unwanted_voter {
                 Some(voter) if members.voters().count() >= VOTERS_MAX => remove(voter),
                 _ => MemberChange::Promote { node, incarnation },
             });
         }
 
-        // Otherwise an unwanted voter stays until every wanted voter is a member.
-        let is_missing = |node: &&NodeId| members.member(**node).is_none();
+        // With no learner to promote, remove an unwanted voter once every wanted voter is a member.
+        let is_member = |node: &NodeId| members.member(*node).is_some();
         if let Some(voter) = unwanted_voter
-            && !self.wanted.iter().any(|node| is_missing(&node))
+            && self.wanted.iter().all(is_member)
         {
             return Some(remove(voter));
         }
@@ -147,9 +142,24 @@ impl Moves {
         if !may_add {
             return None;
         }
-        let mut missing = self.wanted.iter().chain(&self.observers).filter(is_missing);
+        let mut missing = self.wanted.iter().chain(&self.observers).filter(|node| !is_member(node));
         let node = *missing.find(|node| linked.contains(node))?;
         Some(MemberChange::AddLearner { node, incarnation: incarnation(raft, node) })
+    }
+
+    /// Chooses among the voters that the placement does not want: unreachable nodes first, and the
+    /// leader last.
+    fn next_voter_to_remove<'a>(
+        &self,
+        raft: &'a Raft,
+        linked: &BTreeSet<NodeId>,
+    ) -> Option<&'a Member> {
+        let unwanted = raft.configuration().voters().filter(|voter| !self.wants(voter));
+        unwanted.min_by_key(|voter| {
+            let is_leader = raft.leader() == Some(voter.node);
+            let is_reachable = linked.contains(&voter.node);
+            (is_leader, is_reachable)
+        })
     }
 
     /// Returns the time of the next membership task, or `Time::MAX` if there is none. For a leader,

@@ -33,13 +33,16 @@ impl Context<'_> {
         }
         self.sweep_renewal_table();
 
-        // Timers fire only when an entry is applied. So propose a tick, instead of waiting for the
-        // next client call.
+        // Timers fire only when an entry is applied. So propose a tick at the next deadline,
+        // instead of waiting for a client call. Before that deadline, ticks also keep the log's
+        // record of the clock recent.
         let clock = self.replica.raft.clock(step.now);
         let needs_tick = self
             .replica
             .due
             .is_some_and(|deadline| deadline <= clock || self.is_clock_replication_due(step.now));
+
+        // After a refused proposal, the next tick waits for `retry_at`.
         if needs_tick && step.now >= self.base.retry_at {
             self.propose_tick(step);
         }

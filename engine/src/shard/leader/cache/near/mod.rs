@@ -72,8 +72,8 @@ use wire::cache::EPOCH_CLOSED;
 use wire::cache::{near_cache_number, put_key};
 use wire::message::{CacheFill, CacheFollow};
 
-/// The size of the hash table `Directory::written`. Keys that collide in a slot are treated as one,
-/// so a write of one briefly prevents caching the others.
+/// The size of the hash table `Directory::last_write_by_slot`. Keys that collide in a slot are
+/// treated as one, so a write of one briefly prevents caching the others.
 const WRITTEN_SLOTS: usize = 1024;
 /// The duration of a near cache's lease as the leader counts it, starting at the near cache's last
 /// poll. The 10 % margin allows for clock drift.
@@ -117,8 +117,8 @@ pub struct Directory {
     /// cached until the index in its slot is applied. Empty until the first near cache polls.
     last_write_by_slot: Vec<Index>,
     /// No key may be cached until the log is applied up to this index, because entries up to it may
-    /// affect keys that `written` does not record. Set when the first near cache registers, and by
-    /// `cut_all_off`.
+    /// affect keys that `last_write_by_slot` does not record. Set when the first near cache
+    /// registers, and by `cut_all_off`.
     untracked_up_to: Index,
     /// The time until which near caches may serve entries that earlier leaders granted. `None` if
     /// there are no such entries.
@@ -345,17 +345,18 @@ impl Directory {
     fn make_room(&mut self, now: Time, id: SessionId) {
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return };
         let is_almost_full = |count: usize, limit: usize| count >= limit - limit / RESERVE_PART;
-        let after = |cursor: Option<CacheKey>| {
+        let range_after = |cursor: Option<CacheKey>| {
             (cursor.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
         };
 
-        // The victim is the key after the cursor, which wraps around at the last key.
+        // The victim is the key after the cursor, and becomes the new cursor. Chaining all keys
+        // behind the `rest` makes the cursor wrap around at the last key.
         let victim = if is_almost_full(near_cache.keys.len(), NEAR_CACHE_ENTRIES_MAX) {
-            let rest = near_cache.keys.range(after(near_cache.cursor.take()));
+            let rest = near_cache.keys.range(range_after(near_cache.cursor.take()));
             near_cache.cursor = rest.chain(&near_cache.keys).next().cloned();
             near_cache.cursor.clone()
         } else if is_almost_full(self.count, NEAR_CACHE_ENTRIES_TOTAL_MAX) {
-            let rest = self.keys.range(after(self.cursor.take()));
+            let rest = self.keys.range(range_after(self.cursor.take()));
             self.cursor = rest.chain(&self.keys).next().map(|(key, _)| Arc::clone(key));
             self.cursor.clone()
         } else {
@@ -553,9 +554,9 @@ impl Directory {
 
     /// Adds an empty record for a near cache whose lease expires at `until`.
     fn register(&mut self, id: SessionId, epoch: u64, until: Time, last_log_index: Index) {
-        // The first near cache starts the table of proposed writes, `written`. Until now, writes
-        // may have bypassed the directory, so the whole log counts as unseen: no key is cached
-        // until all of it is applied.
+        // Writes may bypass the directory while it has no near cache. So the whole log is
+        // untracked, and no key is cached until all of it is applied. Later writes are tracked in
+        // `last_write_by_slot`.
         if self.near_caches.is_empty() {
             self.untracked_up_to = last_log_index;
             self.last_write_by_slot = alloc::vec![Index::ZERO; WRITTEN_SLOTS];
@@ -570,8 +571,8 @@ impl Directory {
             invalidations: VecDeque::new(),
             last: 0,
             recalls: BTreeSet::new(),
-            // A closed near cache's record is kept for one lease period, so that its delayed polls
-            // have no effect.
+            // A closed near cache gets no renewal. Its record is kept for one lease period only so
+            // that its delayed polls have no effect.
             is_cut_off: epoch == EPOCH_CLOSED,
             pending_poll: None,
             timer_at: until,
@@ -600,7 +601,7 @@ impl Directory {
         let has_lease = near_cache.epoch == fill.epoch && now < near_cache.until;
 
         // The log may have an unapplied write of this key: among the entries that the directory has
-        // not seen, or as the last write that it recorded in the key's hash slot.
+        // not tracked, or as the last write that it recorded in the key's hash slot.
         let may_be_outdated =
             applied < self.untracked_up_to || applied < self.last_write_by_slot[slot];
 
