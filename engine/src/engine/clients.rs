@@ -406,8 +406,9 @@ impl Engine {
             }
             is_own_somewhere = true;
 
-            // A client that does not follow splits does not renew its session in a split's new
-            // shard, so it gets no confirmation for a session that existed during a split.
+            // A client that does not follow splits renews nothing in a split's new shard, where
+            // a session that existed during the split may therefore expire. So do not tell such a
+            // client that the session is alive, and do not renew it here either.
             if !self.may_confirm(conn, at, session) {
                 continue;
             }
@@ -548,8 +549,8 @@ impl Engine {
         let group = GroupId(group);
 
         // A client that still uses the layout from before this shard was split would expect the
-        // snapshot to contain names that have moved away. The check uses no epoch from the request,
-        // so it goes by the shard count that the connection got in its `Welcome`.
+        // snapshot to contain names that have moved away. With `NO_EPOCH`, the client's layout is
+        // taken from the shard count that the connection got in its `Welcome`.
         let has_missed_split =
             group.shard().is_some_and(|shard| self.misses_split(caller.conn, NO_EPOCH, shard));
         if has_missed_split {

@@ -30,6 +30,8 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// `mi_option_purge_delay` of mimalloc 3: the milliseconds until freed memory is purged
 /// automatically.
 const PURGE_DELAY: c_int = 15;
+/// The default of [`PURGE_DELAY`] in mimalloc 3.
+const DEFAULT_PURGE_DELAY_MS: c_long = 1000;
 /// A purge delay of 24 days, so that mimalloc in practice never purges by itself. Turning purging
 /// off would not work, because mimalloc would then stop tracking the memory that the purging thread
 /// must release.
@@ -184,10 +186,9 @@ fn disable_huge_pages() {
 pub fn start(budget: u64) -> io::Result<()> {
     // SAFETY: the call takes no pointers, and mimalloc's options may be read at any time.
     let purge_delay_ms = unsafe { mi_option_get(PURGE_DELAY) };
-    if purge_delay_ms != 1000 {
-        // Leave purging to mimalloc, because the option does not have mimalloc 3's default purge
-        // delay of 1000 ms. Either the user has set the delay, or `PURGE_DELAY` is the number of a
-        // different option in this version of mimalloc.
+    if purge_delay_ms != DEFAULT_PURGE_DELAY_MS {
+        // Either the user has set the delay, or `PURGE_DELAY` is the number of a different option
+        // in this version of mimalloc. Leave purging to mimalloc.
         return Ok(());
     }
 
@@ -202,7 +203,8 @@ pub fn start(budget: u64) -> io::Result<()> {
 
     let purge_periodically = || {
         // Allocate once before calling `mi_collect`, because mimalloc initializes a thread only on
-        // its first allocation.
+        // its first allocation. The loop keeps using `dummy`, without allocating again: an unused
+        // allocation may be optimized away.
         let mut dummy = Vec::with_capacity(1);
         loop {
             dummy.push(0_u8);

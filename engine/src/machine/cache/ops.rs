@@ -29,6 +29,9 @@ use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX, NAME_BYTES_MAX, VALUE_BYTES_M
 use wire::queues::Receipt;
 use wire::{Code, name};
 
+/// Stands for the version that a write will give its entry, which is newer than all others.
+const NEWEST_VERSION: u64 = u64::MAX;
+
 /// An encoded list of operations, with the fields that only a `CacheExecute` has.
 #[derive(Clone, Copy, Default)]
 pub(in crate::machine) struct List<'a> {
@@ -144,7 +147,10 @@ impl Cache {
     }
 
     /// Runs an atomic group without storing its writes. Adds a draft for each key to `drafts`, and
-    /// the result of each operation to `results`. Fails with `Conflict` if a check does not hold.
+    /// the result of each operation to `results`.
+    ///
+    /// A *check* is an operation that fails the whole group with `Conflict` if it does not hold. A
+    /// *condition* ([`IfValue`]) decides only whether its own operation runs.
     fn evaluate<'a>(
         &mut self,
         registry: &mut SessionRegistry,
@@ -167,11 +173,15 @@ impl Cache {
             }
 
             let stored = cached.map_or(&[][..], |cached| cached.value());
+
+            // `results` has one result for each earlier operation, including those of other groups.
             let index_in_list = results.len();
             let outcome = match conditions {
                 // An operation with a condition runs only if the previous one has not failed.
                 [condition, rest @ ..] if usize::from(condition.index) == index_in_list => {
                     conditions = rest;
+
+                    // `is_deleted` matters only for an absent key, on which this runs nothing.
                     draft.entry.apply_if(stored, op, *condition, previous_outcome)
                 }
                 _ => draft.apply(stored, op),
@@ -251,14 +261,16 @@ impl Cache {
         self.find_room(registry, drafts, growth.as_mut())
     }
 
-    /// Checks that the cache budgets have room for all writes of one atomic group. `earlier` sums
-    /// their growth, and may be `None` for a single write. A Redis database that has no pool yet is
-    /// given one.
+    /// Checks that the cache budgets have room for all writes of one atomic group. A Redis database
+    /// that has no pool yet is given one.
+    ///
+    /// Each write adds its growth to `growth_so_far`, so that later writes are checked together
+    /// with it. A single write needs no such total, and may pass `None`.
     pub(super) fn find_room(
         &mut self,
         registry: &mut SessionRegistry,
         drafts: &[Draft<'_>],
-        mut earlier: Option<&mut Growth>,
+        mut growth_so_far: Option<&mut Growth>,
     ) -> Result<(), Failure> {
         for draft in drafts.iter().filter(|it| it.entry.is_changed && it.entry.exists()) {
             let key = draft.key;
@@ -266,8 +278,8 @@ impl Cache {
 
             // A Redis database gets its own pool before its first write, because the common
             // pool evicts.
-            let needs_pool =
-                self.pool_of(key, u64::MAX) == COMMON && redis::is_database(name::namespace(key));
+            let needs_pool = self.pool_of(key, NEWEST_VERSION) == COMMON
+                && redis::is_database(name::namespace(key));
             if needs_pool {
                 let is_reserved = self.reserve_database(registry, name::namespace(key));
                 if !is_reserved {
@@ -275,11 +287,14 @@ impl Cache {
                 }
             }
 
+            // The entry alone may be too large, even for an empty pool.
             if !self.fits_budget(key, value_bytes) {
                 return Err(Failure::Full);
             }
-            let is_full =
-                self.is_full_after(registry, draft.found, key, value_bytes, earlier.as_deref_mut());
+
+            // Or the room may be used up, by what is stored and by the earlier writes.
+            let earlier = growth_so_far.as_deref_mut();
+            let is_full = self.is_full_after(registry, draft.found, key, value_bytes, earlier);
             if is_full {
                 return Err(Failure::Full);
             }
@@ -292,27 +307,24 @@ impl Cache {
         let &Draft { key, probe, found, ref entry, is_deleted } = draft;
         assert!(entry.kept == 0 || found.is_some(), "only a stored value can be kept");
 
-        match (entry.is_changed, entry.exists()) {
-            // The key was written.
-            (true, true) => {
-                let deadline = match (found, entry.left_ms) {
-                    (Some(slot), _) if !entry.has_new_ttl => self.entries[slot].deadline,
-                    (_, NO_EXPIRY) => Elapsed::MAX,
-                    (_, ttl_ms) => registry.expiry_clock() + Duration::from_millis(ttl_ms),
-                };
-                let lookup = Lookup { key, probe, found };
-                self.write(registry, lookup, entry.kept, &entry.tail, deadline);
-            }
+        if entry.is_changed && entry.exists() {
+            // The key was written. A stored entry keeps its deadline, unless it got a new TTL.
+            let deadline = match found {
+                Some(slot) if !entry.has_new_ttl => self.entries[slot].deadline,
+                _ if entry.left_ms == NO_EXPIRY => Elapsed::MAX,
+                _ => registry.expiry_clock() + Duration::from_millis(entry.left_ms),
+            };
+            let lookup = Lookup { key, probe, found };
+            self.write(registry, lookup, entry.kept, &entry.tail, deadline);
+        } else if entry.is_changed {
             // The key was removed. It has no stored entry if the same group had created it.
-            (true, false) => {
-                registry.fills.note_write(key);
-                if let Some(slot) = found {
-                    self.remove_entry(registry, slot, ChangeKind::Deleted);
-                }
+            registry.fills.note_write(key);
+            if let Some(slot) = found {
+                self.remove_entry(registry, slot, ChangeKind::Deleted);
             }
+        } else if is_deleted && !entry.exists() {
             // Deleting an absent key changes no entry, but still cancels a running fill.
-            (false, false) if is_deleted => registry.fills.note_write(key),
-            (false, _) => {}
+            registry.fills.note_write(key);
         }
     }
 

@@ -373,38 +373,37 @@ impl SessionRegistry {
     }
 
     /// Answers a waiting call with `outcome`, and removes the waiter from the call's session.
-    /// `caller` is the slot of that session.
     #[inline]
     pub(super) fn answer_wait(
         &mut self,
-        caller: u32,
+        session_slot: u32,
         sequence: u64,
         ticket: u64,
         waiter_slot: u32,
         outcome: Outcome,
         context: &mut ApplyContext<'_>,
     ) {
-        let session = self.sessions.table.row_mut(caller);
+        let session = self.sessions.table.row_mut(session_slot);
         session.owned.remove(ticket, Owned::Waiter(waiter_slot));
         session.waits -= 1;
         let id = session.id;
         let state = session.state;
 
-        // A lease may now be unused, which the end of the entry checks.
+        // The lease may now be unused. List it, to be checked at the end of this log entry.
         if session.lease.is_some() {
-            self.sessions.idle.push(caller);
+            self.sessions.idle.push(session_slot);
         }
 
         let window = session.window_of_mut(sequence);
         if state == SessionState::Ended {
-            // An ended session stores no outcomes, so forget the call. It was a separately numbered
-            // call, because an ended session keeps no others, and the shard counts those.
+            // An ended session stores no outcomes.
             window.forget(sequence);
-            let separate_calls_in_shard = &mut self.sessions.separate_call_count;
-            *separate_calls_in_shard -= 1;
+
+            // The call was in `Session::separate`, the only window that an ended session keeps.
+            self.sessions.separate_call_count -= 1;
 
             // Remove the session's cleanup job, if this wait was the last object that it owned.
-            self.update_cleanup_job(caller);
+            self.update_cleanup_job(session_slot);
         } else if sequence >= window.answered_below {
             // Store the outcome for retries. A call below `answered_below` is skipped, because it
             // was cancelled and has already left the window.

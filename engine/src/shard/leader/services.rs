@@ -192,6 +192,9 @@ impl Services {
 
     /// Answers the oldest pending read. The answer comes from the state machine, unless the read
     /// needs a service's leader-only state.
+    ///
+    /// `Served::Yes` means that the read needs nothing more from the caller: it was answered or
+    /// refused, or a service has taken it over and replies later.
     #[inline]
     pub fn serve_first_read(
         &mut self,
@@ -213,8 +216,8 @@ impl Services {
         // A key must not be reported as missing while a near cache may still serve it. With an idle
         // directory, no near cache can.
         if !self.near_caches.directory.is_idle() {
-            let is_refused = self.refuses_read(replica, step, caller, read);
-            if is_refused {
+            let has_sent_refusal = self.refuses_read(replica, step, caller, read);
+            if has_sent_refusal {
                 return Served::Yes;
             }
         }
@@ -222,33 +225,35 @@ impl Services {
         match *read {
             Read::Directory(read) => {
                 self.near_caches.serve_by_directory(replica, step, caller, deadline, read);
+                Served::Yes
             }
-            // A peek that has timed out falls through to `serve`, which sends the error.
+            // Only a peek within its deadline gets messages. A late one gets an error from `serve`.
             Read::Messages(_) if step.now < deadline => {
                 let wanted = Wanted::Peeked(ask.body.into());
                 self.answer_with(cx, step, caller, wanted);
+                Served::Yes
             }
-            Read::Fill { fill, keeps_absence } => {
-                // A lookup of a key that is being written may wait, so that its result can be
-                // cached.
-                let is_parked = keeps_absence
-                    && self.near_caches.parks(replica, step.now, caller, deadline, &fill);
-                if !is_parked {
-                    return self
-                        .near_caches
-                        .serve_fill(replica, step, probe, read, caller, deadline);
+            Read::Fill { fill, keeps_absence: is_lookup } => {
+                // Only a `CacheLookup` sets `keeps_absence`. If its key is being written, it may be
+                // parked and answered after the write, so that its result can be cached.
+                let was_parked =
+                    is_lookup && self.near_caches.parks(replica, step.now, caller, deadline, &fill);
+                if was_parked {
+                    Served::Yes
+                } else {
+                    self.near_caches.serve_fill(replica, step, probe, read, caller, deadline)
                 }
             }
             // The read is about a session that belongs to another principal.
             _ if names_foreign_session(replica, step, caller, read) => {
                 step.responder().deny_foreign(caller);
+                Served::Yes
             }
             _ => {
                 let at = replica.read_at(step.now);
-                return serve(&replica.state, at, step, caller, probe, read, deadline);
+                serve(&replica.state, at, step, caller, probe, read, deadline)
             }
         }
-        Served::Yes
     }
 
     // ---- Peers and time ----

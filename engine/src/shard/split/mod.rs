@@ -97,11 +97,12 @@ impl Shard {
         self.replica.advance_feed(step);
         self.replica.advance_forming(step);
 
-        // A paused shard has no leader state. A shard that serves, and is neither end of a feed,
-        // need not retain its log for a child.
+        let is_in_feed = self.replica.feeder.is_some() || self.replica.is_forming();
         if self.is_paused() {
+            // A paused shard has no leader state.
             self.depose(step);
-        } else if self.replica.feeder.is_none() && !self.replica.is_forming() {
+        } else if !is_in_feed {
+            // No child needs this log's entries, so remove the pin that keeps them in memory.
             self.replica.raft.pin_log(None);
         }
 
@@ -113,11 +114,12 @@ impl Shard {
             self.process_output(step);
         }
 
-        // Create the leader state and the split's driver if they are due.
+        // On the Raft leader, create `self.leader` if the shard may serve, and create or drop
+        // `self.driver`, which proposes the split's entries.
         self.lead(step);
 
         // Propose the split's next entry, unless a new leader is still measuring how long the shard
-        // was down.
+        // was down. A paused shard has no leader state to measure with, so it need not wait.
         let may_propose = self.leader.as_ref().is_none_or(|it| !it.base.outage.is_pending());
         if let Some(driver) = &mut self.driver {
             driver.drive(&mut self.replica, step, may_propose);

@@ -22,7 +22,8 @@ use wire::message::QueueConfigure;
 use wire::queues::{Policy, SubQueue, partition};
 
 impl Queues {
-    /// Handles a control message. Returns the reply to its sender, which may refer to `buffer`.
+    /// Handles a control message. Returns the reply to its sender, which may refer to `buffer`, or
+    /// `None` if there is no reply.
     pub(in crate::machine) fn on_control<'a>(
         &mut self,
         registry: &mut SessionRegistry,
@@ -51,6 +52,7 @@ impl Queues {
             Verb::Fetch { incarnation, after } => {
                 let (queue, _) =
                     self.coordinator(topic).filter(|(_, it)| it.incarnation == incarnation)?;
+                // A topic that never had subscriptions sends no page.
                 self.write_changes(queue, after, buffer)?;
                 Some(Verb::Changes { incarnation, page: buffer })
             }
@@ -58,7 +60,7 @@ impl Queues {
                 let is_current =
                     |queue: &QueueId| self.partition(*queue).incarnation == incarnation;
                 let queue = self.participant(name, place).filter(is_current)?;
-                // If more pages follow, the reply fetches the next.
+                // There is a reply only if the next page must be fetched now.
                 let after = self.apply_changes(registry, queue, page, context)?;
                 Some(Verb::Fetch { incarnation, after })
             }
@@ -71,6 +73,7 @@ impl Queues {
                 None
             }
             Verb::Inquire { incarnation, is_empty, policy } => {
+                // The topic is recreated or grown only for an orphan that is not empty.
                 let orphan = (!is_empty).then_some((incarnation, policy));
                 self.on_inquiry(registry, topic, place, orphan, context)
             }
@@ -136,29 +139,35 @@ impl Queues {
 
         let queue = self.find_or_create_queue(name, SubQueue::Live);
         let before = self.queues[queue].partition.as_ref();
+
         // A partition with this name but another index belongs to a different topic.
-        if before.is_some_and(|it| it.place != id.place) {
+        let is_in_other_topic = before.is_some_and(|it| it.place != id.place);
+        if is_in_other_topic {
             return;
         }
 
-        // Skip the coordinator's policy if the partition already has a newer one, which a client
-        // may have set while this shard was below feature level 14. The coordinator will send the
-        // newer policy too.
-        if before.is_none_or(|it| it.version <= id.version) {
+        // A client may have set a newer policy while this shard was below feature level 14. That
+        // policy stays, and the coordinator will send it too.
+        let has_newer_policy = before.is_some_and(|it| it.version > id.version);
+        if !has_newer_policy {
             // A topic inherits neither deduplication ids nor subscriptions from the plain queue or
             // the deleted topic that had this name.
-            if before.is_none_or(|it| it.is_replaced_by(id)) {
+            let starts_new_topic = before.is_none_or(|it| it.is_replaced_by(id));
+            if starts_new_topic {
                 self.void_memos(registry, queue);
                 self.end_subscribers(registry, queue);
             }
-
-            // With a policy, the partition stops asking whether it belongs to the topic. It becomes
-            // due again if it must fetch subscriptions.
             self.set_policy(registry, queue, id, policy);
-            self.set_due(queue, Elapsed::MAX);
+
+            // With a policy, the partition stops asking whether it belongs to the topic.
+            self.stop_inquiring(queue);
+
+            // If it lacks changes of subscriptions, this schedules their fetch.
             self.expect_subscriptions(registry, queue, subscriptions);
         }
 
+        // The topic's change is decided, so end the hold of a `Reserve` or `Seal`, under which the
+        // queue accepted no messages.
         self.set_held(queue, false);
         self.advance(registry, queue, context);
     }
@@ -204,12 +213,17 @@ impl Queues {
         let topic = partition::topic(name, place);
         let has_topic = !topic.is_empty() && topic.len() < name.len();
         if !has_topic {
-            return self.set_due(queue, Elapsed::MAX);
+            return self.stop_inquiring(queue);
         }
 
         // The question is repeated until an answer sets another due time.
         send(Control { topic, place, verb: self.question_for_coordinator(queue) });
         self.set_due(queue, now + millis(TOPIC_INQUIRY_MS));
+    }
+
+    /// Cancels the partition's next question to the coordinator.
+    fn stop_inquiring(&mut self, queue: QueueId) {
+        self.set_due(queue, Elapsed::MAX);
     }
 
     /// Returns `Fetch` if the partition lacks changes of subscriptions, and otherwise `Inquire`.

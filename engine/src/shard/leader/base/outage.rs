@@ -183,7 +183,8 @@ impl Context<'_> {
         let Outage::Asking(poll) = &self.base.outage else { unreachable!("it is asking") };
         let configuration = self.replica.raft.configuration();
 
-        // A measurement advances with the time since its reply arrived, unless it is zero.
+        // A measurement advances with the time since its reply arrived. Zero means that the voter
+        // has no usable reading, so it stays zero.
         let measure = |node: NodeId| {
             if node == self.replica.node {
                 return Some(self.replica.measurement(&step.shared.readings, step.now));
@@ -200,8 +201,10 @@ impl Context<'_> {
         times.sort_unstable_by(|a, b| b.cmp(a));
         let measured = *times.get(configuration.majority() - 1)?;
 
+        // If the missing voters agree with the highest measurement, the result may rise towards it.
         let lacks_answers = times.len() < configuration.voters().count();
-        let may_rise = lacks_answers && times[0] > measured + MARGIN;
+        let highest = times[0];
+        let may_rise = lacks_answers && highest > measured + MARGIN;
         if may_rise && step.now < poll.began + DISAGREEMENT_WAIT {
             return None;
         }

@@ -130,13 +130,18 @@ impl Queues {
             let source_queue = self.side_of(topic, side);
             let next_message = self.queues[source_queue].backlog.from(from).next();
             let Some(original) = next_message.filter(|it| it.id <= mark) else {
-                // This sub-queue is done. After the live one, start on the retained one. After
-                // that, a `source` of `None` ends the copying, and the leader filters the copies.
+                // This sub-queue is done.
                 let backfill = self.backfill_mut(queue);
-                backfill.source = (side == SubQueue::Live).then_some(SubQueue::Kept);
+                backfill.source = if side == SubQueue::Live {
+                    Some(SubQueue::Kept)
+                } else {
+                    // Copying is over, so the next round returns. The leader filters the copies.
+                    None
+                };
                 backfill.from = 0;
 
-                // The copies of retained messages get the lowest reserved ids.
+                // The live copies took the upper reserved ids, and left the lower ones for the
+                // retained messages. Once those are copied too, no further id is taken.
                 backfill.next = mark + 1;
                 continue;
             };
