@@ -124,6 +124,7 @@ fn set_delivery(
 /// Deletes a topic, or only the subscription that `--subscription` names, and reports what it
 /// contained.
 fn delete(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failure> {
+    // Gather the facts for the report first. A missing topic changes only the report.
     let missing_hint = missing(client, name)?;
     let topic = topic(client, name);
     let (counts, subscriptions) = match client.subscription {
@@ -147,14 +148,16 @@ fn delete(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failu
         return output.result(&document, &hint);
     }
 
-    let of = client.subscription.map(|it| format!("the subscription {it} of ")).unwrap_or_default();
-    output.result(&document, &format!("{of}{} is deleted", name.as_bytes().readable()))?;
+    let prefix =
+        client.subscription.map(|it| format!("the subscription {it} of ")).unwrap_or_default();
+    output.result(&document, &format!("{prefix}{} is deleted", name.as_bytes().readable()))?;
 
     let mut removed = format!(
         "it had {messages} message(s), {} dead letter(s) and {} retained",
         counts.dead, counts.kept
     );
-    if subscriptions.iter().any(|it| it != DEFAULT) {
+    let had_named_subscriptions = subscriptions.iter().any(|it| it != DEFAULT);
+    if had_named_subscriptions {
         removed += &format!(", in {}", listed(&subscriptions));
     }
     output.note(&removed)

@@ -144,6 +144,8 @@ impl<'a> Rules<'a> {
         loads: &mut Loads,
     ) -> bool {
         let from_node = loads.node(from_engine);
+
+        // A move must cost less than the engine saves by having one replica fewer.
         let saved_cost = loads.last_cost(from_engine);
 
         // Try each of the engine's shards at most once.
@@ -157,7 +159,7 @@ impl<'a> Rules<'a> {
                 // There is none, so put the replica back. Its shard goes to the back of the queue,
                 // so that the next call tries the untried shards first.
                 shards[shard].push(from_node);
-                hosted[loads.engine(from_node, shard)].push_back(shard);
+                hosted[from_engine].push_back(shard);
                 continue;
             };
 

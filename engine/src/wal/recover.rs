@@ -68,23 +68,24 @@ pub(super) fn recover(
     check_high_water_mark(high_water_mark, &live, replayed.last)?;
 
     replayed.visit(&live, visit)?;
+
+    // Derive the state from which writing continues.
     let slots = place_slots(&config, segments, &live, &replayed);
     let groups = replayed.groups_by_segment(&live);
     let room = Room::new(config.segment_bytes, groups.ids.len());
     let first_live = live.first().map_or(FIRST_SEGMENT, Head::number);
-
-    // The "closed" flag counts only if no group's record follows it. An older build without a
-    // high-water mark leaves the flag in place, and keeps writing.
-    let was_closed =
-        high_water_mark.is_some_and(|it| it.is_closed && replayed.last_of_groups <= it.position);
-
     let commits = groups.rows.iter().map(|row| row.commit);
     let stored_commits = groups.ids.iter().copied().zip(commits).collect();
-
     let next = draw_next_batch_number(&replayed, &mut rng);
-    // If the last batch has no group's record, `Wal::request_empty_batch` need not add an empty one
-    // after it.
-    let ends_with_empty_batch = replayed.last_of_groups < replayed.last;
+
+    // A batch counts as empty if it has no record of any group.
+    let last_nonempty_batch = replayed.last_of_groups;
+    let ends_with_empty_batch = last_nonempty_batch < replayed.last;
+
+    // A node that stops in order flags its high-water mark as closed. The flag is stale if a
+    // nonempty batch follows the mark: an older build ignores the mark, and keeps writing.
+    let was_closed =
+        high_water_mark.is_some_and(|it| it.is_closed && last_nonempty_batch <= it.position);
 
     let mut wal = Wal {
         segments_max: slots.max,
@@ -151,17 +152,13 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, WalError
         return Err(head.damaged(0, "the segment belongs to another WAL"));
     }
 
-    // The last checkpoint or free record in the newest segment determines which segments are free.
-    let mut first_live = 0;
-    for batch in chain(&newest) {
-        for (header, _) in batch?.records() {
-            if matches!(header.kind, RecordKind::Checkpoint | RecordKind::Free) {
-                first_live = header.first;
-            }
-        }
-    }
+    // Leave out the segments that have been freed.
+    let first_live = recorded_first_live(&newest)?;
     let free = heads.partition_point(|h| h.number() < first_live);
     heads.drain(..free);
+    if heads.is_empty() {
+        return Err(newest.damaged(0, "the newest segment is recorded as free"));
+    }
 
     // The remaining segments must be numbered consecutively from `first_live`.
     for (head, number) in heads.iter().zip(first_live..) {
@@ -172,10 +169,21 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, WalError
             return Err(head.damaged(0, "the segment exists twice"));
         }
     }
-    if heads.is_empty() {
-        return Err(newest.damaged(0, "the newest segment is recorded as free"));
-    }
     Ok(heads)
+}
+
+/// The number of the oldest live segment, according to the last checkpoint or free record in
+/// `newest`. Every segment is written with a checkpoint at its start, so it has such a record.
+fn recorded_first_live(newest: &Head<'_>) -> Result<u64, WalError> {
+    let mut first_live = 0;
+    for batch in chain(newest) {
+        for (header, _) in batch?.records() {
+            if matches!(header.kind, RecordKind::Checkpoint | RecordKind::Free) {
+                first_live = header.first;
+            }
+        }
+    }
+    Ok(first_live)
 }
 
 /// Iterates over a segment's consecutive valid batches, from its start.
@@ -244,25 +252,32 @@ fn find_torn(
         // Scan the pages that replay has not read: the rest of a live segment, or a whole file.
         let replayed_to = live.iter().position(|h| h.slot == slot).map(|at| replayed.ends[at]);
         for page in (replayed_to.unwrap_or(0)..bytes.len()).step_by(PAGE_BYTES) {
+            // Only the header's magic number is verified here, so a torn batch is found too.
             let Some(header) = batch::claim(bytes, page) else { continue };
+
+            // Files are reused, so skip what an earlier use or another WAL has left behind.
             if !is_past_end(&header, live.last(), replayed.last) {
                 continue;
             }
 
-            let is_intact = batch::is_intact(bytes, page);
-            if !is_intact {
+            if !batch::is_intact(bytes, page) {
                 torn.push(Torn { slot, offset: page as u64 });
-            } else if replayed.misses(&header) {
-                // If replay skipped this file, and the header proves that a synced batch is
-                // missing, the damage is at the file's start.
-                let is_first_batch_lost =
-                    replayed_to.is_none() && replayed.lacks_synced_batch(&header);
-                return Err(if is_first_batch_lost {
-                    unreadable_first_batch(slot)
-                } else {
-                    unreachable_batch(slot, page)
-                });
+                continue;
             }
+
+            // An intact batch proves damage only if its own number is valid and above the last
+            // replayed one. `is_past_end` also accepts an older batch in a later segment.
+            let is_newer_than_replay = replayed.misses(&header);
+            if !is_newer_than_replay {
+                continue;
+            }
+
+            // Locate the damage. It is at the file's start if replay skipped the whole file, and
+            // the header records the sync of another batch that replay has not seen.
+            if replayed_to.is_none() && replayed.lacks_synced_batch(&header) {
+                return Err(unreadable_first_batch(slot));
+            }
+            return Err(unreachable_batch(slot, page));
         }
     }
     Ok(torn)

@@ -612,6 +612,14 @@ impl Config {
         Config::resolve_on(&Host::of_process().with_disk_of(data_dir), s)
     }
 
+    /// The default number of shards. An engine gets at least one per member, so that it can lead
+    /// one on every member.
+    fn default_shards(engines: u32, members: usize) -> u32 {
+        let members = u32::try_from(members).unwrap_or(u32::MAX);
+        let shards_per_engine = SHARDS_PER_ENGINE.max(members);
+        engines.saturating_mul(shards_per_engine).min(SHARDS_MAX)
+    }
+
     /// Fills in the defaults, some of which depend on `host`, and validates the result.
     fn resolve_on(host: &Host, s: Settings) -> Result<Config, ConfigError> {
         let security = SecurityConfig::resolve(&s)?;
@@ -620,25 +628,26 @@ impl Config {
         // The defaults below are sized for the node's memory budget, not for the host's memory.
         let memory = MemoryBudget::resolve(s.memory, host.memory_bytes, &mut warnings)?;
         let budgeted_host = host.with_memory(memory.0);
-        let cores = s.cores.unwrap_or_else(|| budgeted_host.cores(s.engines));
 
-        // Cap the default engine count at the shard count, because each engine needs at least one
-        // shard.
-        let engines = s.engines.unwrap_or(cores.min(s.shards.unwrap_or(cores)));
+        // Without `--cores`, each engine gets a thread, up to the number of CPUs. `cores` is for
+        // the engines that were asked for or that fit, and `threads_max` for the most there can be.
+        let cores = s.cores.unwrap_or_else(|| budgeted_host.cores(s.engines));
+        let threads_max = s.cores.unwrap_or_else(|| budgeted_host.cores(Some(ENGINES_MAX)));
+
+        // Without `--engines`, each core gets an engine, but each engine needs at least one shard.
+        let default_engines = s.shards.map_or(cores, |shards| cores.min(shards));
+        let engines = s.engines.unwrap_or(default_engines);
 
         let node = NodeId(s.node.unwrap_or(1));
         let peers = s.peers.clone().unwrap_or_default();
-        let members = u32::try_from(peers.len()).unwrap_or(u32::MAX);
+        let default_shards = Config::default_shards(engines, peers.len());
 
-        // With a shard per engine and member, every engine of every member can lead one.
-        let default_shards =
-            || engines.saturating_mul(SHARDS_PER_ENGINE.max(members)).min(SHARDS_MAX);
-
-        // The filter is parsed first, but its error is returned last. Its warnings therefore come
-        // before those of the addresses, but an invalid address is the error that is reported.
+        // Warnings about `--log` come before those about the addresses.
         let parsed_log = filter::parse(s.log.as_deref().unwrap_or("info"), &mut warnings);
         let Addresses { listen, advertise, detected } =
             Addresses::resolve(&s, node, &peers, &mut warnings)?;
+
+        // An invalid `--log` is reported only if the addresses are valid.
         let log = parsed_log.map_err(|why| invalid("log", why))?;
 
         // These defaults assume an empty WAL. `segments_in` later allows for existing segments.
@@ -654,7 +663,7 @@ impl Config {
             data_dir: s.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
             engines,
             engines_asked: s.engines,
-            shards: s.shards.unwrap_or_else(default_shards),
+            shards: s.shards.unwrap_or(default_shards),
             shards_asked: s.shards,
             zone: s.zone,
             is_voting: s.non_voting != Some(true),
@@ -670,7 +679,7 @@ impl Config {
             cors_origins: s.cors_origins,
             security,
             cores,
-            threads_max: s.cores.unwrap_or_else(|| budgeted_host.cores(Some(ENGINES_MAX))),
+            threads_max,
             pin: s.pin.unwrap_or_default(),
             io: s.io.unwrap_or_default(),
             wal: s.wal.unwrap_or_default(),

@@ -133,20 +133,23 @@ impl<'a> CacheOp<'a> {
     /// Returns the operation's footprint.
     #[inline(always)]
     pub fn footprint(&self) -> Footprint<'a> {
-        let writes = |key| Footprint { keys: Keys::One(key), ..none() };
+        let invalidates = |key| Footprint { keys: Keys::One(key), ..none() };
         match *self {
             CacheOp::Put(CachePut { key, .. }) | CacheOp::Append(CacheAppend { key, .. }) => {
-                Footprint { has_value: true, ..writes(key) }
+                Footprint { has_value: true, ..invalidates(key) }
             }
             CacheOp::Delete(CacheDelete { key, .. })
             | CacheOp::Touch(CacheTouch { key, .. })
-            | CacheOp::Increment(CacheIncrement { key, .. })
-            | CacheOp::Check(CacheCheck { key, .. }) => writes(key),
-            CacheOp::Own(it) => Footprint { near_cache: Some(it.agent), ..writes(it.key) },
+            | CacheOp::Increment(CacheIncrement { key, .. }) => invalidates(key),
+            // A check changes nothing, but its key is treated like one that a `Keys::List` only
+            // reads: if it was evicted, near caches must first stop serving its old value.
+            CacheOp::Check(CacheCheck { key, .. }) => invalidates(key),
+            CacheOp::Own(it) => Footprint { near_cache: Some(it.agent), ..invalidates(it.key) },
             CacheOp::Update(it) => {
-                Footprint { near_cache: Some(it.agent), has_value: true, ..writes(it.key) }
+                Footprint { near_cache: Some(it.agent), has_value: true, ..invalidates(it.key) }
             }
-            // An owned key is in no other near cache, so it needs no invalidation.
+            // An owned key is in no other near cache, so it needs no invalidation. Other calls may
+            // be waiting for the write-back, so its rate is limited with the renewals.
             CacheOp::WriteBack(_) => Footprint { renews: true, ..none() },
             CacheOp::Configure(it) => Footprint {
                 limits: Some(it.namespace),
@@ -171,10 +174,12 @@ impl<'a> Read<'a> {
             | Read::Directory(Report(CacheReport { agent, .. })) => {
                 Footprint { near_cache: Some(agent), ..none() }
             }
+            // A near cache needs these to stay in use: `Follow` renews its lease, and `Announce`
+            // registers it with a new leader.
             Read::Directory(
                 Follow(CacheFollow { agent, .. }) | Announce(CacheAnnounce { agent, .. }),
             ) => Footprint { near_cache: Some(agent), renews: true, ..none() },
-            // A gateway uses a watch to confirm that a renewed lock is still held.
+            // A gateway reads a lock notice to confirm that a renewed lock is still held.
             Read::LockNotice(it) => Footprint { session: Some(it.session), renews: true, ..none() },
             Read::OwnedLocks(it) => Footprint { session: Some(it.owner), ..none() },
             Read::Keys(_)

@@ -255,9 +255,13 @@ impl Locks {
         acquire: &LockAcquireFor<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        let &LockAcquireFor { name, wait_ms, lease_ms, mode, ahead_max, note, .. } = acquire;
-        let &LockAcquireFor { hold_min_ms, permits, weight, .. } = acquire;
-        let claim = Claim { mode, lease_ms, hold_min_ms, weight };
+        let &LockAcquireFor { name, mode, permits, note, wait_ms, ahead_max, .. } = acquire;
+        let claim = Claim {
+            mode,
+            lease_ms: acquire.lease_ms,
+            hold_min_ms: acquire.hold_min_ms,
+            weight: acquire.weight,
+        };
         if let Some(code) = claim.validate(permits) {
             return Verdict::Now(Outcome::refused(code));
         }
@@ -273,6 +277,8 @@ impl Locks {
             self.set_permits(registry, name, permits, context);
         }
 
+        // End the lock's other overdue grants and waits too. If the step budget runs out first, the
+        // lookup is `Unfinished`.
         let probe = self.locks.probe(name);
         let lookup = self.find_and_expire(registry, &probe, name, context);
 
@@ -383,7 +389,6 @@ impl Locks {
             Ok(slot) => slot,
             Err(code) => return registry.refused_under(session, fence, code),
         };
-        let fence = self.grants[slot].fence();
         let Grant { lock, count, .. } = self.grants[slot];
 
         if let Some(value) = value {
@@ -396,12 +401,16 @@ impl Locks {
         assert!(count > 0, "a claimed grant counts at least one acquire");
         let acquires_left = count - 1;
         if acquires_left > 0 {
+            // The grant stays. A snapshot in progress needs the lock's state before the change.
             self.save_lock(registry, lock);
             self.grants[slot].count = acquires_left;
         } else {
-            let lock = self.drop_grant(registry, slot, EndReason::Released);
+            // End the grant, and serve the next waiters.
+            self.drop_grant(registry, slot, EndReason::Released);
             self.advance(registry, lock, context);
         }
+
+        // The reply to a release carries no fence.
         Outcome::Done { token: 0 }
     }
 
@@ -521,6 +530,7 @@ impl Locks {
         // Refuse a shared holder that asks for the exclusive mode, because it would wait for
         // itself. An acquire that would overflow the count is refused in the same way.
         if !held_mode.covers(claim.mode) || count == u32::MAX {
+            // `HeldShared` advises a transaction to convert its grant instead.
             let is_transaction = owner.transaction != Transaction::NONE;
             let code = if is_transaction { Code::HeldShared } else { Code::LockHeld };
             return self.refusal(registry, lock, code);
@@ -535,6 +545,8 @@ impl Locks {
         self.save_lock(registry, lock);
         let grant = &mut self.grants[slot];
         let now = registry.clock();
+
+        // A provisional grant has a count of 0, so counting this acquire also claims it.
         let was_provisional = !grant.is_claimed();
         grant.count += 1;
         grant.hold_until(held_until(claim.hold_min_ms, now));
@@ -655,14 +667,14 @@ impl Locks {
         context: &mut ApplyContext<'_>,
     ) {
         while let Some(waiter) = registry.next_waiter(self.waitlist(lock), context) {
-            let row = registry.waiter(waiter);
-            if !self.admits_next(lock, row) {
+            let waiter_row = registry.waiter(waiter);
+            if !self.can_answer(lock, waiter_row) {
                 break;
             }
 
             // A waiter that does not ask for a new grant is a holder that waits to upgrade.
-            let owner = owner_of(row);
-            let WaitRequest::Lock { claim, .. } = row.wait.ask else {
+            let owner = owner_of(waiter_row);
+            let WaitRequest::Lock { claim, .. } = waiter_row.wait.ask else {
                 let outcome = self.upgrade(registry, lock, owner);
                 registry.end_wait(self.waitlist(lock), waiter, outcome, context);
                 continue;
@@ -682,7 +694,8 @@ impl Locks {
         self.update_unserved(registry, lock);
 
         let row = &self.locks[lock];
-        if row.grants.is_empty() && row.waitlist.unserved() == 0 && !row.has_retained_state() {
+        let has_deferred_job = row.waitlist.unserved() != 0;
+        if row.grants.is_empty() && !has_deferred_job && !row.has_retained_state() {
             assert!(row.waitlist.is_empty(), "a free lock has no waiters");
             let probe = row.probe;
             self.save_lock(registry, lock);
@@ -824,7 +837,7 @@ impl Locks {
 
     /// True if the first waiter can be answered now: with a grant, or with a refusal because it can
     /// never succeed.
-    fn admits_next(&self, lock: u32, next: &Waiter) -> bool {
+    fn can_answer(&self, lock: u32, next: &Waiter) -> bool {
         match next.wait.ask {
             WaitRequest::Lock { ref claim, .. } => {
                 let row = &self.locks[lock];
@@ -841,7 +854,7 @@ impl Locks {
     /// otherwise.
     fn admitted(&self, registry: &SessionRegistry, lock: u32) -> u64 {
         let next = registry.first_in(&self.locks[lock].waitlist);
-        next.filter(|next| self.admits_next(lock, next)).map_or(0, |next| next.ticket)
+        next.filter(|next| self.can_answer(lock, next)).map_or(0, |next| next.ticket)
     }
 }
 

@@ -67,6 +67,13 @@ pub(super) struct GroupState {
     pub(super) paused_until: Elapsed,
 }
 
+impl GroupState {
+    #[inline]
+    fn is_paused(&self) -> bool {
+        self.paused_until != Elapsed::MAX
+    }
+}
+
 impl Row for MessageGroup {
     type Key = [u8];
     fn key(&self) -> &[u8] {
@@ -163,7 +170,7 @@ impl Queues {
     /// A group's first message, if it is ready and the group is not paused.
     pub(super) fn group_head(&self, group: u32) -> Option<QueueMessage> {
         let row = &self.groups[group];
-        let id = row.pending.first().filter(|_| row.group_state.paused_until == Elapsed::MAX)?;
+        let id = row.pending.first().filter(|_| !row.group_state.is_paused())?;
         Some(self.message(row.queue, id)).filter(|head| self.state(head) == MessageState::Ready)
     }
 
@@ -177,26 +184,26 @@ impl Queues {
     /// Updates a changed group's position in its queue's round-robin order, and removes the group
     /// if it is unused.
     pub(super) fn refresh_group(&mut self, group: u32) {
-        let turn = self.turn_of(group);
+        // The queue's `turns` lists the group under a key only while the group can deliver.
+        let new_key = self.turn_of(group);
         let row = &mut self.groups.rows_mut()[group];
         let queue = row.queue;
-        let turn_before = core::mem::replace(&mut row.listed, turn);
+        let old_key = core::mem::replace(&mut row.listed, new_key);
 
-        if turn != turn_before {
+        if new_key != old_key {
             let turns = &mut self.queues.rows_mut()[queue].turns;
-            if let Some(at) = turn_before {
-                let removed = turns.remove(&at);
+            if let Some(key) = old_key {
+                let removed = turns.remove(&key);
                 assert!(removed == Some(group), "the group was listed");
             }
-            if let Some(at) = turn {
-                turns.insert(at, group);
+            if let Some(key) = new_key {
+                turns.insert(key, group);
             }
         }
 
         // A paused group keeps its row even without messages, so that the pause applies to its next
         // one.
-        let is_paused = row.group_state.paused_until != Elapsed::MAX;
-        if row.messages == 0 && !is_paused {
+        if row.messages == 0 && !row.group_state.is_paused() {
             self.save_group(group);
             self.groups.remove(group);
             self.charge(queue, -GROUP_BYTES);

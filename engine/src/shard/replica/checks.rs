@@ -117,16 +117,18 @@ impl Checks {
         assert!(self.reports.len() <= members.len(), "only the hashes of members are kept");
 
         let reported = self.reports.values().filter(|it| it.index == index).count();
-        let majority = self.majority(members, index);
-        let is_decided = majority.is_some() || reported >= members.len();
-        if reported < 2 || !is_decided {
+        let majority_hash = self.majority_hash(members, index);
+        let can_compare = reported >= 2;
+        let is_decided = majority_hash.is_some() || reported >= members.len();
+        if !can_compare || !is_decided {
             return Vec::new();
         }
 
         self.compared = self.compared.max(index);
         let mut newly_differing = Vec::new();
         for (node, report) in self.reports.iter_mut().filter(|(_, it)| it.index == index) {
-            let differs = Some(report.hash) != majority;
+            // Without a majority, every hash differs.
+            let differs = Some(report.hash) != majority_hash;
             if differs && !report.differs {
                 newly_differing.push(*node);
             }
@@ -136,7 +138,7 @@ impl Checks {
     }
 
     /// The hash that a majority of the voters has reported for a log index.
-    fn majority(&self, members: &[Member], index: Index) -> Option<u64> {
+    fn majority_hash(&self, members: &[Member], index: Index) -> Option<u64> {
         let voters = members.iter().filter(|it| it.suffrage == Suffrage::Voter);
         let reports = voters.clone().filter_map(|it| self.reports.get(&it.node));
         let hashes = Vec::from_iter(reports.filter(|it| it.index == index).map(|it| it.hash));
@@ -147,7 +149,7 @@ impl Checks {
     /// Compares the latest hash of `own`, this replica's node, with the majority's.
     fn judge_own(&mut self, members: &[Member], own: NodeId) {
         let Some(report) = self.reports.get(&own) else { return };
-        match self.majority(members, report.index) {
+        match self.majority_hash(members, report.index) {
             Some(hash) if hash == report.hash => self.diverged_at = None,
             Some(_) => self.diverged_at = self.diverged_at.or(Some(report.index)),
             None => {}
