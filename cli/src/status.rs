@@ -219,10 +219,10 @@ fn resources(node: u32, status: &Value, output: &Output) -> Option<String> {
     let mib = |bytes: &Value| bytes.as_u64().unwrap_or(0) >> 20;
 
     // List the largest use first, and "other" last.
-    let uses = resources["memory_bytes"].as_object()?;
-    let mut uses = Vec::from_iter(uses.iter().filter(|(_, bytes)| mib(bytes) > 0));
+    let bytes_by_use = resources["memory_bytes"].as_object()?;
+    let mut uses = Vec::from_iter(bytes_by_use.iter().filter(|(_, bytes)| mib(bytes) > 0));
     uses.sort_by_key(|(name, bytes)| (*name == "other", std::cmp::Reverse(mib(bytes))));
-    let uses = uses
+    let use_texts = uses
         .iter()
         .map(|(name, bytes)| format!("{} {}", name.replace('_', " ").readable(), mib(bytes)));
 
@@ -230,7 +230,7 @@ fn resources(node: u32, status: &Value, output: &Output) -> Option<String> {
         "memory of node {node}: {} of {} MiB ({}); disk: {} MiB free, {} reserved\n",
         mib(&status["resident_anon_bytes"]),
         mib(&resources["memory_budget_bytes"]),
-        Vec::from_iter(uses).join(", "),
+        Vec::from_iter(use_texts).join(", "),
         mib(&status["disk_free_bytes"]),
         mib(&resources["disk_reserve_bytes"])
     );

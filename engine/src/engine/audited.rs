@@ -45,7 +45,7 @@ pub(super) fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> 
 }
 
 /// Describes the target of a shard write for the audit log. Returns `None` if the write is not
-/// audited.
+/// audited, or if its policy or quota cannot be decoded.
 #[cold]
 pub(super) fn target_of_write(op: &Op<'_>) -> Option<String> {
     let (name, change) = match op {
@@ -56,10 +56,12 @@ pub(super) fn target_of_write(op: &Op<'_>) -> Option<String> {
             PolicyAction::Delete => (it.name, "delete".into()),
             PolicyAction::Open | PolicyAction::Adopt => return None,
         },
+        // A request with an empty `when` removes the schedule.
         Op::Queue(QueueOp::Schedule(it)) => match it.when {
             [] => (it.name, format!("remove \"{}\"", it.label.readable())),
             when => (it.name, format!("set \"{}\" to {}", it.label.readable(), when.readable())),
         },
+        // A request without a quota row removes the quota.
         Op::Queue(QueueOp::Quota(it)) => match it.quota {
             [] => (it.namespace, "remove".into()),
             row => (it.namespace, limits_of(&Quota::only(row).ok()?)),

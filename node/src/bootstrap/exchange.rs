@@ -451,8 +451,9 @@ impl Exchange {
         }
     }
 
-    /// Answers a client that connects during bootstrap, normally with `NotReady`. `hello` is the
-    /// client's first frame, or `None` if that frame was not a valid `Hello`.
+    /// Answers a frame that is not part of bootstrap, normally with `NotReady`. Its sender is a
+    /// client, or a running member that expects a peer link. `hello` is that frame, or `None` if it
+    /// is not a valid client `Hello`.
     fn answer_client(
         &mut self,
         driver: &Arc<Driver>,
@@ -464,22 +465,23 @@ impl Exchange {
             return self.refuse_as_not_ready(driver, request, PeerList::Shown);
         };
 
-        // A member's link sends its first messages right after its `PeerHello`, without a client's
-        // `Hello`. Its certificate is its credential.
+        // A member sends its link's messages right after its `PeerHello`, without a client's
+        // `Hello`. Its node certificate is its credential.
         let remote = self.channel.remote().unwrap_or(&Remote::Unknown);
-        let is_link = hello.is_none() && matches!(remote, Remote::Node(_));
-        if is_link {
+        let is_from_member = hello.is_none() && matches!(remote, Remote::Node(_));
+        if is_from_member {
             return self.refuse_as_not_ready(driver, request, PeerList::Shown);
         }
 
+        // A client's credential decides whether the refusal may name this node's peers.
         let presented = hello.as_ref().map_or(&[][..], |hello| hello.credentials);
         let peer_list = match security.credential(remote, presented, clock::unix_ms()) {
             Ok(credential) => PeerList::for_client(security, &credential),
             Err((code, text)) => return self.deny(Cause::Identity, &Refusal { code, text }),
         };
 
-        // A hello with this name only carries the credential. The request to answer is in the next
-        // frame.
+        // A client that asks which node listens at an address, as `tercet cluster add-node` does,
+        // sends a hello with this name only to authenticate. Its question is in the next frame.
         if hello.is_some_and(|hello| hello.name == gate::QUESTION_NAME) {
             return self.answer_question(driver, peer_list);
         }

@@ -682,6 +682,7 @@ async fn scan(ctx: RequestContext, scan: Scan, (): ()) -> Result<Lines, Problem>
         list = list.from(cursor.0);
     }
 
+    // Each fetch reads from one shard, so a response may need several to reach `PAGE_ROWS`.
     let mut rest = Some(list);
     let mut lines = Vec::new();
     while lines.len() < PAGE_ROWS
@@ -697,6 +698,7 @@ async fn scan(ctx: RequestContext, scan: Scan, (): ()) -> Result<Lines, Problem>
         }));
     }
 
+    // The shards do not list their keys in order. Only this response is sorted, not the listing.
     lines.sort_by(|a, b| a.key.cmp(&b.key));
     Ok(Lines { lines, next: rest.map(|list| Cursor(list.cursor())) })
 }

@@ -34,7 +34,7 @@ impl FromStr for Collector {
         let address = format!("{host}:{}", port.unwrap_or(PORT));
 
         // With credentials or an invalid port, the authority is neither `HOST` nor `HOST:PORT`.
-        let is_plain_authority = [host, &address].contains(&authority.as_str());
+        let is_plain_authority = authority.as_str() == host || authority.as_str() == address;
         if host.is_empty() || !is_plain_authority {
             return Err(wrong("must have a host, an optional valid port and no credentials"));
         }

@@ -152,11 +152,11 @@ impl<A: ShardRequest> Core<A> {
 
         in_shard.opening = Opening::Sent { since: first_sent_at, on: link };
 
-        // A lost `SessionOpen` is normally resent with its call. A session that outlasts its lease
-        // may outlast that call too, so schedule a heartbeat: `beat_for` sends `SessionOpen` in its
-        // place if the shard still does not know the session.
-        let outlasts_lease = !self.patience.is_zero();
-        if outlasts_lease {
+        // If this `SessionOpen` is lost, the call's retry resends it. But with `outlast_outages`,
+        // the call may time out during an outage that the session survives. So schedule a heartbeat
+        // too, which resends `SessionOpen` if the shard still does not know the session.
+        let outlasts_outages = !self.patience.is_zero();
+        if outlasts_outages {
             in_shard.beat_at = now + self.lease;
         }
 
@@ -500,11 +500,11 @@ impl<A: ShardRequest> Core<A> {
 
         // Fail or restart the open calls. If a gateway's failed acquire may have obtained a lock,
         // remember the request that looks that grant up.
-        let mut lookups = Vec::new();
+        let mut grant_lookups = Vec::new();
         for call_id in self.calls_that(|call| call.session == key) {
             match self.recovery(call_id) {
                 Recovery::Unknown => {
-                    lookups.extend(self.calls[call_id.0].ask.grant_lookup());
+                    grant_lookups.extend(self.calls[call_id.0].ask.grant_lookup());
                     let doubt = UnknownReason::SessionEnded(why.clone());
                     self.fail(now, call_id, Failure::Unknown(doubt));
                 }
@@ -528,7 +528,7 @@ impl<A: ShardRequest> Core<A> {
         }
 
         // A gateway's grants outlive its session, so those of the failed acquires must be released.
-        for lookup in lookups {
+        for lookup in grant_lookups {
             self.release_lost_grant(now, key, lookup);
         }
     }

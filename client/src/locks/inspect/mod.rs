@@ -195,11 +195,12 @@ impl Locks {
                 let page = list.page().await?;
                 let is_closed = |lock: &&Listed| lock.name == name && lock.closed().is_some();
                 if let Some(lock) = page.locks.iter().find(is_closed) {
-                    // Revoking by the old token cannot affect a later grant. `NotHolder` means that
-                    // there is nothing left to reopen.
-                    return match locks.revoke(&name, Some(lock.party.number), reason).await {
+                    // Revoking the last grant by its token reopens the lock, and cannot affect a
+                    // later grant. `NotHolder` means that there is nothing left to reopen.
+                    let last_fence = lock.party.number;
+                    return match locks.revoke(&name, Some(last_fence), reason).await {
                         Err(Error::Refused { code: Code::NotHolder, .. }) => Ok(None),
-                        taken => taken.map(Some),
+                        revoked => revoked.map(Some),
                     };
                 }
                 rest = page.rest;

@@ -102,33 +102,34 @@ impl Channel {
         Ok((header.kind, body))
     }
 
-    /// Connects, sends the bytes that `first` returns, and reads one frame. `first` receives the
-    /// credentials if the connection uses TLS.
+    /// Connects, sends the bytes that `greeting` returns, and reads one frame. `greeting` receives
+    /// the credentials if the connection uses TLS.
     ///
     /// It tries the host's addresses until one answers with something other than an error frame.
     fn open(
         transport: &Transport,
         address: &str,
         within: Duration,
-        first: impl Fn(Option<&[u8]>) -> Vec<u8>,
+        greeting: impl Fn(Option<&[u8]>) -> Vec<u8>,
     ) -> Result<(Channel, Frame), ConnectionError> {
         let attempt = |target| -> Result<(Channel, Frame), ConnectionError> {
             let secured = transport.begin(address).map_err(failed)?;
             let (session, credentials) = secured.map(|it| (it.session, it.credentials)).unzip();
-            let within = if session.is_some() { within.max(TLS_HANDSHAKE_MAX) } else { within };
+
+            // With TLS, the first exchange includes the handshake.
+            let timeout = if session.is_some() { within.max(TLS_HANDSHAKE_MAX) } else { within };
             let mut channel = Channel::dial(target, session).map_err(failed)?;
-            let frame = channel.exchange(first(credentials.as_deref()), within)?;
+            let frame = channel.exchange(greeting(credentials.as_deref()), timeout)?;
             Ok((channel, frame))
         };
 
+        let is_refusal = |(header, _): &Frame| header.kind == Refusal::KIND;
         let mut refused = None;
         let mut errors = Vec::new();
         for target in look_up(address).map_err(failed)? {
             match attempt(target) {
-                Ok((channel, (header, body))) if header.kind != Refusal::KIND => {
-                    return Ok((channel, (header, body)));
-                }
-                Ok(refusal) => refused = Some(refusal),
+                Ok((channel, frame)) if is_refusal(&frame) => refused = Some((channel, frame)),
+                Ok(accepted) => return Ok(accepted),
                 Err(error) => errors.push(error.to_string()),
             }
         }

@@ -56,12 +56,15 @@ impl Replica {
         let next =
             self.moves.next(step.now, &self.raft, &step.shared.peers.linked, step.shared.may_add);
         let Some(change) = next else { return };
-        // A refused change is tried again later.
+
+        // Propose the change. If it is refused, it is tried again later.
         let Ok(index) = self.on_change(step, change) else { return };
 
         let group = self.group;
         if let MemberChange::AddLearner { node, incarnation } = change {
+            // Only one learner catches up at a time, so keep the other shards from adding one.
             step.shared.may_add = false;
+
             // Send `Join` now, so that the new learner's node creates its replica before the first
             // entry arrives.
             let join = Join { term: self.raft.term().0, incarnation: incarnation.0 };

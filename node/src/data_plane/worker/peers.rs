@@ -287,6 +287,8 @@ impl Worker {
             return Ok(());
         }
 
+        // Tell this thread's other engines, and start the next loop iteration without sleeping, so
+        // that their effects are not delayed.
         for (at, hosted) in self.engines.iter_mut().enumerate() {
             if Some(at) != from {
                 hosted.on(now, Input::Nodes { nodes });
@@ -294,7 +296,8 @@ impl Worker {
         }
         self.again = true;
 
-        // Only the thread whose engine reported the list passes it on.
+        // Only the thread whose engine reported the list passes it on: to the control thread now,
+        // and to the other data threads when `broadcast_members` runs.
         if from.is_some() {
             self.control.send(ToControl::Nodes { nodes: Arc::clone(nodes) });
             for (thread, unsent) in self.unsent_members.iter_mut().enumerate() {
@@ -311,6 +314,7 @@ impl Worker {
             );
         }
 
+        // Replace the peers' addresses and links with those of the new list.
         self.common.addresses.follow(self.identity.addresses());
         let gone = self.links.follow(self.identity.peers());
         self.close_links(now, gone, "the peer was removed from the cluster or replaced")
