@@ -236,8 +236,11 @@ impl Meta {
                 return Some(done.unwrap_or_else(Outcome::refused));
             }
             AuthWrite::KIND => return None,
-            // Any other entry is not a client's request.
-            _ => Ok(self.apply_leader_entry(kind, payload)?),
+            // Any other entry is not a client's request, so it has no outcome unless it applies.
+            _ => {
+                let change = self.apply_leader_entry(kind, payload)?;
+                Ok(change)
+            }
         };
 
         if changed == Ok(MetaChange::Made) {

@@ -208,11 +208,12 @@ impl Near {
             // `CacheLookup`.
             let shard = layout.shard(key);
             let (id, fill_request) = entries.begin_fill(now, shard, key);
-            let CacheFill { agent: near_cache_id, epoch, key } = fill_request;
             let falls_back = now.0 < self.fetches.fallback_until.load(Ordering::Relaxed);
-            let op = match falls_back {
-                true => Op::new(fill_request),
-                false => Op::new(CacheLookup { agent: near_cache_id, epoch, key }),
+            let op = if falls_back {
+                Op::new(fill_request)
+            } else {
+                let CacheFill { agent, epoch, key } = fill_request;
+                Op::new(CacheLookup { agent, epoch, key })
             };
 
             let promise = Promise::new();

@@ -148,29 +148,30 @@ impl Cache {
         let left_min = self.limit / COMMON_PART;
         let left_after = |used_bytes| self.limit.saturating_sub(used_bytes).max(left_min);
 
-        // The evicting pools share what the never-evicting pools leave. They compete for the part
-        // of it that no pool uses within its reservation: the contested bytes.
+        // The evicting pools share what the never-evicting pools leave.
         let for_evicting = left_after(used.never_evicted);
+        // They compete for what is left after the used parts of their reservations, too.
         let contested = left_after(used.never_evicted + used.within_reservations);
 
         self.pools.iter().map(move |pool| {
             let limit = match (pool.evicts, pool.reserved) {
                 (false, _) => u64::MAX,
                 // A pool with a budget gets its reservation, and the contested bytes that no other
-                // pool uses.
+                // pool uses. It never gets more than its budget, or than all evicting pools share.
                 (true, Some(reserved)) => {
                     let contested_in_use = used.unbudgeted + used.above_reservations;
-                    let used_by_this_pool = pool.bytes.saturating_sub(reserved);
-                    let used_by_others = contested_in_use - used_by_this_pool;
+                    let above_reservation = pool.bytes.saturating_sub(reserved);
+                    let used_by_others = contested_in_use - above_reservation;
                     let spare = contested.saturating_sub(used_by_others);
                     (reserved + spare).min(pool.bytes_max).min(for_evicting)
                 }
                 // A pool without a budget gets the contested bytes that the other such pools do not
-                // use, and at least an equal share.
+                // use, and at least an equal share. It takes precedence over the pools with a
+                // budget, so what they use above their reservations is not subtracted.
                 (true, None) => {
-                    let used_by_others = used.unbudgeted - pool.bytes;
+                    let used_by_other_unbudgeted = used.unbudgeted - pool.bytes;
                     let equal_share = contested / used.unbudgeted_pools;
-                    contested.saturating_sub(used_by_others).max(equal_share)
+                    contested.saturating_sub(used_by_other_unbudgeted).max(equal_share)
                 }
             };
             (pool, limit)
@@ -254,9 +255,11 @@ impl Cache {
         may_be && !self.is_batch && self.is_full_after(registry, found, key, value_bytes, None)
     }
 
-    /// Like `is_full`, but also counts `earlier`: the entries and bytes that a batch's previous
-    /// writes add. Adds this write's growth to `earlier`. Always returns false for an overwrite
-    /// that does not enlarge its entry.
+    /// True if a write must be refused for lack of room. An overwrite that does not enlarge its
+    /// entry never is. `found` is the key's current slot, if any.
+    ///
+    /// In a batch, `earlier` has the growth that must fit as well: that of the batch's previous
+    /// writes, and of any writes that holds have staged. This write's growth is added to it.
     #[inline(never)]
     pub(super) fn is_full_after(
         &self,
@@ -266,6 +269,7 @@ impl Cache {
         value_bytes: usize,
         earlier: Option<&mut Growth>,
     ) -> bool {
+        // Without eviction control, a write makes room by evicting entries itself.
         if !registry.rules().eviction_control {
             return false;
         }
@@ -273,7 +277,7 @@ impl Cache {
         // A write gives its entry the newest version, which selects the pool.
         let pool = self.pool_of(key, u64::MAX);
         let is_new_key = found.is_none();
-        let write = Added {
+        let this_write = Added {
             entries: is_new_key.into(),
             bytes: self.bytes_grown(found, key.len() + value_bytes),
         };
@@ -284,10 +288,10 @@ impl Cache {
             _ => 0,
         };
 
-        // In a batch, the limits apply to this write together with the earlier and the staged ones.
+        // In a batch, record this write in `earlier`. The limits apply to the resulting total.
         let total = match earlier {
-            Some(earlier) => earlier.count_write(pool, write),
-            None => write,
+            Some(earlier) => earlier.count_write(pool, this_write),
+            None => this_write,
         };
 
         // A new key needs room in the table of entries.
@@ -295,10 +299,12 @@ impl Cache {
             return true;
         }
 
-        // Only a write that adds bytes needs room on the shard's nodes and in its pool.
-        if write.bytes == 0 {
+        // A write that itself adds no bytes fits, whatever the earlier ones add.
+        if this_write.bytes == 0 {
             return false;
         }
+
+        // The added bytes need room on the shard's nodes and in the pool.
         registry.shortage.has(Shortage::DATA)
             || self.refuses(&self.pools[pool], total.bytes, claimed_by_others, registry.level())
     }

@@ -189,7 +189,8 @@ impl Cache {
     }
 
     /// Applies a write-back from the near cache that owns an entry. A refusal must leave the
-    /// ownership lease unchanged, because the near cache continues to rely on it.
+    /// ownership lease unchanged, because the near cache continues to rely on it. Ending the lease
+    /// would let other clients use the entry while the owner still does.
     #[inline(never)]
     pub(super) fn write_back(
         &mut self,
@@ -207,9 +208,7 @@ impl Cache {
         let writes_value = action != WriteBackAction::Unchanged;
 
         // Refuse to renew the lease if the entry would not outlast the new lease. The leader has
-        // already asked the owner to give the entry up, one lease period earlier. Leave the current
-        // lease in place, because ending it would let other clients use the entry while the owner
-        // still does.
+        // already asked the owner to give the entry up, one lease period earlier.
         let lease_periods = 1;
         let expires_too_soon = |expiry| !outlasts(registry, expiry, lease_periods);
         if keeps_ownership && entry_expiry.is_some_and(expires_too_soon) {

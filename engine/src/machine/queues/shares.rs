@@ -51,8 +51,9 @@ impl Queues {
         };
 
         match table {
-            SharedTable::Queues => sum_own_queues(|it| it.sub_queues.is_none().into()),
-            SharedTable::Partitions => sum_own_queues(|it| it.partition.is_some().into()),
+            // Only plain queues count here, and not the sub-queues that make up a partition.
+            SharedTable::Queues => sum_own_queues(|it| u64::from(it.sub_queues.is_none())),
+            SharedTable::Partitions => sum_own_queues(|it| u64::from(it.partition.is_some())),
             SharedTable::QueueMemory => sum_own_queues(|it| it.memory),
             SharedTable::QueueDisk => sum_own_queues(|it| it.counts.bytes),
             SharedTable::TopicChanges => {
@@ -60,7 +61,7 @@ impl Queues {
             }
             SharedTable::Schedules => tally.step(self.schedules.table.slots(), |slot| {
                 let queue = self.schedules.table.get(slot)?.queue;
-                Some(is_own(&self.queues[queue].name).into())
+                Some(u64::from(is_own(&self.queues[queue].name)))
             }),
             SharedTable::QueueNamespaces => {
                 let verbs = Verb::QueueManage.into();

@@ -187,11 +187,14 @@ impl SessionRegistry {
             }
         }
 
-        let waits: usize = self.transactions.values().map(|activity| activity.waits.len()).sum();
         let by_ticket = |(ticket, wait): (&u64, &u32)| self.waiters.rows[*wait].ticket == *ticket;
         assert!(self.tracked_waits.iter().all(by_ticket), "a wait is found by its ticket");
+
+        // The transactions list as many waits as the index by ticket has.
+        let waits: usize = self.transactions.values().map(|activity| activity.waits.len()).sum();
         assert_eq!(waits, self.tracked_waits.len(), "every tracked wait is indexed");
 
+        // They also list as many as the table of waiters has for tracked transactions.
         let tracked_waiters = self.waiters.rows.iter().filter(|(_, waiter)| {
             let owner = waiter.wait.ask.owner(waiter.wait.session);
             owner.is_some_and(|owner| owner.transaction.is_tracked())

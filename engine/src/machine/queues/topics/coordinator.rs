@@ -399,29 +399,42 @@ impl Queues {
         let partition = self.partition(queue);
         assert!(partition.place == 0, "only partition 0 announces");
 
+        // An unmanaged policy is one that a client set, below feature level 14.
         if !partition.is_managed {
-            // Below feature level 14, clients copied the policy to the partitions, and may have
-            // stopped halfway. Reissue the policy under a new version, so that it replaces
-            // whichever copy each partition has.
-            let mut policy = partition.policy;
-            policy.partitions = policy.partitions.min(partitions_named(&topic));
-            policy.settled = policy.settled.min(policy.partitions);
-
-            let id = PolicyId {
-                incarnation: partition.incarnation,
-                version: registry.issue(),
-                place: 0,
-            };
-            self.set_policy(registry, queue, id, policy);
-            self.advance(registry, queue, context);
+            self.take_over_policy(registry, queue, &topic, context);
         }
 
-        // Nothing more is due. Leave the announcement to a pending change that will make one.
+        // The coordinator is no longer due.
         self.set_due(queue, Elapsed::MAX);
+
+        // Announce the policy now, unless a pending change will do so when it ends.
         if !self.will_announce(&topic) {
+            // No index is below 0, so no partition is released.
             let release_below = 0;
             self.announce(&topic, release_below, send);
         }
+    }
+
+    /// Makes the coordinator in `queue` manage a policy that a client set. Clients copied the
+    /// policy to the partitions, and may have stopped halfway. So it is reissued under a new
+    /// version, which replaces whichever copy each partition has.
+    fn take_over_policy(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: QueueId,
+        topic: &[u8],
+        context: &mut ApplyContext<'_>,
+    ) {
+        let &Partition { incarnation, mut policy, .. } = self.partition(queue);
+
+        // Leave out the partitions whose names would be too long. That also limits `settled`, the
+        // number of partitions at the last completed repartitioning.
+        policy.partitions = policy.partitions.min(partitions_named(topic));
+        policy.settled = policy.settled.min(policy.partitions);
+
+        let id = PolicyId { incarnation, version: registry.issue(), place: 0 };
+        self.set_policy(registry, queue, id, policy);
+        self.advance(registry, queue, context);
     }
 
     /// Sends the policy to each of the topic's other partitions. A partition index below

@@ -258,8 +258,9 @@ impl Queues {
             self.end_subscription(registry, queue);
         }
 
-        // An ended subscription keeps its name until its timer has removed its partition. A plain
-        // queue with only waiting consumers does not take the name: it becomes the new partition.
+        // The name must be free:
+        // - A subscription that was just ended still takes it, until a timer removes its partition.
+        // - A plain queue with only waiting consumers does not. It becomes the new partition.
         if same_name.is_some_and(|queue| self.is_taken(queue)) {
             return false;
         }
