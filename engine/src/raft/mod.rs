@@ -389,6 +389,8 @@ impl Raft {
         let term = restored_term.max(log.last_term());
         let vote = if term == restored_term { vote } else { None };
 
+        // The stickiness period is this node's minimum election timeout, or the period in the
+        // group's configuration if that is longer.
         let last = log.last_index();
         let stickiness = stickiness(config.election_timeout_min, configuration);
         let sticky_for = if may_vote_at_once(term, last) { Duration::ZERO } else { stickiness };
@@ -400,7 +402,8 @@ impl Raft {
             // reads under its lease.
             sticky_for
         } else {
-            // A stickiness period above this node's own setting adds the difference to the timeout.
+            // A replica must not campaign sooner than it would vote. So the random timeout is
+            // shifted to a range that starts at the stickiness period.
             timeout + (stickiness - config.election_timeout_min)
         };
 

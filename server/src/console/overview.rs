@@ -107,7 +107,8 @@ pub struct Health {
 pub struct Poller {
     gateway: Rc<Gateway>,
     facts: Arc<Facts>,
-    before: Option<View>,
+    /// The view of the previous poll.
+    previous_view: Option<View>,
     history: VecDeque<Rc<Sample>>,
     changes: VecDeque<(Instant, String)>,
 }
@@ -115,13 +116,13 @@ pub struct Poller {
 impl Poller {
     /// Creates a poller that continues `history`.
     pub fn new(gateway: Rc<Gateway>, facts: Arc<Facts>, history: VecDeque<Rc<Sample>>) -> Poller {
-        Poller { gateway, facts, before: None, history, changes: VecDeque::new() }
+        Poller { gateway, facts, previous_view: None, history, changes: VecDeque::new() }
     }
 
     /// Polls all nodes and returns a new overview. Every call but the first waits for
     /// [`OVERVIEW_EVERY`] beforehand.
     pub async fn take(&mut self) -> Overview {
-        let has_polled = self.before.is_some();
+        let has_polled = self.previous_view.is_some();
         if has_polled {
             sleep(OVERVIEW_EVERY).await;
         }
@@ -137,8 +138,10 @@ impl Poller {
         self.record_changes(at, &view);
 
         let health = Health::of(&view, &growth, &nodes);
-        let event = events::event("health", &health.to_string());
+        let health_event = events::event("health", &health.to_string());
         let layout = gathered.layout(&self.facts);
+
+        // `gathered.nodes` is the meta shard's state, which also has the cluster's settings.
         let meta = &gathered.nodes;
         let cache_total_bytes = meta.has_settings().then(|| meta.settings().cache_total_bytes);
         Overview {
@@ -151,7 +154,7 @@ impl Poller {
             history: self.history.clone(),
             changes: self.changes.clone(),
             health,
-            event,
+            event: health_event,
         }
     }
 
@@ -171,7 +174,7 @@ impl Poller {
 
     /// Adds the differences between the previous poll's view and `view` to the recent changes.
     fn record_changes(&mut self, at: Instant, view: &View) {
-        let Some(before) = self.before.replace(view.clone()) else { return };
+        let Some(before) = self.previous_view.replace(view.clone()) else { return };
         for change in changes(&before, view) {
             self.changes.push_front((at, change));
         }

@@ -126,11 +126,13 @@ pub(super) async fn explain_timeout(
     begun: Moment,
     mut acquire: Pending<LockGuard>,
 ) -> Acquired {
+    // The search starts shortly before the timeout, because the timeout breaks the cycle.
     let search_at = begun + (wait - SEARCH_LEAD_MAX.min(wait / 4));
 
-    // Wait until shortly before the timeout, while a cycle still exists. Use a short timer first:
-    // most waits are short, and the client keeps each timer until it is due.
-    for at in [begun + EXPLAINED_WAIT_MIN / 4, search_at] {
+    // Sleep until then in two steps. The client keeps each timer until it is due, and most acquires
+    // end during the short first step, so they never set the long timer.
+    let first_step_until = begun + EXPLAINED_WAIT_MIN / 4;
+    for at in [first_step_until, search_at] {
         if let ControlFlow::Break(acquired) = during(&mut acquire, handle.sleep(at)).await {
             return acquired;
         }
@@ -197,22 +199,24 @@ pub(super) async fn break_deadlocks(
 /// Returns `None` if the client may not inspect locks.
 async fn until_victim(handle: &Arc<Handle>, name: &[u8]) -> Option<Cycle> {
     let [mut pause, pause_max] = NESTED_PAUSES;
-    let mut times_found = 0;
+    let mut found_in_a_row = 0;
     loop {
         handle.sleep(Moment::now() + pause).await.ok()?;
         pause = pause_max.min(pause * 2);
 
         match find_cycle(handle, name, Waits::Certain).await {
             Ok(Some(cycle)) => {
-                // All requests in the cycle choose the same victim. If the cycle persists, the
-                // victim has not given up, so this request does.
-                times_found += 1;
+                found_in_a_row += 1;
+
+                // All requests in the cycle choose the same victim.
                 let is_victim = cycle.victim() == Some(own_number(handle));
-                if is_victim || times_found == NESTED_SEARCHES_MAX {
+                // If that victim does not give up, this request does so in its place.
+                let is_victim_overdue = found_in_a_row == NESTED_SEARCHES_MAX;
+                if is_victim || is_victim_overdue {
                     return Some(cycle);
                 }
             }
-            Ok(None) => times_found = 0,
+            Ok(None) => found_in_a_row = 0,
             Err(error) if error.is_transient() => {}
             Err(_) => return None,
         }

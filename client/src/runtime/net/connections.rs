@@ -236,6 +236,7 @@ impl Connections {
     /// Starts a connection to "host:port", on which `hello` is sent first. With TLS, the hello
     /// carries the transport's credential.
     pub fn open(&mut self, now: Moment, link: LinkId, address: Arc<str>, hello: &Hello<'_>) {
+        // Without TLS, the session, the credentials, the encryptor and the decryptor are `None`.
         let (session, credentials) = match self.transport.begin(&address) {
             Ok(secured) => secured.map(|it| (it.session, it.credentials)).unzip(),
             Err(why) => return self.fail(link, why),
@@ -244,8 +245,9 @@ impl Connections {
         let hello = handshake::frame_of(&Hello { credentials, ..*hello });
         let (encryptor, decryptor) = session.map(tunnel::split).unzip();
 
-        let index = link.0.index();
+        // Parse the address before it moves into the table.
         let numeric_address = address.parse::<SocketAddr>();
+        let index = link.0.index();
         if self.table.len() <= index {
             self.table.resize_with(index + 1, || None);
         }

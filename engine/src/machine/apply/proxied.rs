@@ -20,6 +20,7 @@ use crate::ids::SessionId;
 use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::sessions::{Lease, Owner, Proxy, Transaction};
 use crate::machine::{Applied, ApplyContext, Machine, Outcome};
+use wire::auth::PrincipalId;
 use wire::command::{self, CacheOp, Command, Envelope, LockOp, Op, Release, SessionOp};
 use wire::message::{LockAcquireFor, LockConvert, ReleaseScope};
 use wire::{Call, Code};
@@ -126,10 +127,11 @@ impl Machine {
     ) -> Result<Verdict, Code> {
         let owner = self.renew_owner(call, named, context)?;
 
-        // Refuse a late duplicate of a cancelled acquire. If the acquire needs an idempotency
-        // record, `attempt` does that when it looks the record up.
+        // A late duplicate of a cancelled acquire is refused. If the grant needs an idempotency
+        // record, `repeat_recorded_grant` finds the cancellation. Otherwise it is looked up here.
         let needs_record = self.needs_record(named, key, acquire);
-        if !needs_record && self.may_have_late_duplicates(named) && self.is_cancelled(owner, key) {
+        let checks_cancellation = !needs_record && self.may_have_late_duplicates(named);
+        if checks_cancellation && self.is_cancelled(owner, key) {
             return Err(Code::KeyUsed);
         }
 
@@ -138,8 +140,8 @@ impl Machine {
         let wait_ms = if named.keep_ms > 0 { acquire.wait_ms.max(1) } else { acquire.wait_ms };
         let acquire = LockAcquireFor { wait_ms, ..*acquire };
 
-        // If the transaction takes only this lock, its number identifies the grant of an earlier
-        // attempt. While that grant lasts, `attempt` need not look the record up.
+        // If a transaction takes only this lock and holds it already, an earlier attempt got that
+        // grant. The retry is then recognized without its record.
         let name = acquire.name;
         let holder = holder_of(owner, acquire.transaction);
         let has_earlier_grant = needs_record
@@ -151,8 +153,9 @@ impl Machine {
         self.attempt(attempt, context, |machine, context| {
             let Machine { locks, registry, .. } = machine;
             let caller = SessionCall { session: owner, ..call };
-            if key != NO_KEY && is_single_lock(&acquire) {
-                // If the transaction holds the lock already, this is a retry and not a re-entry.
+            let may_be_retry = key != NO_KEY;
+            if may_be_retry && is_single_lock(&acquire) {
+                // Repeats an earlier attempt's grant, without counting that as a re-entry.
                 locks.acquire_once(registry, caller, &acquire, context)
             } else {
                 locks.request(registry, caller, &LockOp::Acquire(acquire), context)
@@ -219,8 +222,8 @@ impl Machine {
         })
     }
 
-    /// Runs a lock request that may be a retry. If an earlier attempt left a grant or a wait, this
-    /// call takes it over. Otherwise `request` is run.
+    /// Runs a lock request that may be a retry. The call takes over an earlier attempt's wait, or
+    /// repeats its recorded grant. Failing both, `request` is run.
     fn attempt(
         &mut self,
         attempt: Attempt<'_>,
@@ -231,26 +234,12 @@ impl Machine {
             return Ok(verdict);
         }
 
-        let Attempt { call, owner, name, wait_ms, proxy, has_earlier_grant } = attempt;
-        let principal = self.registry.principal(owner);
-
-        // `is_recorded` means that a grant of this request is stored in an idempotency record. Look
-        // for such a record of an earlier attempt, unless its grant was found already.
-        if proxy.is_recorded && !has_earlier_grant {
-            match self.registry.recorded(principal, proxy.key) {
-                // The recorded grant is still held, so repeat the result.
-                Some(Outcome::Done { token })
-                    if self.locks.is_held_by(&self.registry, owner, name, token) =>
-                {
-                    return Ok(Verdict::Now(Outcome::Done { token }));
-                }
-                // The grant has ended, or the record has another outcome, such as a cancellation.
-                Some(_) => return Err(Code::KeyUsed),
-                // Without a record the request runs, provided that there is room to store one.
-                None if self.registry.are_records_full_or_short() => return Err(Code::StateFull),
-                None => {}
-            }
+        let principal = self.registry.principal(attempt.owner);
+        if let Some(verdict) = self.repeat_recorded_grant(&attempt, principal)? {
+            return Ok(verdict);
         }
+
+        let Attempt { call, owner, wait_ms, proxy, .. } = attempt;
 
         // A wait needs a key, by which a retry finds it.
         if wait_ms > 0 && proxy.key == NO_KEY {
@@ -275,6 +264,36 @@ impl Machine {
             Verdict::Now(_) | Verdict::NotYet => {}
         }
         Ok(verdict)
+    }
+
+    /// Repeats the grant in an earlier attempt's idempotency record. Returns `None` if the request
+    /// must run instead.
+    #[inline(always)]
+    fn repeat_recorded_grant(
+        &self,
+        attempt: &Attempt<'_>,
+        principal: PrincipalId,
+    ) -> Result<Option<Verdict>, Code> {
+        if !attempt.proxy.is_recorded {
+            return Ok(None);
+        }
+        // The request itself repeats a grant that was found without the record.
+        if attempt.has_earlier_grant {
+            return Ok(None);
+        }
+
+        match self.registry.recorded(principal, attempt.proxy.key) {
+            Some(Outcome::Done { token })
+                if self.locks.is_held_by(&self.registry, attempt.owner, attempt.name, token) =>
+            {
+                Ok(Some(Verdict::Now(Outcome::Done { token })))
+            }
+            // The grant has ended, or the record has another outcome, such as a cancellation.
+            Some(_) => Err(Code::KeyUsed),
+            // Without a record the request runs, provided that there is room to store one.
+            None if self.registry.are_records_full_or_short() => Err(Code::StateFull),
+            None => Ok(None),
+        }
     }
 
     /// Attaches the call to the existing wait with the same idempotency key. Returns `None` if

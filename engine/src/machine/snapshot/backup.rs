@@ -82,8 +82,10 @@ impl Machine {
             wakes: &mut wakes,
         });
 
+        // Skip the tokens that the old cluster may have issued since the backup, so none repeats.
         let issued = machine.registry.issued();
-        machine.registry.skip_to(times.above(issued).ok_or(Corrupt::Malformed)?);
+        let above_old_tokens = times.above(issued).ok_or(Corrupt::Malformed)?;
+        machine.registry.skip_to(above_old_tokens);
 
         // Finish or drop the staged writes, and make the partitions of each topic agree again.
         machine.cache.settle_holds(&mut machine.registry);

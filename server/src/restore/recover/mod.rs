@@ -305,7 +305,7 @@ impl Survivor {
     }
 
     /// Checks that quorum is really lost: fails if this node and the `answering` nodes form a
-    /// majority of any Raft group.
+    /// majority of any Raft group, unless this node is damaged and no other answers.
     fn check_lost(&self, answering: &BTreeSet<NodeId>) -> Result<(), RecoverError> {
         let is_alive = |node: &&NodeId| **node == self.manifest.node || answering.contains(node);
         let has_quorum = |replica: &&Salvaged| {
@@ -317,7 +317,8 @@ impl Survivor {
         let groups_with_quorum: Vec<u32> =
             local_replicas.filter(has_quorum).map(|replica| replica.group.0).collect();
 
-        // A damaged node that is alone does not start, even if it is the only voter.
+        // A damaged node that is alone does not start. So it needs a recovery even if it is the
+        // only voter.
         let is_damaged_and_alone = answering.is_empty() && !self.damage.is_empty();
         if groups_with_quorum.is_empty() || is_damaged_and_alone {
             return Ok(());
@@ -571,14 +572,14 @@ impl Survivor {
             writer.section(&section, &mut out);
 
             // The callback cannot fail, so it keeps the first error and skips the later pages.
-            let mut written = Ok(());
+            let mut write_result = Ok(());
             let (merged, _) = self.merge_group(*group, &mut |page| {
-                if written.is_ok() {
+                if write_result.is_ok() {
                     writer.bytes(page, &mut out);
-                    written = flush(&mut out);
+                    write_result = flush(&mut out);
                 }
             })?;
-            written.map_err(failed)?;
+            write_result.map_err(failed)?;
             if merged != *planned {
                 let why = format!(
                     "a page of group {group} changed between two reads. Run the command again"

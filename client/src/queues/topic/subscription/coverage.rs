@@ -139,6 +139,7 @@ impl Topic {
 
     /// Reads the names from the shard of partition 0, which decides about subscriptions.
     async fn read_subscription_names(&self) -> Result<Vec<Vec<u8>>, Error> {
+        // A named subscription's address starts with `topic@`. The anchor selects the shard.
         let mut pages = Pages::new(Arc::clone(&self.handle));
         pages.prefix = [self.name(), b"@"].concat();
         pages.anchor = Some(wire::name::hash(self.name()));
@@ -157,21 +158,26 @@ impl Topic {
             continues = pages.advance(shard, page.cursor);
         }
 
-        // Add the default subscription, if it exists and the caller may see it. A topic that cannot
-        // have other subscriptions always has the default one.
-        let has_default = match self.may_have_subscriptions() {
-            true => self.has_default().await,
-            false => self.policy().await.map(|it| it.is_some()),
-        };
-        match has_default {
-            Ok(true) => {
-                names.insert(DEFAULT.to_vec());
-            }
-            Ok(false) => {}
-            Err(error) if error.code() == Some(Code::NotAllowed) => {}
-            Err(error) => return Err(error),
+        if self.has_visible_default().await? {
+            names.insert(DEFAULT.to_vec());
         }
         Ok(names.into_iter().collect())
+    }
+
+    /// True if the default subscription exists and the caller may see it.
+    async fn has_visible_default(&self) -> Result<bool, Error> {
+        let exists = if self.may_have_subscriptions() {
+            self.has_default().await
+        } else {
+            // A topic that cannot have named subscriptions always has the default one. So check
+            // only that the topic exists, in which case it has a policy.
+            self.policy().await.map(|policy| policy.is_some())
+        };
+
+        match exists {
+            Err(error) if error.code() == Some(Code::NotAllowed) => Ok(false),
+            exists => exists,
+        }
     }
 }
 
