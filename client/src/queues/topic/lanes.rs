@@ -205,7 +205,8 @@ impl Lanes {
         })
     }
 
-    /// Refreshes the topic's policy periodically, and maintains one lane per partition.
+    /// Periodically reads the topic's policy into the topic's cache, and resizes the lanes to match
+    /// the cached policy.
     fn refresh_policy(&mut self, now: Moment, context: &mut Context<'_>) -> Result<(), Error> {
         if self.policy_refresh.is_none() && now >= self.refresh_at {
             self.refresh_at = now + POLICY_READ_EVERY;
@@ -215,22 +216,28 @@ impl Lanes {
         let Some(refresh) = &mut self.policy_refresh else { return Ok(()) };
         match Pin::new(refresh).poll(context) {
             // No lane can be created before the partition count is known.
-            Poll::Pending if self.lanes.is_empty() => return Ok(()),
-            Poll::Pending => {}
-            Poll::Ready(Ok(version)) => {
+            Poll::Pending if self.lanes.is_empty() => {}
+            // The refresh may have cached a new policy already, and still be working to bring the
+            // partitions up to date with it.
+            Poll::Pending => self.resize_lanes(),
+            Poll::Ready(Ok(reconciled_version)) => {
                 self.policy_refresh = None;
-                self.reconciled_version = version;
+                self.reconciled_version = reconciled_version;
+                self.resize_lanes();
             }
             Poll::Ready(Err(error)) => {
                 self.policy_refresh = None;
-                return self.tolerate(error);
+                self.tolerate(error)?;
             }
         }
-
-        // A new lane's backoff is already over, so it probes its partition at once.
-        let partitions = self.topic.cache().known.map_or(1, |known| known.policy.partitions);
-        self.lanes.resize_with(partitions as usize, || Lane::Backoff(Moment(0)));
         Ok(())
+    }
+
+    /// Makes the number of lanes equal to the cached policy's partition count.
+    fn resize_lanes(&mut self) {
+        let partitions = self.topic.cache().known.map_or(1, |known| known.policy.partitions);
+        // A new lane's backoff is already over, so it probes its partition at once.
+        self.lanes.resize_with(partitions as usize, || Lane::Backoff(Moment(0)));
     }
 
     /// Returns an operation that refreshes the cached policy. Its result is the next value of
@@ -339,19 +346,19 @@ impl Lanes {
             (_, Ok(deliveries)) if !deliveries.messages.is_empty() => {
                 self.lanes[at] = Lane::Holding(kind, deliveries);
             }
-            // Other consumers were signalled too. An overflow consumer lets them take the
-            // message first.
+            // `confirm_empty` cancelled this long poll to get a current answer from a probe.
+            (ReceiveKind::Cancelled(_), _) => self.ask(at, ReceiveKind::Probe),
+            // A success without messages signals that a message is ready. An overflow consumer's
+            // long poll ignores the signal for a while, so that others can take the message first.
             (ReceiveKind::LongPoll { .. }, Ok(_)) if self.how.overflow => {
                 self.lanes[at] = Lane::Backoff(now + OVERFLOW_GRACE);
             }
-            // `confirm_empty` cancelled this long poll to get a current answer from a probe.
-            (ReceiveKind::Cancelled(_), _) => self.ask(at, ReceiveKind::Probe),
-            // A success without messages signals that a message is ready.
             (ReceiveKind::Probe | ReceiveKind::LongPoll { .. }, Ok(_)) => {
                 self.lanes[at] = Lane::Signalled;
             }
-            // The partition is empty, or a take found nothing.
-            (_, Ok(_) | Err(Error::Refused { code: Code::QueueEmpty, .. })) => {
+            // A take found nothing, or the partition is empty.
+            (ReceiveKind::Take { .. }, Ok(_))
+            | (_, Err(Error::Refused { code: Code::QueueEmpty, .. })) => {
                 // Lanes are not polled between receives. A reply that is found at the start of one
                 // may thus be old, and does not prove that the partition is empty now.
                 let empty_at = is_same_receive.then_some(now);

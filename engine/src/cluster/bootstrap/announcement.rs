@@ -25,7 +25,8 @@ impl Bootstrap {
             return;
         }
 
-        // An unsupported feature level stops even a node that already has a cluster.
+        // The member list includes the cluster's feature level. A level or a list format that is
+        // too new for this node stops it, even if it already has a cluster.
         let members = match self.read_members(nodes) {
             Ok(members) => members,
             Err(outdated) => return self.finish(Err(BootstrapError::Outdated(outdated))),
@@ -44,6 +45,7 @@ impl Bootstrap {
             return self.ask_for_admission(&format!("cluster {}", announced.cluster));
         }
 
+        // Ignore the announcement if the cluster requires an engine count other than this node's.
         let Some(own_engines) = self.engines_to_join_with(&announced, engines) else { return };
         self.join_announced(announced, nodes, own_engines);
     }

@@ -365,14 +365,15 @@ impl Cache {
         let Some(slot) = self.entries.find_at(&probe, key) else {
             self.count_read(key, |reads| &reads.misses);
             // The miss counts for the pool that a new version of the key would go to.
-            let pool = &self.pools[self.pool_of(key, u64::MAX)];
+            let newest_version = u64::MAX;
+            let pool = &self.pools[self.pool_of(key, newest_version)];
             pool.replacement.update_shadow(|shadow| shadow.on_read(&probe, None));
             return View::Refused(Code::KeyUnknown);
         };
 
         let entry = &self.entries[slot];
         // Report a miss if the entry has expired by the replicated clock. That clock never goes
-        // back, so no later read can see the entry again.
+        // back, so no later read can see the entry again. The read statistics omit this miss.
         if entry.deadline <= registry.expiry_clock() {
             return View::Refused(Code::KeyUnknown);
         }
@@ -428,6 +429,7 @@ impl Cache {
                 self.configure(registry, namespace, *policy, *on_full, setter)
             }
             CacheOp::Hold(it) => return self.step_hold(registry, it),
+            // `Execute` is a list of operations, which `apply/request.rs` runs itself.
             CacheOp::Execute(_) => {
                 unreachable!("a list needs the shard's range, which `apply/` has")
             }
@@ -501,7 +503,9 @@ impl Cache {
         value: &[u8],
         deadline: Elapsed,
     ) -> u64 {
+        // Mark any running fill of the key as overtaken, so that it cannot overwrite this value.
         registry.fills.note_write(key);
+
         let version = registry.issue();
         let pool = self.pool_of(key, version);
         let length = key.len() + kept + value.len();
@@ -509,12 +513,14 @@ impl Cache {
         // Store the value in an entry that is in no pool. `resized` reports a reallocation.
         let (slot, entry, resized) = match found {
             Some(slot) => {
+                // A snapshot in progress may still need the old value.
                 self.save_entry(slot);
                 let entry = self.entries.row_mut(slot);
                 let charge = charge_after_write(registry, entry.charge, length);
 
                 // Unlink the entry before it changes, so that its pool subtracts the old cost.
-                self.pools[usize::from(entry.pool)].unlink(registry, slot, entry);
+                let old_pool = usize::from(entry.pool);
+                self.pools[old_pool].unlink(registry, slot, entry);
                 entry.version = version;
                 entry.charge = charge;
                 entry.deadline = deadline;
@@ -759,6 +765,8 @@ impl Cache {
         became: ChangeKind,
     ) -> u64 {
         assert!(!became.exists(), "the change is a removal");
+
+        // A snapshot in progress may still need the entry.
         self.save_entry(slot);
 
         let entry = &self.entries[slot];
@@ -768,11 +776,12 @@ impl Cache {
 
         if became == ChangeKind::Expired {
             pool.expired += 1;
-        }
-        if became == ChangeKind::Evicted {
+        } else if became == ChangeKind::Evicted {
             pool.evicted += 1;
-        } else {
-            // The policy that the shadow cache simulates makes its own evictions.
+        }
+
+        // The shadow cache simulates the other eviction policy, which makes its own evictions.
+        if became != ChangeKind::Evicted {
             pool.replacement.update_shadow(|shadow| shadow.on_ended(&probe));
         }
 
@@ -786,6 +795,7 @@ impl Cache {
             self.removals.note(entry.key(), version);
         }
 
+        // Free the entry's block, and shrink its hash bucket if that is now mostly empty.
         self.entries.remove_by(probe, slot, Blocks::remove);
         self.entries.trim(&probe);
         version

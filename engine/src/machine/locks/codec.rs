@@ -3,7 +3,8 @@
 //! ```text
 //! lock:   name | mode u8 | extras, from version 7 on | grants u32 | grants x grant
 //! grant:  session 16 | transaction, from version 6 on | fence u64 | count u32 | deadline u64
-//!           | since u64 | held until u64 | permits u32 | note, from version 7 on
+//!           | details, from version 7 on
+//! details: since u64 | held until u64 | weight in permits u32 | note
 //! count:  from version 17 on, 0 = the grant is provisional, and lapses at its deadline
 //! transaction: number u64 | start time in ms u64
 //! extras: flags u8, then for each flag that is set
@@ -18,7 +19,7 @@ use super::retained::{Closed, LockExtras};
 use super::{Grant, Lock, Locks};
 use crate::level::Level;
 use crate::machine::codec::{
-    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION_CLAIMS, VERSION_OUTBOX, VERSION_TRANSACTIONS,
+    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION_CLAIMS, VERSION_LOCKS, VERSION_TRANSACTIONS,
     begin_row, end_row_after, put_bytes, put_count, saved_row, skipped,
 };
 use crate::machine::collections::slab::Slab;
@@ -56,9 +57,10 @@ pub(super) struct PartialLock {
     /// snapshot.
     next: Option<u32>,
     /// The encoded part of the lock's row that was still unwritten when the lock changed; empty if
-    /// it has not changed. The first `at` of these bytes have since been written.
+    /// it has not changed.
     saved: Box<[u8]>,
-    at: usize,
+    /// The number of bytes of `saved` that have since been written.
+    written: usize,
 }
 
 impl PartialLock {
@@ -147,7 +149,7 @@ impl Locks {
             put_count(out, saved.len());
         }
 
-        self.open = Some(PartialLock { lock, next, saved, at: 0 });
+        self.open = Some(PartialLock { lock, next, saved, written: 0 });
     }
 
     /// Continues writing a partly written lock to the snapshot, if there is one. Returns `Done` if
@@ -174,15 +176,16 @@ impl Locks {
             }
         }
 
-        // If the lock has changed, the rest of its row was saved. Otherwise `rest` is empty.
-        let rest = &open.saved[open.at..];
-        let length = rest.len().min(slice.bytes);
-        out.put(&rest[..length]);
-        open.at += length;
-        if length < rest.len() {
+        // If the lock has changed, the rest of its row was saved. Otherwise `saved` is empty.
+        let unwritten = &open.saved[open.written..];
+        let length = unwritten.len().min(slice.bytes);
+        out.put(&unwritten[..length]);
+        open.written += length;
+        if length < unwritten.len() {
             return SliceProgress::More;
         }
 
+        // The row is complete. Tell the table too, so that the lock may change without being saved.
         self.open = None;
         self.locks.set_open(None);
         let has_budget = slice.spend(0, length);
@@ -252,7 +255,7 @@ impl Locks {
         let probe = self.locks.probe(name);
         let lock = self.locks.insert_at(probe, Lock::new(name, probe, mode));
 
-        if from.version > VERSION_TRANSACTIONS {
+        if from.version >= VERSION_LOCKS {
             self.read_extras(registry, lock, from)?;
         }
         Ok(LoadingLock { lock, grants_left: from.u32()? })
@@ -267,8 +270,7 @@ impl Locks {
     ) -> Result<(), Corrupt> {
         let session = registry.read_owner(from.session()?)?;
 
-        // Transactions are stored from the version after `VERSION_OUTBOX` on.
-        let has_transaction = from.version > VERSION_OUTBOX;
+        let has_transaction = from.version >= VERSION_TRANSACTIONS;
         let transaction =
             if has_transaction { Transaction::read(from)? } else { Transaction::NONE };
         let owner = Owner { session, transaction };
@@ -284,11 +286,11 @@ impl Locks {
             return Err(Corrupt::Malformed);
         }
 
-        let is_extended = from.version > VERSION_TRANSACTIONS;
-        let since = if is_extended { from.time()? } else { Elapsed::ZERO };
-        let held_until = if is_extended { from.time()? } else { Elapsed::ZERO };
-        let weight = if is_extended { from.u32()? } else { 0 };
-        let note = if is_extended { from.bytes()? } else { &[] };
+        let has_details = from.version >= VERSION_LOCKS;
+        let since = if has_details { from.time()? } else { Elapsed::ZERO };
+        let held_until = if has_details { from.time()? } else { Elapsed::ZERO };
+        let weight = if has_details { from.u32()? } else { 0 };
+        let note = if has_details { from.bytes()? } else { &[] };
 
         let mut grant = Grant::new(lock, owner, fence, held_until, note);
         grant.count = count;

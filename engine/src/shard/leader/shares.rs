@@ -37,15 +37,15 @@ pub struct Write<'a> {
 pub struct Shares {
     /// The table space reserved by writes that are admitted but not yet applied, as (log index,
     /// table, amount), in log order.
-    unapplied: VecDeque<(Index, SharedTable, u64)>,
+    reservations: VecDeque<(Index, SharedTable, u64)>,
     tables: [Accounts; SharedTable::COUNT],
 }
 
 /// The share accounting for one table.
 #[derive(Default)]
 struct Accounts {
-    /// The sum of this table's amounts in [`Shares::unapplied`].
-    unapplied: u64,
+    /// The sum of this table's amounts in [`Shares::reservations`].
+    reserved: u64,
     /// The row count of each tenant. Empty while the table has so few rows that no tenant can
     /// exceed its share.
     tenants: BTreeMap<PrincipalId, Account>,
@@ -61,7 +61,7 @@ struct Account {
     /// began, plus what the tenant's writes have reserved since.
     added: u64,
     /// While the tenant is at its share: the time until which its writes are refused without
-    /// counting its rows again.
+    /// counting its rows again. It stays set after that time, until a new count completes.
     refused_until: Option<Time>,
 }
 
@@ -80,13 +80,13 @@ impl Shares {
     ) -> Result<(), SharedTable> {
         self.release_applied(replica);
 
-        let earlier_reservations = self.unapplied.len();
+        let earlier_reservations = self.reservations.len();
         let Err(full_table) = self.reserve(now, replica, write, fill_of) else { return Ok(()) };
 
         // A table has no room. The write is refused unless it adds nothing after all, and in either
         // case it needs none of the space that it reserved in other tables.
-        for (_, table, amount) in self.unapplied.drain(earlier_reservations..) {
-            self.tables[table as usize].unapplied -= amount;
+        for (_, table, amount) in self.reservations.drain(earlier_reservations..) {
+            self.tables[table as usize].reserved -= amount;
         }
         if replica.state.machine().adds_nothing(write.command) { Ok(()) } else { Err(full_table) }
     }
@@ -94,16 +94,16 @@ impl Shares {
     /// Releases the space that applied writes had reserved, because the tables now include it.
     #[inline]
     fn release_applied(&mut self, replica: &Replica) {
-        // Once the whole log is applied, release all of `unapplied`. That includes writes that were
-        // admitted but never proposed, whose recorded index lies past the end of the log.
+        // Once the whole log is applied, release all reservations. That includes those of writes
+        // that were admitted but never proposed, whose index lies past the end of the log.
         let is_all_applied = replica.applied == replica.raft.last_index();
         let release_up_to = if is_all_applied { Index(u64::MAX) } else { replica.applied };
 
-        while let Some(&(index, table, amount)) = self.unapplied.front()
+        while let Some(&(index, table, amount)) = self.reservations.front()
             && index <= release_up_to
         {
-            self.tables[table as usize].unapplied -= amount;
-            self.unapplied.pop_front();
+            self.tables[table as usize].reserved -= amount;
+            self.reservations.pop_front();
         }
     }
 
@@ -118,7 +118,9 @@ impl Shares {
         fill_of: impl Fn(SharedTable) -> Fill,
     ) -> Result<(), SharedTable> {
         let machine = replica.state.machine();
-        let last = replica.raft.last_index();
+
+        // The write's reservations last until the next entry of the log is applied.
+        let next_index = Index(replica.raft.last_index().0 + 1);
 
         // `growth` reports every table and cannot be stopped, so skip the tables after an error.
         let mut result = Ok(());
@@ -128,11 +130,11 @@ impl Shares {
             }
             let accounts = &mut self.tables[table as usize];
             let demand =
-                Demand { table, amount, applied: fill_of(table), reserved: accounts.unapplied };
+                Demand { table, amount, applied: fill_of(table), reserved: accounts.reserved };
             let is_within_share = accounts.charge_tenant(now, machine, write, demand);
             if is_within_share {
-                accounts.unapplied += amount;
-                self.unapplied.push_back((Index(last.0 + 1), table, amount));
+                accounts.reserved += amount;
+                self.reservations.push_back((next_index, table, amount));
             } else {
                 result = Err(table);
             }
@@ -193,20 +195,21 @@ impl Accounts {
         let tenant = write.holder.principal;
         let account = self.tenants.entry(tenant).or_insert_with(|| Account::uncounted(demand));
 
-        // Count again if the estimate from the last count would refuse the write, unless a recent
-        // count has already led to a refusal.
+        // If the estimate from the last count would refuse the write, count again.
         if account.tally.is_complete && !account.has_room_for(demand) {
-            if account.refused_until.is_some_and(|until| now < until) {
+            let is_too_soon_to_recount = account.refused_until.is_some_and(|until| now < until);
+            if is_too_soon_to_recount {
                 return false;
             }
-            *account =
-                Account { refused_until: account.refused_until, ..Account::uncounted(demand) };
+            account.restart_count(demand);
         }
 
         if !account.tally.is_complete {
             account.advance_count(now, machine, write, demand);
         }
 
+        // An incomplete count may be too low. So until it completes, a tenant that the last count
+        // refused stays refused, and any other is judged by the rows found so far.
         let is_admitted = account.has_room_for(demand) && !account.is_refused_during_count();
         if is_admitted {
             account.added += demand.amount;
@@ -224,6 +227,11 @@ impl Account {
             added: demand.reserved,
             refused_until: None,
         }
+    }
+
+    /// Begins a new count. Keeps `refused_until`, so that a refused tenant stays refused meanwhile.
+    fn restart_count(&mut self, demand: Demand) {
+        *self = Account { refused_until: self.refused_until, ..Account::uncounted(demand) };
     }
 
     /// True if the write fits by the estimate of the tenant's rows. The estimate is the count, plus
