@@ -61,10 +61,11 @@ pub(super) struct AdoptionCursor {
     /// The expected value of the namespace's `pooled_above` once all proposed `ADOPT` entries are
     /// applied. If `pooled_above` differs from it, the cursor is stale, and the scan of the common
     /// pool restarts.
-    above: u64,
+    expected_pooled_above: u64,
     /// The slot of the next entry to scan in the common pool. If that entry has changed, the scan
     /// restarts.
     slot: u32,
+    /// The version that the entry in `slot` had when the scan stopped.
     version: u64,
 }
 
@@ -94,21 +95,28 @@ impl Cache {
 
         let Scanned { found, next } = self.scan_common_pool(namespace);
 
-        // The adoption lowers the namespace's `pooled_above` to the version of the next entry to
-        // scan. At the end of the pool that is 0, which completes the adoption.
+        // The version that the scan has reached. It is 0 at the end of the common pool.
         let next_version = next.map_or(0, |slot| self.entries[slot].version);
+
         let has_adoption = !found.is_empty() || next.is_none();
-        if has_adoption {
+        let expected_pooled_above = if has_adoption {
+            // Applying this payload lowers `pooled_above` to `next_version`.
             payload.put_u64(next_version);
             put_key(payload, &namespace.name);
             payload.put(&found);
-        }
+            next_version
+        } else {
+            // Nothing is proposed, so `pooled_above` keeps its value.
+            namespace.pooled_above
+        };
 
-        // Remember where the next scan continues. It does so only if `pooled_above` then equals
-        // `above`, its value once this payload is applied.
-        let above = if has_adoption { next_version } else { namespace.pooled_above };
-        self.adoption =
-            next.map(|slot| AdoptionCursor { pool, above, slot, version: next_version });
+        // Save the position for the next scan, which uses it only if `pooled_above` is as expected.
+        self.adoption = next.map(|slot| AdoptionCursor {
+            pool,
+            expected_pooled_above,
+            slot,
+            version: next_version,
+        });
         true
     }
 
@@ -144,7 +152,8 @@ impl Cache {
 
     /// True if `cursor` belongs to the present scan for `namespace`, and its entry is unchanged.
     fn is_cursor_valid(&self, cursor: AdoptionCursor, namespace: &Namespace) -> bool {
-        let is_same_scan = cursor.pool == namespace.pool && cursor.above == namespace.pooled_above;
+        let is_same_scan =
+            cursor.pool == namespace.pool && cursor.expected_pooled_above == namespace.pooled_above;
         is_same_scan
             && self.entries.get(cursor.slot).is_some_and(|it| is_unmoved(it, cursor.version))
     }

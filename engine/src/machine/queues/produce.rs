@@ -74,7 +74,8 @@ impl Queues {
     }
 
     /// Checks that `drafts` fit in a queue, or in all subscriptions of a topic. `before` totals the
-    /// messages of a batch's earlier writes, and `pushed` includes `drafts` too.
+    /// messages of a batch's earlier writes, and `pushed` includes `drafts` too. For a topic with
+    /// subscriptions, this updates `pushed.copies`.
     #[inline(always)]
     pub(super) fn validate_capacity<'a, I: Iterator<Item = Draft<'a>>>(
         &self,
@@ -137,7 +138,8 @@ impl Queues {
     }
 
     /// Checks that a send is well-formed, correctly routed and within capacity. Returns the number
-    /// of its messages, and adds them to `pushed`, which totals a whole batch of writes.
+    /// of its messages. Adds all of them to `pushed`, which totals a whole batch of writes, even
+    /// those that will not be queued.
     fn validate_send(
         &self,
         registry: &SessionRegistry,
@@ -146,7 +148,7 @@ impl Queues {
         queue: Option<QueueId>,
         pushed: &mut Pushed,
     ) -> Result<usize, Refusal> {
-        let before = *pushed;
+        let earlier_writes = *pushed;
         let count = validate_drafts(send, pushed)?;
 
         // `send.version` is the version of the policy by which the producer routed the send.
@@ -157,32 +159,35 @@ impl Queues {
             return Err(Code::TopicBehind.into());
         }
 
+        // First check the capacity as if every message were queued.
         let drafts = || Draft::each(send.drafts).flatten();
-        let capacity = self.validate_capacity(send.name, queue, (before, pushed), drafts);
-        let Err(refusal) = capacity else { return Ok(count) };
-
-        // Two refusals are final: a missing queue has no earlier message to duplicate, and
-        // `SendTooWide` limits the size of the request (its messages times the subscriptions).
-        let Some(queue) = queue else { return Err(refusal) };
-        if refusal.code == Code::SendTooWide {
-            return Err(refusal);
+        let capacity = self.validate_capacity(send.name, queue, (earlier_writes, pushed), drafts);
+        match (capacity, queue) {
+            (Ok(()), _) => Ok(count),
+            // The queue does not exist yet, so no message can be a duplicate.
+            (Err(refusal), None) => Err(refusal),
+            // This limit is on the size of the request (its messages times the subscriptions), so
+            // duplicates count too.
+            (Err(refusal), Some(_)) if refusal.code == Code::SendTooWide => Err(refusal),
+            // Check again without the messages that would not be queued, such as duplicates. A
+            // producer that retries then learns that its messages were accepted, even if the queue
+            // is full.
+            (Err(_), Some(queue)) => {
+                self.validate_capacity_for_new(registry, send, batch_key, queue, earlier_writes)?;
+                Ok(count)
+            }
         }
-
-        // Check again without the messages that would not be queued, such as duplicates. A producer
-        // that retries then learns that its messages were accepted, even if the queue is full.
-        self.validate_capacity_for_new(registry, send, batch_key, queue, before)?;
-        Ok(count)
     }
 
-    /// Checks the capacity for only those messages of a send that would be queued. `before` totals
-    /// the messages of a batch's earlier writes.
+    /// Checks the capacity for only those messages of a send that would be queued. In a batch of
+    /// writes, `earlier_writes` totals the messages of the writes before this send.
     fn validate_capacity_for_new(
         &self,
         registry: &SessionRegistry,
         send: &QueueSend<'_>,
         batch_key: Option<&BatchKey<'_>>,
         queue: QueueId,
-        before: Pushed,
+        earlier_writes: Pushed,
     ) -> Result<(), Refusal> {
         let drafts = || Draft::each(send.drafts).flatten();
         let status_of = |draft: &Draft<'_>| {
@@ -190,7 +195,7 @@ impl Queues {
             status
         };
 
-        let mut needed = before;
+        let mut needed = earlier_writes;
         let mut records_dedup_id = false;
         for draft in drafts() {
             match status_of(&draft) {
@@ -200,9 +205,10 @@ impl Queues {
             }
         }
 
-        if needed.count > before.count {
+        let queues_any = needed.count > earlier_writes.count;
+        if queues_any {
             let queued = || drafts().filter(|draft| status_of(draft) == SendStatus::Queued);
-            self.validate_capacity(send.name, Some(queue), (before, &mut needed), queued)?;
+            self.validate_capacity(send.name, Some(queue), (earlier_writes, &mut needed), queued)?;
         } else if records_dedup_id && !self.is_in_write_batch {
             // Nothing is queued, but recording a deduplication id takes memory. A batch of writes
             // skips this check, because it was validated as a whole before its first write.
@@ -254,20 +260,20 @@ impl Queues {
             return (SendStatus::Duplicate, id);
         }
 
-        // An earlier attempt may have put this message in another partition (see
-        // `BatchKey::is_retry`).
+        // If a keyed send is retried, the earlier attempt may have put this message in another
+        // partition (see `BatchKey::is_retry`).
         if batch_key.is_some_and(|it| it.is_retry && draft.follows_batch_key(it.prefix)) {
             return (SendStatus::Moved, 0);
         }
 
         // A key that the policy assigns to another partition goes there, unless its message group
-        // must stay here.
+        // must stay here. A batch of writes has already passed this check, in
+        // `validate_send_in_batch`.
         let key = routing_key(draft, batch_key);
-        let belongs_elsewhere =
-            || self.is_assigned_elsewhere(queue, key) && !self.must_keep_group(queue, draft.group);
-
-        // A batch of writes has already passed this check, in `validate_send_in_batch`.
-        if !self.is_in_write_batch && belongs_elsewhere() {
+        if !self.is_in_write_batch
+            && self.is_assigned_elsewhere(queue, key)
+            && !self.must_keep_group(queue, draft.group)
+        {
             return (SendStatus::Moved, 0);
         }
 
@@ -348,6 +354,7 @@ impl Queues {
             // A retry of a coalesced message must be recognized as a duplicate.
             SendStatus::Coalesced if remembers_coalesced(registry, draft) => {
                 self.remember_push(registry, queue, draft.dedup, existing_id);
+                // Only a message with a group is coalesced, and `batch_key` never routes those.
                 self.note_key_if_unmigrated(registry, queue, draft.key());
                 existing_id
             }

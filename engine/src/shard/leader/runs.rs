@@ -60,8 +60,10 @@ impl Run {
             let room = raft.propose_open(kind::RUN, time, packed_bytes_max, RUN_BYTES_MAX).ok()?;
             *self = Run { at: step.now, room, ..Run::NONE };
 
-            // Reserve WAL space for the entry's header. Each call adds its own bytes below.
-            step.take_room(0);
+            // Reserve WAL space for an entry whose payload is still empty. This adds to
+            // `step.shared.proposed`, as each call does below for its own bytes.
+            let payload_bytes = 0;
+            step.take_room(payload_bytes);
         }
 
         // Append the call to the run, and charge its actual size to the run and to the WAL.

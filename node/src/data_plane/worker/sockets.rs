@@ -425,6 +425,8 @@ impl Worker {
     /// Checks the protocol version, cluster id, engine number and credential in a client's hello.
     /// If the engine runs on another thread, returns `Greeting::Elsewhere` and leaves the
     /// credential to that thread, so that it is verified only once.
+    ///
+    /// Only the check of the credential returns `Err`. The other checks return `Greeting::Refused`.
     fn validate_hello(
         &self,
         index: u32,
@@ -466,6 +468,7 @@ impl Worker {
             ..refusal
         })?;
 
+        // An operator's tool gets no name, which is how `on_greeting` recognizes it.
         let is_operator = matches!(hello.name, b"probe" | b"admin");
         let shown = &hello.name[..hello.name.len().min(NAME_SHOWN_MAX)];
         let name = (!is_operator).then(|| shown.readable());

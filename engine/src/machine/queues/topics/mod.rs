@@ -198,24 +198,25 @@ impl Queues {
             decode_policy(request.policy)?
         };
 
-        // Refuse the policy if the queue is a partition of another topic, or if the policy would
-        // reduce the number of partitions.
-        let before = found.and_then(|queue| self.queues[queue].partition.as_ref());
-        if before.is_some_and(|was| was.place != 0 || was.policy.partitions > policy.partitions) {
-            return Err(Code::PolicyUnfit);
+        // Only partition 0 takes a policy from a request, and a topic never loses partitions.
+        if let Some(partition) = found.and_then(|queue| self.queues[queue].partition.as_ref()) {
+            let is_partition_0 = partition.place == 0;
+            let removes_partitions = policy.partitions < partition.policy.partitions;
+            if !is_partition_0 || removes_partitions {
+                return Err(Code::PolicyUnfit);
+            }
         }
 
-        // `settled` is the number of partitions over which all keys have already been spread.
-        policy.settled = policy.settled.min(policy.partitions);
-
-        // No existing key can have moved yet to the partitions that this policy adds. Keys may
-        // exist in a topic, and in a plain queue that has rows, which counts as 1 partition.
-        if let Some(queue) = found
-            && (current_version > 0 || self.has_rows(queue))
-        {
-            let partitions_before = self.queues[queue].policy().partitions;
-            policy.settled = policy.settled.min(partitions_before);
-        }
+        // `settled` is the number of partitions over which all keys have already been spread. If
+        // keys may exist, it cannot include the partitions that this policy adds, because no key
+        // has moved there yet. A plain queue counts as 1 partition.
+        let is_topic = current_version > 0;
+        let queue_with_keys = found.filter(|queue| is_topic || self.has_rows(*queue));
+        let settled_max = match queue_with_keys {
+            Some(queue) => self.queues[queue].policy().partitions.min(policy.partitions),
+            None => policy.partitions,
+        };
+        policy.settled = policy.settled.min(settled_max);
         Ok(policy)
     }
 

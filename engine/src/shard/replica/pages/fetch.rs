@@ -161,7 +161,8 @@ impl Replica {
                     let header = Header { shard: self.group.0, ..Header::new(PageAsk::KIND, 0) };
                     wire::frame(step.effects.peers.to(node.0), &header, ask);
                 }
-                // The page still counts as requested, so that the timeout retries its file.
+                // There is no replica to ask. The page still counts as requested, so that
+                // `expire_page_requests` reads its local file again, if it has one.
                 None => {}
             }
         }
@@ -263,22 +264,25 @@ impl Replica {
 
         // The page may have arrived before. A late answer still adjusts the timeouts.
         if !pages.lacks(page) {
-            return pages.fetches.on_arrival(page, step.now);
+            pages.fetches.on_arrival(page, step.now);
+            return;
         }
 
         if file.is_empty() {
             // The sender knows that the page is no longer in use, so there is nothing to store.
             pages.fetches.on_arrival(page, step.now);
         } else {
-            // Several pages are requested at once, so the disk may have filled since. If so, or if
-            // the file is damaged, ignore it. The request then times out.
+            // The pages of an arriving snapshot must not fill the disk, which may have less room
+            // than when this page was requested. If the page is ignored, its request times out.
             let unwritten_bytes =
                 pages.unsaved_bytes + file.len() as u64 + step.shared.wal.bytes_due();
-            if self.snapshots.arriving().is_some()
-                && !step.shared.rooms.fits_on_disk(unwritten_bytes)
-            {
+            let is_disk_full = self.snapshots.arriving().is_some()
+                && !step.shared.rooms.fits_on_disk(unwritten_bytes);
+            if is_disk_full {
                 return;
             }
+
+            // A damaged file is ignored too.
             let Ok(bodies) = BodyPage::from_file_of((group, page), file) else { return };
 
             pages.fetches.on_arrival(page, step.now);
@@ -292,8 +296,8 @@ impl Replica {
             pages.note_unsaved(page);
         }
 
-        // Abort any backup. The sender's state may be newer than the backup's snapshot, so this
-        // copy of the page may lack bodies that the backup needs.
+        // Abort any backup. The sender's state may be newer than the backup's snapshot, so its
+        // answer, whether a page or empty, may lack bodies that the backup needs.
         self.end_backup(step);
     }
 }
