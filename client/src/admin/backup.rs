@@ -362,6 +362,7 @@ impl Backup<'_> {
             let last_error = match self.try_copy_group(group, &subject, &mut progress_at) {
                 Ok(()) => return Ok(group + 1),
                 Err(ReadError::Moved(shards)) => {
+                    // Without a writer, the next section replaces the output, with a new header.
                     self.head.shards = shards;
                     self.writer = None;
                     return Ok(0);

@@ -470,22 +470,23 @@ impl Engine {
                 continue;
             }
 
-            // A local replica learns the leader through Raft, unless a split is still filling it
-            // and it knows no leader yet.
-            let learns_through_raft = self.has_informed_replica(group);
+            let has_informed_replica = self.has_informed_replica(group);
             let Some(known) = self.known.get_mut(group.0 as usize) else { continue };
-            if term < known.term {
+            let is_outdated = term < known.term;
+            if is_outdated {
                 continue;
             }
 
-            // To such a replica, the announcement only shows whether it has been removed.
-            if learns_through_raft {
+            // If a local replica learns the group's leader through Raft, use the announcement only
+            // to detect that the group has removed that replica.
+            if has_informed_replica {
                 if !members.contains(&self.config.node) {
                     known.removed_by = Some((peer, term));
                 }
                 continue;
             }
 
+            // Otherwise, the announcement is how this engine hears from the group's leader.
             if group == GroupId::META {
                 self.meta_heard_at = now;
             }

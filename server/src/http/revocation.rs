@@ -29,14 +29,15 @@ pub async fn while_valid(
     identity: &Arc<Identity>,
     answer: impl Future<Output = Answer>,
 ) -> Answer {
-    // A waiting request is not cancelled when permissions shrink, because the engine rechecks them.
+    // Race the response against the end of the credential. Any rights suffice here: a waiting
+    // request is not cancelled when permissions shrink, because the engine rechecks them.
     let accepts_any_rights = |_: &Identity| true;
-    let cancelled = async {
+    let refusal_once_invalid = async {
         let Refusal { code, detail } = withdrawn(guard, identity, accepts_any_rights).await;
         let detail = format!("{detail}. The request was in progress, and may have had an effect");
         refused(&Refusal { code, detail })
     };
-    let answer = or(answer, cancelled).await;
+    let answer = or(answer, refusal_once_invalid).await;
 
     let is_stream = answer.body().bytes().is_none();
     if !is_stream {
@@ -50,6 +51,7 @@ pub async fn while_valid(
     let identity = Arc::clone(identity);
     answer.map(|body| {
         body.until(async move {
+            // End the stream once the credential is invalid, or has lost one of its rights.
             let has_all_rights = |current: &Identity| current.rights.include(&identity.rights);
             let Refusal { code, detail } = withdrawn(&guard, &identity, has_all_rights).await;
             if !is_event_stream {

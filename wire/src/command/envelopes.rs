@@ -74,7 +74,8 @@ impl<'a> Enclosed<'a> {
         request.set_wait_ms(0);
         let flaw = request.validate().err();
 
-        // A misplaced request is not unwrapped further, which bounds the recursion.
+        // `Command::from` calls this function again if the request is an envelope itself. Stopping
+        // at a kind that is not allowed here bounds that recursion.
         if !allowed.contains(&kind) {
             return Enclosed { is_misplaced: true, ..Enclosed::invalid(kind, body, flaw) };
         }

@@ -99,15 +99,15 @@ impl<A: ShardRequest> Core<A> {
             self.event(Event::Unreached { tried });
         }
 
-        // Skip calls that have neither a caller nor a deadline. They release a lock or a message,
-        // and are retried until their session ends.
+        // Fail the calls that this address blocks. Exempt those with neither a caller nor a
+        // deadline: they release a lock or a message, and are retried until their session ends.
         let can_end = |call: &Call<A>| call.caller == Caller::Waits || call.deadline != Moment::MAX;
         for id in self.calls_that(can_end) {
             let denial = self.calls.get(id.0).and_then(|call| self.denial_of(now, call));
-            if let Some((by, node_error)) = denial
-                && by == *address
+            if let Some((denied_by, node_error)) = denial
+                && denied_by == *address
             {
-                self.deny(now, id, by, node_error);
+                self.deny(now, id, denied_by, node_error);
             }
         }
     }

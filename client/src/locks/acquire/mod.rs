@@ -287,7 +287,8 @@ impl Lock {
         let is_standalone = self.owner.is_none();
         let Lock { handle, name, grants, mode, wait, ahead_max, lease, .. } = self;
 
-        // Only an acquire that `LockAcquire` can also express may fall back to that older request.
+        // If the older request `LockAcquire` can also express this acquire, send `op` with that
+        // request as a fallback for older clusters. A gateway's callers get no fallback.
         let is_plain = mode != Mode::Counted && hold_min_ms == 0 && ahead_max == u32::MAX;
         if is_plain && is_standalone && !handle.is_proxied() {
             return legacy::Plain { name, mode, wait, lease }.acquire(&handle, op);
@@ -592,7 +593,8 @@ impl LockGuard {
             return Pending::failed(Error::Invalid { subject, what });
         }
 
-        // Below feature level 6, the client must keep its own later acquires out.
+        // Below feature level 6, the cluster grants a lock to the whole session, so the client has
+        // a wait queue of its own. Make the client's later acquires of this lock wait there.
         if let Some(place) = &self.place {
             place.make_exclusive();
         }

@@ -1,15 +1,19 @@
 //! Reading messages without consuming them: peeks, and replays of retained messages.
 
-use super::{MessageId, NewMessage, Selection, SubQueue, Topic, all};
+use super::{MessageId, NewMessage, Page, Selection, SubQueue, Topic, all};
 use crate::runtime::clock::millis;
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
+use crate::runtime::pending::Pending;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 use wire::Call;
 use wire::limits::RECEIVE_MESSAGES_MAX;
 use wire::message::{QueueMark, QueuePeek};
+
+/// The cursor of a partition's last page. Any other cursor is the id at which to continue.
+const END_CURSOR: u64 = 0;
 
 /// A reader that returns messages without consuming them, in id order within each partition.
 /// Created by [`Topic::peek`] and [`Topic::replay`].
@@ -117,55 +121,50 @@ impl Source {
         self.place.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads a partition's next non-empty page, if there is one.
+    /// Reads a partition's next non-empty page, if there is one, and moves the reader past it.
     async fn read(&self, partition: u32, most: u32) -> Result<Vec<NewMessage>, Error> {
         if !self.which.reaches(partition) {
             return Ok(Vec::new());
         }
 
-        let Selection { sub_queue, states, ref group, ref tag, id } = self.which;
-        let name = &self.topic.partition(partition);
-        let reader = &self.name;
-
         // The selection is either one message, or any message of the partition.
-        let most = if id.is_some() { 1 } else { most };
-        let (id_min, id_max) = match id {
-            Some(only) => (only.id, only.id),
-            None => (1, u64::MAX),
+        let (selected_ids, most) = match self.which.id {
+            Some(only) => (only.id..=only.id, 1),
+            None => (1..=u64::MAX, most),
         };
 
-        // Start after the last message that this reader has returned. A page's cursor is the id at
-        // which to continue, or 0 at the partition's end.
+        // Start after the last message that this reader has returned.
+        let name = &self.topic.partition(partition);
         let first_unread = self.place().passed.get(&partition).map_or(1, |passed| passed + 1);
-        let mut from = id_min.max(first_unread);
-        while from != 0 && from <= id_max {
-            // `within_ms` limits the messages' age, and 0 means no limit.
-            let within_ms =
-                self.since.map_or(0, |it| millis(it.elapsed().unwrap_or_default()).max(1));
-            let peek = QueuePeek {
-                from,
-                within_ms,
-                most,
-                side: sub_queue,
-                states,
-                group,
-                tag,
-                reader,
-                name,
-            };
-            let page = self.topic.ask(peek).await?;
+        let mut from = first_unread.max(*selected_ids.start());
 
+        // A page can be empty before the partition's end, so follow the pages' cursors.
+        while from != END_CURSOR && from <= *selected_ids.end() {
+            let page = self.peek_page(name, from, most).await?;
             let messages = NewMessage::all_of(&page, partition)?;
 
-            // If the selected message is gone, the page can have a later one instead.
-            if let Some(last_message) = messages.last()
-                && last_message.id.id <= id_max
+            // Return the first page with selected messages. A peek has no upper bound, so if the
+            // one selected message is gone, the page can have a later one instead.
+            let last_id = messages.last().map(|message| message.id.id);
+            if let Some(last_id) = last_id
+                && last_id <= *selected_ids.end()
             {
-                self.place().passed.insert(partition, last_message.id.id);
+                self.place().passed.insert(partition, last_id);
                 return Ok(messages);
             }
             from = page.cursor;
         }
         Ok(Vec::new())
+    }
+
+    /// Requests up to `most` messages of the partition `name` that pass the selection's filters,
+    /// starting at the id `from`.
+    fn peek_page(&self, name: &[u8], from: u64, most: u32) -> Pending<Page> {
+        let Selection { sub_queue: side, states, ref group, ref tag, .. } = self.which;
+        let reader = &self.name;
+
+        // `within_ms` limits the messages' age, and 0 means no limit.
+        let within_ms = self.since.map_or(0, |it| millis(it.elapsed().unwrap_or_default()).max(1));
+        self.topic.ask(QueuePeek { from, within_ms, most, side, states, group, tag, reader, name })
     }
 }

@@ -52,9 +52,11 @@ impl Topic {
 
     /// Receives up to `most` messages from a partition.
     ///
-    /// `ahead` marks a prefetch. A prefetch never returns a message that may have crashed an
-    /// earlier consumer, because such a message must be delivered alone. A successful reply without
-    /// messages means that a message is ready but was not taken.
+    /// `ahead` marks a prefetch. A prefetch never returns a *suspect*: a message that may have
+    /// crashed an earlier consumer, and so must be delivered alone.
+    ///
+    /// A successful reply has no messages if one is ready, but is a suspect or `most` is 0. To get
+    /// that message, call this again without `ahead`.
     pub(super) fn receive(
         &self,
         partition: u32,

@@ -77,6 +77,15 @@ impl Namespace {
         self.pool != COMMON
     }
 
+    /// The factor by which the namespace's pool may outgrow its budget.
+    ///
+    /// Splits have divided the budget by `divisor`, but keys with one hash tag stay in one shard,
+    /// so the pool may still grow to the undivided budget. If `doubling`, the temporary factor
+    /// after a split, is larger, it applies instead.
+    fn growth_factor(&self, doubling: u64) -> u64 {
+        doubling.max(self.divisor.into())
+    }
+
     /// Returns what this row passes on to the row that replaces it.
     fn into_inherited(self, new_policy: Policy) -> Inherited {
         // Only a namespace with its own pool has a limit that somebody may have set.
@@ -184,8 +193,9 @@ impl Cache {
 
         // A namespace normally gets its own pool only with a budget. From `Level::LENDING` on, it
         // also gets one if this request forbids eviction, or sets `OnFull` for a Redis database.
-        let forces_pool = registry.rules().lending
-            && requested_on_full.is_some_and(|it| !evicts(it) || redis::is_database(name));
+        let forbids_eviction = requested_on_full.is_some_and(|it| !evicts(it));
+        let configures_database = requested_on_full.is_some() && redis::is_database(name);
+        let forces_pool = registry.rules().lending && (forbids_eviction || configures_database);
         if let Err(code) = self.validate_policy(name, policy, on_full, found, forces_pool) {
             return Outcome::refused(code);
         }
@@ -193,7 +203,8 @@ impl Cache {
         // The namespace's row is replaced as a whole.
         let old_row = found.map(|slot| self.take_namespace(slot));
 
-        // Choose the pool for the entries with versions above `pooled_above`.
+        // Choose the namespace's pool. Existing entries do not move here, so also note where the
+        // pool starts: it has only the entries with versions above `pooled_above`.
         let needs_own_pool = policy.bytes_max > 0 || forces_pool;
         let (pool, pooled_above) = match &old_row {
             // A namespace never gives up its own pool.
@@ -215,7 +226,7 @@ impl Cache {
                 since: registry.clock(),
                 pool,
                 pooled_above,
-                // Entries with versions up to `pooled_above` may still be in the common pool.
+                // Move the older entries, if there can be any, out of the common pool later.
                 adopts: registry.rules().eviction_control && pooled_above > 0,
                 divisor: inherited.divisor,
                 reads: inherited.reads,
@@ -392,12 +403,9 @@ impl Cache {
             let granted = scale(requested, total_granted, total_requested);
             left_for_common = left_for_common.saturating_sub(granted);
 
-            // Splits have divided the budget by `divisor`, but keys with one hash tag stay in one
-            // shard, so the pool may still grow to the undivided budget. That growth and the
-            // doubling do not multiply: the larger one applies.
-            let growth_factor = doubling.max(namespace.divisor.into());
-
+            // Set the bytes that are reserved for the pool, and the limit to which it may grow.
             let pool = &mut self.pools[namespace.pool];
+            let growth_factor = namespace.growth_factor(doubling);
             if requested == 0 {
                 // A pool without a budget reserves nothing, and may use as much as all budgets
                 // together may.

@@ -224,7 +224,7 @@ impl SessionRegistry {
         key: [u8; 16],
         outcome: &Outcome,
     ) {
-        // A record stores only the first 15 bytes of its key.
+        // Shorten the key to a `Key`, because a record stores only the first 15 bytes.
         let key = array_at(&key, 0);
         if self.records.find(principal, &key).is_some() {
             return;
@@ -238,8 +238,9 @@ impl SessionRegistry {
         let slot = match newest.filter(|slot| is_open(&self.records.batches[*slot])) {
             Some(slot) => slot,
             None => {
-                let number = self.issue();
-                self.add_batch(number, until + millis(BATCH_OPEN_MS), principal)
+                let batch_number = self.issue();
+                let deadline = until + millis(BATCH_OPEN_MS);
+                self.add_batch(batch_number, deadline, principal)
             }
         };
 

@@ -439,7 +439,8 @@ impl Access {
     /// reused.
     pub fn on_policy(&mut self, policy: &Policy, unix_ms: u64) -> Vec<Lapsed> {
         // Update each tenant, and extract its principal's part of the policy. A credential is
-        // checked against only that part, because there may be thousands of both.
+        // checked against only that part, because there may be thousands of connections and
+        // thousands of principals.
         let mut updates = BTreeMap::new();
         for (principal, id) in &self.by_principal {
             let part = part_of(policy, *principal);
@@ -470,8 +471,8 @@ impl Access {
             stays
         });
 
-        let placed = 1 + self.by_principal.len() + self.vacant.len();
-        assert!(placed == self.tenants.len(), "each position is anonymous, in use or vacant");
+        let positions = 1 + self.by_principal.len() + self.vacant.len();
+        assert!(positions == self.tenants.len(), "each position is anonymous, in use or vacant");
         lapsed
     }
 
