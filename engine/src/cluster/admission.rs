@@ -155,13 +155,15 @@ impl Identity {
             return Admission::Refused(Code::WrongVersion, text);
         }
 
+        // A twin has this node's id in this cluster, so one of the two may be a copy.
         if node == self.node && hello.cluster == self.cluster.0 {
             return Admission::Twin;
         }
 
-        // A node of another cluster that uses this node's id is no peer, although the id is listed.
-        let known = if node == self.node { None } else { self.nodes.node(node) };
-        let Some(incarnation) = known.map(|known| known.incarnation) else {
+        // The peers are the listed nodes other than this one. A node that has this node's id and is
+        // no twin is therefore refused, like an unlisted one.
+        let peer = if node == self.node { None } else { self.nodes.node(node) };
+        let Some(incarnation) = peer.map(|it| it.incarnation) else {
             let text = format!(
                 "node {node} is no peer of node {} in cluster {}. `tercet cluster add-node` adds one",
                 self.node, self.cluster

@@ -57,6 +57,7 @@ pub struct QuietLeader {
     needed: usize,
     /// The leader steps down if a majority has not replied for this long.
     quorum_timeout: Duration,
+    /// The time at which the leader steps down, unless a majority replies before then.
     lost_at: Time,
     /// The send time of the newest heartbeat that a majority has acknowledged while the replica was
     /// suspended.
@@ -161,8 +162,9 @@ impl QuietLeader {
             return false;
         };
         let is_unchanged = Term(m.term) == self.log.term && Index(m.index) == self.log.index;
-        let is_member = follower.incarnation == Incarnation(m.incarnation);
-        if !is_unchanged || !is_member || m.reject != 0 || Time(m.sent_at) > self.stamp {
+        let is_same_incarnation = follower.incarnation == Incarnation(m.incarnation);
+        let echoes_unsent_stamp = Time(m.sent_at) > self.stamp;
+        if !is_unchanged || !is_same_incarnation || m.reject != 0 || echoes_unsent_stamp {
             return false;
         }
 

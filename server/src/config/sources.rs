@@ -101,6 +101,8 @@ impl Config {
                 .map_err(|why| ConfigError::Unreadable { path: path.clone(), why })?;
             let mut from_file = read_file(path, &text, &mut sources)?;
 
+            // The container image's default for `advertise` suits only a node that sets neither
+            // `peers` nor `listen`. Any other node ignores it.
             let is_defaults_file = Some(path) == defaults_file.as_ref();
             if is_defaults_file && is_image_advertise_unsuitable(&settings, &from_file) {
                 from_file.advertise = None;

@@ -209,6 +209,8 @@ impl Queues {
         self.unlink(registry, message);
         let old_extras = *self.take(message).unwrap_or_default();
 
+        // The message rejoins its former group, unless that has moved to another partition. Then it
+        // joins a detached group of the same name, or none.
         let choice = self.choose_redrive_group(live, &old_extras);
         let MessageExtras { tag, group: group_name, inline, .. } = old_extras;
         let group = self.find_or_create_redrive_group(registry, live, &group_name, choice);
@@ -216,14 +218,14 @@ impl Queues {
         // The message starts afresh, with no failures and the policy's time to live. It keeps its
         // tag and any inline payload.
         let expires = expires(registry.expiry_clock(), self.queues[live].policy().ttl_ms);
-        let has_extras =
-            expires.is_some() || !tag.is_empty() || message.handle.body == BodyAt::INLINE;
+        let is_inline = message.handle.body == BodyAt::INLINE;
+        let has_extras = expires.is_some() || !tag.is_empty() || is_inline;
         let extras = has_extras
             .then(|| Box::new(MessageExtras { expires, tag, inline, ..MessageExtras::default() }));
         let id = self.append(registry, live, MessageHandle { group, ..message.handle }, extras);
 
-        // A group's name is its routing key. If the policy assigns that key to another partition,
-        // record that this partition has accepted another message with it.
+        // Rejoining the former group adds a message with its routing key (the group's name), which
+        // may still have to migrate. With the other choices, the key has moved or there is none.
         if choice == RedriveGroup::Former {
             self.note_key_if_unmigrated(registry, self.topic_of(live), &group_name);
         }

@@ -366,9 +366,9 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
         // The token is the new message's id or the new version, or 0 if the operation has neither.
-        // A pop or a receive may wait, so it returns its own verdict.
         let done = |token| Outcome::Done { token };
         let outcome = match op {
+            // A pop, like a receive below, may wait, so it returns its own verdict.
             QueueOp::Pop(pop) => {
                 let ask = WaitRequest::Pop { visibility_ms: pop.visibility_ms };
                 return self.receive(registry, call, pop.name, pop.wait_ms, ask, context);
@@ -383,6 +383,8 @@ impl Queues {
             // The remaining operations were introduced with `Level::TOPICS`.
             _ if !registry.rules().topics => Err(Code::UnknownKind),
             QueueOp::Receive(receive) => {
+                // Each receive frees the stored receipts of a few older, finished ones. This shares
+                // only its feature level with topic incarnations.
                 if registry.rules().topic_incarnations {
                     registry.forget_ended_deliveries(call.session, |it| self.is_in_flight(it));
                 }
@@ -402,6 +404,7 @@ impl Queues {
             QueueOp::Change(it) => self.change(registry, it, context),
             QueueOp::Configure(it) => self.configure(registry, it, context).map(done),
             QueueOp::Subscribe(it) => self.subscribe(registry, call.session, it, context).map(done),
+            // A queue accepts no schedule while a change of its topic is in progress.
             QueueOp::Schedule(it) if self.awaits_topic_change(it.name) => Err(Code::Busy),
             QueueOp::Schedule(it) => self.schedule(registry, it).map(|()| done(0)),
             QueueOp::Mark(it) => self.mark(registry, it).map(|()| done(0)),
@@ -419,12 +422,15 @@ impl Queues {
     /// Checks that one write of a batch would succeed, given the batch's earlier pushes in
     /// `pushed`.
     ///
+    /// A refusal can change the state: a full subscription counts it or drops its oldest messages,
+    /// and an overdue delivery is failed.
+    ///
     /// # Errors
     /// The code with which the write would be refused.
     pub(super) fn validate(
         &mut self,
         registry: &mut SessionRegistry,
-        by: u32,
+        session: u32,
         write: &QueueOp<'_>,
         pushed: &mut Pushed,
         context: &mut ApplyContext<'_>,
@@ -439,7 +445,7 @@ impl Queues {
             QueueOp::Ack(ack) => self
                 .find_delivery_or_fail_overdue(
                     registry,
-                    Some(by),
+                    Some(session),
                     ack.name,
                     ack.id,
                     ack.delivery,
@@ -449,7 +455,7 @@ impl Queues {
             QueueOp::Nack(nack) => self
                 .find_delivery_or_fail_overdue(
                     registry,
-                    Some(by),
+                    Some(session),
                     nack.name,
                     nack.id,
                     nack.delivery,

@@ -69,50 +69,30 @@ fn tiles(overview: &Overview) -> Vec<Tile> {
 async fn held(cx: &Sources<'_>, listing: &Listing) -> Card {
     // The shards filter only by a prefix. Any other search is applied to each page that arrives.
     let prefix = listing.prefix();
-    let page = async |list: List| {
+    let fetch_page = async |list: List| {
         let mut page = list.page().await?;
         page.locks.retain(|it| listing.finds(&it.name));
         Ok((page.locks, page.rest))
     };
-    let of_shard =
+    let list_of_shard =
         |client: &client::Client, shard| client.locks().list().prefix(prefix).shard(shard);
-    let mut found = cx.list(NAMES_LISTED_MAX, of_shard, page).await;
+    let mut found = cx.list(NAMES_LISTED_MAX, list_of_shard, fetch_page).await;
 
-    // Sort by name first. The second sort is stable, so names break its ties.
+    // Sort by name, and then by the chosen column, which is "Waiters" by default. The second sort
+    // is stable, so names break its ties.
     found.rows.sort_by(|a, b| a.name.cmp(&b.name));
     match &listing.sort[..] {
-        "Lock" => {}
+        "Lock" => {} // Already sorted by name.
         "Held for" => found.rows.sort_by_key(|it| Reverse(it.party.since)),
         _ => found.rows.sort_by_key(|it| Reverse(it.waiters)),
     }
-
-    let row = |lock: &Listed| {
-        let (mode, holder) = match (lock.closed(), lock.holders) {
-            (Some(left), _) => {
-                let opens = format!("opens in {}", show::span(Some(left)));
-                (Cell::badge("closed", Tone::Warn), Cell::text(opens))
-            }
-            (None, 1) => (Cell::badge(party_mode(&lock.party), Tone::Plain), client(&lock.party)),
-            (None, count) => {
-                (Cell::badge(format!("{count} holders"), Tone::Info), client(&lock.party))
-            }
-        };
-        vec![
-            Cell::name(&lock.name, Page::Lock),
-            mode,
-            holder,
-            Cell::number(lock.party.number),
-            Cell::number(show::span(lock.party.since)),
-            Cell::alarm(lock.waiters, Tone::Warn),
-        ]
-    };
 
     // `show::argument` puts `-- ` before a leading dash, which is not needed after `=`.
     let command = match prefix {
         [] => String::from("lock ls"),
         _ => format!("lock ls --prefix={}", show::argument(prefix).trim_start_matches("-- ")),
     };
-    let rows = listing.rows(&found.rows).iter().map(row).collect();
+    let rows = listing.rows(&found.rows).iter().map(held_row).collect();
     listing
         .table(&HELD, rows, found.rows.len())
         .missing(found.missing)
@@ -121,6 +101,25 @@ async fn held(cx: &Sources<'_>, listing: &Listing) -> Card {
             _ => "No held lock matches.",
         })
         .command(command)
+}
+
+fn held_row(lock: &Listed) -> Vec<Cell> {
+    let (mode, holder) = match (lock.closed(), lock.holders) {
+        (Some(time_left), _) => {
+            let opens = format!("opens in {}", show::span(Some(time_left)));
+            (Cell::badge("closed", Tone::Warn), Cell::text(opens))
+        }
+        (None, 1) => (Cell::badge(party_mode(&lock.party), Tone::Plain), client(&lock.party)),
+        (None, count) => (Cell::badge(format!("{count} holders"), Tone::Info), client(&lock.party)),
+    };
+    vec![
+        Cell::name(&lock.name, Page::Lock),
+        mode,
+        holder,
+        Cell::number(lock.party.number),
+        Cell::number(show::span(lock.party.since)),
+        Cell::alarm(lock.waiters, Tone::Warn),
+    ]
 }
 
 async fn busiest(cx: &Sources<'_>) -> Card {
@@ -183,15 +182,18 @@ fn waits(graph: &Graph) -> Vec<Card> {
     }
 }
 
-/// Renders a row for each wait in `graph`. A wait is marked as a deadlock if it is in a cycle of
-/// `graph`, and as "in a cycle" if only `client_graph` has the cycle.
+/// Renders a row for each wait in `graph`, which has a party for each transaction. `client_graph`
+/// merges each client's transactions into one party. A wait is marked as a deadlock if it is in a
+/// cycle of `graph`, and as "in a cycle" if only `client_graph` has the cycle.
 fn waits_table(graph: &Graph, client_graph: &Graph) -> Card {
-    // In `client_graph`, every party has transaction 0.
+    // `client_graph` identifies a client as its party with transaction 0.
     let as_client = |party: &Party| Party { transaction: 0, ..party.clone() };
 
     let row = |(waiter, holder, lock): (&Party, &Party, &[u8])| {
-        let is_in_client_cycle = waiter.owner != holder.owner
-            && client_graph.is_in_cycle(&as_client(waiter), &as_client(holder));
+        // A wait between two transactions of one client is not an edge of `client_graph`.
+        let is_between_clients = waiter.owner != holder.owner;
+        let is_in_client_cycle =
+            is_between_clients && client_graph.is_in_cycle(&as_client(waiter), &as_client(holder));
         let state = if graph.is_in_cycle(waiter, holder) {
             Cell::badge("deadlock", Tone::Bad)
         } else if is_in_client_cycle {

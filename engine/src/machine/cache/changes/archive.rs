@@ -109,7 +109,8 @@ impl Archive {
         // Merge the two neighbours with the longest common prefix.
         if self.ranges.len() > RANGES_MAX {
             let pairs = self.ranges.windows(2);
-            let shared = pairs.map(|pair| (common(pair[0].low, pair[1].high), pair[0].low));
+            let shared =
+                pairs.map(|pair| (common_prefix_length(pair[0].low, pair[1].high), pair[0].low));
             let (length, key) = shared.max().expect("there are several");
             self.join_prefix(&bytes_of(key)[..length]);
         }
@@ -124,10 +125,9 @@ impl Archive {
         let Some(previous) = at.checked_sub(1) else { return };
         let Some([left, right]) = self.ranges.get(previous..=at) else { return };
 
-        let shared_length = common(left.low, right.high);
-        let is_busy_sibling = |range: &KeyRange| {
-            range.forgotten > 0 && common(range.low, range.high) <= shared_length + 1
-        };
+        let shared_length = common_prefix_length(left.low, right.high);
+        let is_busy_sibling =
+            |range: &KeyRange| range.is_busy() && range.prefix_length() <= shared_length + 1;
         if !is_busy_sibling(left) || !is_busy_sibling(right) {
             return;
         }
@@ -174,6 +174,16 @@ impl Archive {
 }
 
 impl KeyRange {
+    /// True if the range has already discarded changes.
+    fn is_busy(&self) -> bool {
+        self.forgotten > 0
+    }
+
+    /// The length of the prefix that all keys in the range share, in bytes.
+    fn prefix_length(&self) -> usize {
+        common_prefix_length(self.low, self.high)
+    }
+
     /// Forgets the oldest changes until at most `bytes_max` bytes remain.
     #[cold]
     fn forget_down_to(&mut self, bytes_max: usize) {
@@ -207,7 +217,7 @@ fn bytes_of(key: SortKey) -> [u8; SORTED_BYTES] {
 }
 
 /// The length of the common prefix of two keys, in bytes.
-fn common(one: SortKey, other: SortKey) -> usize {
+fn common_prefix_length(one: SortKey, other: SortKey) -> usize {
     let (one_front, one_back) = one;
     let (other_front, other_back) = other;
     let bits = match one_front ^ other_front {
