@@ -196,10 +196,11 @@ impl Group {
         };
         let leader = is_serving_leader(row).then_some(*reporter);
 
-        // Observers are the permanently non-voting replicas, which a view leaves out. The row lists
-        // the intended ones, which may not all have joined the group yet.
+        // Observers are the permanently non-voting replicas, which a view leaves out. An intended
+        // observer has joined once it is also among the group's non-voting members.
+        let intended_observers = growth::ids(&row["observers"]);
         let joined_observers = growth::observers(row);
-        let lacks_observers = joined_observers.len() < growth::ids(&row["observers"]).len();
+        let lacks_observers = joined_observers.len() < intended_observers.len();
         let members = members_except(row, &joined_observers);
 
         let voters = members.iter().filter(|member| member.voter).map(|member| member.node);

@@ -397,19 +397,22 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
                 let value = entry.value.clone();
                 self.sends.push(WriteBack { key: key.into(), version, back: kind, value });
             }
-            // Buffered writes may be lost. Add the entry to the application's report (`lost`), and
-            // make the key's next access fail (`unreported`).
+            // The entry's buffered writes may be lost.
             Action::Mourn => {
+                // Count the entry in the application's report.
                 self.lost.lines += 1;
-                let is_reported_by_read = false;
-                self.unreported.insert(key.into(), is_reported_by_read);
+
+                // Make the key's next access fail. `false` means that no read has reported it yet.
+                self.unreported.insert(key.into(), false);
+
+                // The report names only the first lost keys.
                 if self.lost.keys.len() < ENTRIES_MAX {
                     self.lost.keys.push(key.into());
                 }
             }
         }
 
-        // An unowned entry stays until its cooldown ends, which keeps the key from being claimed.
+        // Remove an unowned entry, unless its cooldown must still keep the key from being claimed.
         if next_state == State::Unowned && entry.cooldown_until <= now {
             self.bytes -= entry.value.as_ref().len();
             self.entries.remove(key);

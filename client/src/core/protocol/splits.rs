@@ -138,7 +138,8 @@ impl<A: ShardRequest> Core<A> {
             session.inherit(now, parent, child.shard);
         }
 
-        // Assign each open call to its half, and leave it queued only there.
+        // Assign each open call to its half, which frees its sequence number in the other half's
+        // window. Then leave the call queued only in its own half.
         let calls = self.calls_that(|call| call.shard == parent);
         for &id in &calls {
             self.assign(id, parent, child);
@@ -148,26 +149,29 @@ impl<A: ShardRequest> Core<A> {
             session.divide_queues(parent, child.shard, has_moved);
         }
 
-        // Send calls only now, once the windows of both shards are consistent.
+        // Two kinds of call must be repeated in the child. Send them only now, once the windows of
+        // both halves are consistent.
         for id in calls {
             let Some(call) = self.calls.get(id.0) else { continue };
             if call.shard == child.shard && call.anchor.is_some() {
-                // Only a request that contains no name has an anchor. Without the name, the parent
-                // cannot tell that the call has moved, so it would not redirect the call.
+                // The call has moved by its anchor: the hash of a name that the request itself does
+                // not contain. The parent cannot tell that, so it would not redirect the call.
                 self.resend(now, id);
             } else if call.ask.kind() == SessionClose::KIND && call.caller == Caller::Nobody {
-                // The child has inherited the session, so it must be closed there too.
+                // The core is closing a session in the background. The child has inherited that
+                // session, so it must be closed there too.
                 let close = background(call.ask.clone(), call.session, call.deadline.since(now));
                 self.register(now, child.shard, close);
             }
         }
 
-        // Each half has freed the sequence numbers of the other half's calls, which makes room for
-        // queued calls.
+        // The freed sequence numbers make room for queued calls in both windows.
         for key in (0..).map(SessionKey).take(self.sessions.len()) {
             self.fill_window(now, key, parent);
             self.fill_window(now, key, child.shard);
         }
+
+        // Schedule a check of the sessions, because `inherit` may have made heartbeats due.
         self.session_due(now);
     }
 

@@ -343,39 +343,42 @@ impl Pop {
         let mut timeout = self.timeout(self.demand.until);
         let mut calls = Vec::new();
         let mut watched_partitions = 0;
-        // The last policy version that needed no reconciliation.
+        // The last policy version that left no work to reconcile, and so is not checked again.
         let mut reconciled = 0;
         while self.is_empty() && Moment::now() < self.demand.until {
-            // Keep a long poll open in each partition, and one policy refresh. Start them in the
-            // first iteration, and again whenever the partition count changes.
+            // Keep a long poll open in each partition, and one call that rereads and reconciles the
+            // policy. Start them in the first iteration, and again if the partition count changes.
             let partitions = self.cached_policy().partitions;
             if watched_partitions != partitions {
                 watched_partitions = partitions;
                 calls = self.watch_all(partitions);
-                calls.push(self.reconcile(reconciled));
+                calls.push(self.reconcile_later(reconciled));
             }
 
             let next = poll_fn(|context| poll_any(&mut calls, context));
             let Some(wake) = timeout.race(next).await else { break };
 
-            // Handle the call that has ended, and start another in its place. Clear `last_error`
-            // first, so that an earlier call's error does not make this partition back off.
+            // `take_and_poll_again` backs off if `last_error` is set, so forget earlier errors.
             self.last_error = None;
-            let renewed = match wake? {
-                Wake::Partition(partition, ready) => self.on_long_poll(partition, ready).await?,
+
+            // Handle the call that has ended, and start another in its place.
+            let next_call = match wake? {
+                Wake::Partition(partition, ready) => {
+                    self.take_and_poll_again(partition, ready).await?
+                }
                 Wake::Policy(done) => {
                     reconciled = self.tolerate(done)?.unwrap_or(reconciled);
-                    self.reconcile(reconciled)
+                    self.reconcile_later(reconciled)
                 }
             };
-            calls.push(renewed);
+            calls.push(next_call);
         }
         Ok(())
     }
 
     /// Takes the batch from `partition` if its long poll has reported a ready message. Returns the
     /// partition's next long poll, which backs off first if there was a transient error.
-    async fn on_long_poll(
+    async fn take_and_poll_again(
         &mut self,
         partition: u32,
         ready: Result<(), Error>,
@@ -408,11 +411,12 @@ impl Pop {
         })
     }
 
-    /// Sleeps for `POLICY_READ_EVERY`, then reads the topic's policy again.
-    fn reconcile(&self, done: u64) -> Operation<Wake> {
+    /// Sleeps for `POLICY_READ_EVERY`, then reads the topic's policy again, and finishes any work
+    /// that a policy change has left. See [`Topic::reconcile`] for `reconciled`.
+    fn reconcile_later(&self, reconciled: u64) -> Operation<Wake> {
         self.topic.steps(|topic| async move {
             topic.handle.sleep(Moment::now() + POLICY_READ_EVERY).await?;
-            Ok(Wake::Policy(topic.reconcile(done).await))
+            Ok(Wake::Policy(topic.reconcile(reconciled).await))
         })
     }
 }

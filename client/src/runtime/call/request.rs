@@ -97,6 +97,7 @@ impl ShardRequest for CallRequest {
         self.op.encode(call, out);
     }
 
+    /// Returns the request that gives back the lock or the messages that `reply` granted, if any.
     fn undo(&self, reply: &Reply<'_>) -> Option<CallRequest> {
         if !self.op.facts().grants {
             return None;
@@ -112,8 +113,9 @@ impl ShardRequest for CallRequest {
             return None;
         }
 
+        // The core supplies the session and the sequence number when it sends the request.
         let call = Call::NONE;
-        let release = match (self.op.request(), *reply) {
+        let give_back = match (self.op.request(), *reply) {
             (
                 Request::Lock(
                     LockRequest::LockAcquireFor(LockAcquireFor { name, .. })
@@ -139,9 +141,13 @@ impl ShardRequest for CallRequest {
                 Op::new(QueueSettle { call, time_ms: 0, how, name, receipts: &receipts })
             }
             // Any other grant was requested by a gateway for one of its callers.
-            (request, reply) => Op::new(gateway::undo(&request, &reply, &mut Vec::new())?),
+            (request, reply) => {
+                let mut scratch = Vec::new();
+                let request_if_granted = gateway::undo(&request, &reply, &mut scratch);
+                Op::new(request_if_granted?)
+            }
         };
-        Some(release.into())
+        Some(give_back.into())
     }
 
     fn grant_lookup(&self) -> Option<CallRequest> {

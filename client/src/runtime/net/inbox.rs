@@ -132,18 +132,21 @@ impl Inbox {
         // If any frame is large, the frames are split off the buffer, so that callers can keep
         // parts of it without a copy.
         let has_large = frame_sizes().any(|size| self.is_large(size));
-        let split_off =
+        let shared_frames =
             if has_large { Some(self.buffer.split_to(framed_bytes).freeze()) } else { None };
 
-        // A large frame shares the split-off bytes. Values from a small frame are copied instead,
-        // so that they do not keep those bytes alive.
-        let mut remaining_frames =
-            split_off.as_deref().unwrap_or_else(|| &self.buffer[..framed_bytes]);
+        let mut remaining_frames: &[u8] = match &shared_frames {
+            Some(shared_frames) => shared_frames,
+            None => &self.buffer[..framed_bytes],
+        };
+
+        // A large frame refers to `shared_frames`. Values from a small frame are copied instead, so
+        // that they do not keep those bytes alive.
         let mut value_copier = Values::new(remaining_frames);
         for (header, size) in &self.frames {
             let bytes = &remaining_frames[HEADER_BYTES..*size];
-            let body = match &split_off {
-                Some(all_frames) if self.is_large(*size) => Body::Shared(bytes, all_frames),
+            let body = match &shared_frames {
+                Some(shared_frames) if self.is_large(*size) => Body::Shared(bytes, shared_frames),
                 _ => Body::Borrowed(bytes, &mut value_copier),
             };
             on_frame(header, body);
@@ -151,7 +154,7 @@ impl Inbox {
         }
 
         // Move an incomplete frame to the front. After `split_to`, it is already there.
-        if split_off.is_none() && framed_bytes > 0 {
+        if !has_large && framed_bytes > 0 {
             self.buffer.copy_within(framed_bytes..self.filled, 0);
         }
         self.filled -= framed_bytes;

@@ -110,14 +110,15 @@ impl Machine {
         // The session is about to change, so a snapshot in progress must save it first.
         self.registry.save_session(slot);
 
-        // Ordinary calls and separately numbered ones, which may wait for long, are two series.
-        // Forget the calls whose replies the client has, in the series that this call belongs to.
+        // Calls that may wait for long are numbered separately, in a range called the wait window.
         let is_separate = Call::is_in_wait_window(call.sequence);
+
+        // Forget the calls whose replies the client has, in the series that this call belongs to.
         if is_separate {
             self.forget_answered_separate(slot, call.answered_below, context);
         } else {
-            let has_advanced = self.registry.on_answered(slot, call.answered_below);
-            if has_advanced {
+            let has_newly_answered = self.registry.on_answered(slot, call.answered_below);
+            if has_newly_answered {
                 self.forget_answered(slot, context);
             }
         }
@@ -133,7 +134,7 @@ impl Machine {
             CallStatus::Waits => return Applied::Waiting,
         }
 
-        // Run the call, and remember its result. If it did nothing, a retry must run it again.
+        // Run the call, and remember its result. `NotYet` is not remembered, so a retry runs again.
         let state = match op(self, slot, context) {
             Verdict::Now(outcome) => CallState::Outcome(outcome),
             Verdict::Later(waiter) => CallState::Waiting(waiter),
@@ -241,15 +242,17 @@ impl Machine {
             context.step();
 
             match owned {
-                // The ended session is a gateway that made this call for another owner. The call
-                // ends, but that owner's wait may keep its place.
-                Owned::Waiter(waiter) if self.registry.waiter(waiter).wait.session != slot => {
-                    let outcome = Outcome::refused(Code::SessionUnknown);
-                    affected.push(self.end_call(waiter, outcome, context));
-                }
                 Owned::Waiter(waiter) => {
                     let outcome = Outcome::refused(Code::SessionUnknown);
-                    affected.push(self.end_wait(waiter, outcome, context));
+                    let is_own_wait = self.registry.waiter(waiter).wait.session == slot;
+                    let resource = if is_own_wait {
+                        self.end_wait(waiter, outcome, context)
+                    } else {
+                        // The ended session is a gateway that made this call for another owner. The
+                        // call ends, but that owner's wait may keep its place.
+                        self.end_call(waiter, outcome, context)
+                    };
+                    affected.push(resource);
                 }
                 Owned::Grant(grant) => {
                     let lock =
@@ -257,8 +260,8 @@ impl Machine {
                     affected.push(Resource::Lock(lock));
                 }
                 Owned::Message => {
-                    // A message is listed under its id.
-                    let queue = self.queues.orphan(&mut self.registry, number);
+                    let message_id = number;
+                    let queue = self.queues.orphan(&mut self.registry, message_id);
                     affected.push(Resource::Queue(queue));
                 }
             }

@@ -298,8 +298,10 @@ impl Machine {
 
         // Take half of the names, and with them half of each cache namespace's budget.
         self.split.range = Some(half);
-        let shard_count = 2;
-        self.cache.divide_namespace_budgets(shard_count, self.registry.level());
+        let halves = 2;
+        self.cache.divide_namespace_budgets(halves, self.registry.level());
+
+        // Entering the phase also passes the new range to the registry.
         self.enter(Phase::Clearing);
 
         // Drop the pending changes of topics in the other half, because the other shard continues

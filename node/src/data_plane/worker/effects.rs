@@ -269,7 +269,9 @@ impl Worker {
         }
     }
 
-    /// Sends one engine's update to every other engine of this node.
+    /// Sends one engine's hint about a shard's leader to every other engine of this node. Member
+    /// lists (`EngineUpdate::Nodes`) do not come this way: `broadcast_members` sends and retries
+    /// those.
     fn broadcast_update(&mut self, now: Time, from: usize, update: &EngineUpdate) {
         for (at, hosted) in self.engines.iter_mut().enumerate() {
             if at != from {

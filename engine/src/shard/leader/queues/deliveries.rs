@@ -108,7 +108,8 @@ impl Deliveries {
     }
 
     /// Replies with messages, or starts loading their bodies from disk. Returns `Deferred` if the
-    /// reply is large and cannot be sent yet.
+    /// reply is large and cannot be sent yet. Otherwise returns `Yes`: the request has been
+    /// answered, or now waits here for its pages.
     pub fn deliver(
         &mut self,
         cx: &mut Context<'_>,
@@ -121,23 +122,28 @@ impl Deliveries {
 
         let mut rows = core::mem::take(&mut step.shared.scratch);
         rows.clear();
+
+        // Fill `rows` and `pages`. There is no cursor if a body is not in memory.
         let mut pages = Vec::new();
-        let written = write_messages(cx.replica, step.now, wanted, &mut rows, &mut pages);
+        let cursor = write_messages(cx.replica, step.now, wanted, &mut rows, &mut pages);
         assert!(pages.len() <= ANSWER_PAGES_MAX, "an answer has few pages");
 
-        let served = if let Some(cursor) = written {
+        let must_load_page =
+            cursor.is_none() && pages.iter().any(|page| cx.replica.pages.get(*page).is_none());
+        if must_load_page {
+            step.shared.scratch = rows;
+            self.await_pages(cx, step, caller, wanted, pages);
+            return Served::Yes;
+        }
+
+        let served = if let Some(cursor) = cursor {
             send_messages(step, caller, wanted, &QueueRows { cursor, rows: &rows })
-        } else if pages.iter().all(|page| cx.replica.pages.get(*page).is_some()) {
+        } else {
             // All pages are loaded, yet one lacks a body that the state refers to. The body must
             // have been removed by log entries that this replica has not applied. A newer leader
             // must have committed those entries. Tell the client to retry.
             step.responder().error(caller, Code::Unavailable, Hint::retry(20));
             Served::Yes
-        } else {
-            // A page must be loaded from disk first.
-            step.shared.scratch = rows;
-            self.await_pages(cx, step, caller, wanted, pages);
-            return Served::Yes;
         };
         step.shared.scratch = rows;
 
