@@ -50,16 +50,18 @@ pub fn measure(
 
     let mut latencies = Vec::with_capacity(1 << 16);
     let mut offset = 0;
-    let mut number = 0u64;
+    let mut append_number = 0u64;
     let begun = Instant::now();
     while begun.elapsed() < length {
-        number += 1;
-        put_u64_at(&mut buffer, 0, number);
+        // Each append starts with its number, so no two write the same bytes.
+        append_number += 1;
+        put_u64_at(&mut buffer, 0, append_number);
+
         // Start over at the end of the segment.
         if offset + bytes as u64 > SEGMENT_BYTES {
             offset = 0;
         }
-        let position = Position(number);
+        let position = Position(append_number);
         let write = Write { slot: 0, offset, length: bytes, position, high_water_mark: None };
 
         std::thread::sleep(pause);

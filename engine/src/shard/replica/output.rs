@@ -81,6 +81,8 @@ impl Replica {
                 && sent.to != message.to
                 && sent.body == message.body
             {
+                // Copy the frame from the end of the previous peer's buffer. `repeat` cannot copy
+                // within one buffer, so the peers must differ.
                 peers.repeat(sent.to.0, message.to.0, frame_bytes);
             } else if let Body::Snapshot(piece) = message.body
                 && !self.snapshots.is_in_memory()

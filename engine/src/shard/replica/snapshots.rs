@@ -117,6 +117,7 @@ pub(in crate::shard) struct OutgoingSnapshot {
 
 struct IncomingSnapshot {
     point: Point,
+    /// The size of the whole snapshot, in bytes. Raft restarts the transfer if a piece has another.
     total: u64,
     received: u64,
     /// The Raft configuration, decoded from the start of the first piece.
@@ -453,30 +454,38 @@ impl Replica {
     /// first bytes already complete it. Returns `None` if the log no longer has the applied entry's
     /// term, or if the snapshot was for a split's child that no longer needs it.
     fn begin_making(&mut self, making: &mut Making) -> Option<(Point, SliceProgress)> {
-        let applied = (self.applied, self.raft.log().term_at(self.applied)?);
+        let applied_point = (self.applied, self.raft.log().term_at(self.applied)?);
 
-        // A snapshot on disk also serves the followers that wait for one. Followers need the
-        // entries after the snapshot too, so Raft must keep those.
-        let is_for_followers = making.goal == Goal::Followers
-            || (making.goal == Goal::Disk && self.is_snapshot_awaited());
-        if is_for_followers {
-            self.raft.on_snapshot_begun(self.applied);
-        }
-
-        let point = match making.goal {
-            Goal::Followers => applied,
-            Goal::Seed => self.begin_seed(applied)?,
-            Goal::Disk | Goal::Backup => {
-                self.request_page_files(making);
-                applied
+        // Prepare what the goal needs, and note whether another replica will start from the
+        // snapshot.
+        let mut point = applied_point;
+        let mut initializes_replica = false;
+        match making.goal {
+            Goal::Followers => {
+                // Followers need the entries after the snapshot too, so Raft must keep those.
+                self.raft.on_snapshot_begun(self.applied);
+                initializes_replica = true;
             }
-        };
+            Goal::Disk => {
+                // If followers wait for a snapshot file, this one serves them too.
+                if self.is_snapshot_awaited() {
+                    self.raft.on_snapshot_begun(self.applied);
+                    initializes_replica = true;
+                }
+                self.request_page_files(making);
+            }
+            Goal::Backup => self.request_page_files(making),
+            Goal::Seed => {
+                // If the split has already frozen the shard, the point is its `SPLIT` entry.
+                point = self.begin_seed(applied_point)?;
+                initializes_replica = true;
+            }
+        }
         making.point = Some(point);
 
         // A snapshot consists of the Raft configuration followed by the state. One that initializes
         // another replica also includes the recent cache changes, so that watches can continue.
         self.raft.log().configuration_at(self.applied).encode(&mut making.piece);
-        let initializes_replica = is_for_followers || making.goal == Goal::Seed;
         let progress = match &mut self.state {
             State::Data(machine) if initializes_replica => {
                 machine.seed_begin(&mut making.piece);
@@ -558,7 +567,8 @@ impl Replica {
             let bytes = log.bytes(from, to);
             let last_term = log.term_at(to).expect("a run lies in memory");
             if bytes.len() > room {
-                break; // The next loop iteration's WAL batch has room.
+                // The batch is full. The rest is left to a later iteration of the event loop.
+                break;
             }
             step.shared.wal.append(Record::Carry {
                 group,
@@ -631,13 +641,18 @@ impl Replica {
                 // that Raft appends later.
                 let out = &mut step.shared.out;
                 self.raft.on_snapshot_installed(step.now, index, term, configuration, out);
+
+                // Later entries must not have an earlier time than the new state.
                 self.raft.raise_time(state.clock());
 
+                // Switch to the new state, and have the stored pages checked against it.
                 self.replace(state);
                 if let Some(bodies) = self.state.bodies() {
                     self.pages.reconcile(bodies, step.now);
                 }
                 self.applied = index;
+
+                // This appends the record that Raft emitted above.
                 self.process_output(step);
             }
             None => {
@@ -680,11 +695,13 @@ impl Replica {
 
         self.raft.snapshot_made(index, term);
 
-        // Offer the new file to the followers that wait for it. If the log does not continue this
-        // file, Raft requests another, but only while a follower still needs one.
+        // If this replica still leads, offer the new file to the followers that wait for it.
         if self.is_snapshot_awaited() {
             self.offer_file(step);
         }
+
+        // Stop waiting in any case, even if `offer_file` asked for another file because the log
+        // lacks entries after this one. Raft asks again if a follower still needs a snapshot.
         self.stream.is_awaited = false;
 
         // A complete snapshot from the leader may have waited for this one.
@@ -707,8 +724,12 @@ impl Replica {
         self.snapshots.replaced.push(replaced);
     }
 
-    /// Offers a snapshot to a follower. Reuses the snapshot that is already in memory if the log
-    /// still has all entries after it. Otherwise requests a new one.
+    /// Offers a snapshot to a follower, now or once it is made. Uses the first of these that fits:
+    ///
+    /// 1. The snapshot in memory, if the log still has all entries after it.
+    /// 2. The snapshot that is being made for followers.
+    /// 3. A snapshot file, existing or new, if [`Replica::offer_file`] chooses one.
+    /// 4. A new snapshot in memory.
     pub(in crate::shard) fn offer_snapshot(&mut self, step: &mut Step<'_>) {
         if let Some(outgoing) = &self.snapshots.outgoing
             && outgoing.index().next() >= self.raft.log().first_index()
@@ -717,9 +738,10 @@ impl Replica {
             return self.raft.on_snapshot_ready(step.now, index, term, outgoing.total);
         }
 
-        // A snapshot that is already being made for followers will serve this one too.
-        let goal = self.snapshots.making.as_ref().map(|making| making.goal);
-        if goal == Some(Goal::Followers) {
+        // A snapshot that is already being made for followers will serve this one too, so no
+        // second one needs to follow it.
+        let goal_in_progress = self.snapshots.making.as_ref().map(|making| making.goal);
+        if goal_in_progress == Some(Goal::Followers) {
             self.snapshots.is_wanted_by_followers = false;
             return;
         }
@@ -730,13 +752,14 @@ impl Replica {
         }
 
         // Make a snapshot in memory, after any other one that is in progress.
-        match goal {
+        match goal_in_progress {
             Some(_) => self.snapshots.is_wanted_by_followers = true,
             None => self.snapshots.make(Goal::Followers),
         }
     }
 
-    /// Stores the next piece of the leader's snapshot.
+    /// Stores the next piece of the leader's snapshot. After the last piece, tries to begin the
+    /// installation.
     pub(in crate::shard) fn on_piece(&mut self, install: &Install, piece: &[u8]) {
         let point = (install.index, install.term);
 
@@ -755,6 +778,7 @@ impl Replica {
             }
         }
 
+        // A piece is useless if the earlier ones have been discarded.
         let Some(incoming) = &mut self.snapshots.incoming else { return };
         assert_eq!(incoming.point, point, "consensus accepts the pieces of one snapshot in order");
         assert_eq!(incoming.received, install.offset, "pieces follow each other");
@@ -772,7 +796,6 @@ impl Replica {
         incoming.pieces.push(piece.to_vec());
         incoming.received += piece.len() as u64;
         assert!(incoming.received <= install.total, "pieces end where the whole does");
-        incoming.total = install.total;
         self.install_if_complete();
     }
 
@@ -866,13 +889,16 @@ impl Replica {
                     step.effects.drops.push((group, index));
                 }
                 self.snapshots.discarded.extend(unread);
-                let too_new_state = failed_or_too_new.ok();
-                self.snapshots.replaced.extend(too_new_state);
+                if let Ok(too_new_state) = failed_or_too_new {
+                    self.snapshots.replaced.push(too_new_state);
+                }
                 return self.raft.on_snapshot_refused();
             }
         };
 
         assert!(self.snapshots.saving.is_none(), "one snapshot is saved at a time");
+
+        // The installation is reported already, although `record` replaces the state only later.
         step.effects.notes.push(Note::SnapshotInstalled { group, index, bytes: total_bytes });
 
         // Start to fetch and save the pages that the new state refers to.

@@ -116,7 +116,9 @@ impl BufferRing {
         };
 
         let length = u32::try_from(self.pool.size).expect("buffers are small");
-        let entries = entries.as_mut_ptr().cast::<BufRingEntry>();
+        let first_entry = entries.as_mut_ptr().cast::<BufRingEntry>();
+
+        // `count` is a power of two, so the mask wraps `tail` around the ring.
         let at = *tail & (*count - 1);
         *tail = tail.wrapping_add(1);
 
@@ -124,11 +126,11 @@ impl BufferRing {
         // The kernel reads `entry` only after the store to `shared_tail`. `shared_tail` lies inside
         // the first entry, is aligned to two bytes, and is written only by this thread.
         unsafe {
-            let entry = &mut *entries.add(at.into());
+            let entry = &mut *first_entry.add(at.into());
             entry.set_addr(self.pool.address(buffer) as u64);
             entry.set_len(length);
             entry.set_bid(buffer);
-            let shared_tail = AtomicU16::from_ptr(BufRingEntry::tail(entries).cast_mut());
+            let shared_tail = AtomicU16::from_ptr(BufRingEntry::tail(first_entry).cast_mut());
             shared_tail.store(*tail, Ordering::Release);
         }
     }

@@ -43,7 +43,8 @@ pub struct Worker {
     concurrency: usize,
     time_limit: Option<Duration>,
     grace: Duration,
-    idle: Option<Duration>,
+    /// The worker ends once no message has arrived for this long.
+    idle_limit: Option<Duration>,
     stop: Option<Arc<AtomicBool>>,
     report: Reporter,
 }
@@ -65,7 +66,7 @@ impl Topic {
             concurrency: 1,
             time_limit: None,
             grace: Duration::from_secs(25),
-            idle: None,
+            idle_limit: None,
             stop: None,
             report: Arc::new(|message, why| eprintln!("tercet: message {}: {why}", message.first)),
         }
@@ -115,7 +116,7 @@ impl Worker {
 
     /// Makes the worker end once no message has arrived for this long.
     pub fn idle(self, idle: Duration) -> Self {
-        Worker { idle: Some(idle), ..self }
+        Worker { idle_limit: Some(idle), ..self }
     }
 
     /// Sets the visibility timeout, the prefetch limit and the other options for receiving.
@@ -171,15 +172,18 @@ impl Worker {
         let mut consumer = self.topic.consumer(self.consumer);
         let received = self.receive(&mut consumer, &mut pool, &stop);
 
-        // Give back the prefetched messages, and wait for the running jobs. An idle worker lets
-        // them finish, unless it must stop meanwhile.
-        let mut drained = consumer.drain();
-        let _ = wait_timeout(&mut drained, LAST_CALLS_WAIT);
-        pool.finish(&self, || received.is_err() || stop.load(SeqCst));
+        // Give back the prefetched messages. If that fails, their visibility timeout returns them.
+        let mut draining = consumer.drain();
+        let _ = wait_timeout(&mut draining, LAST_CALLS_WAIT);
+
+        // Wait for the running jobs. Once the worker must stop, they get only the grace period.
+        // Reaching the idle limit does not start that period.
+        let must_stop = || received.is_err() || stop.load(SeqCst);
+        pool.finish(&self, must_stop);
         received
     }
 
-    /// Starts jobs until the worker must stop or is idle.
+    /// Starts jobs until the worker must stop or reaches its idle limit.
     fn receive(
         &self,
         consumer: &mut Consumer,
@@ -188,22 +192,25 @@ impl Worker {
     ) -> Result<(), Error> {
         let mut open_receive: Option<Operation<Vec<Received>>> = None;
         while !stop.load(SeqCst) {
+            // Free the places of finished and overdue jobs, without waiting.
             pool.update(self, Duration::ZERO);
             let free = pool.free(self.concurrency);
             if free == 0 {
+                // Wait briefly for a job to finish.
                 pool.update(self, CHECK_EVERY);
                 continue;
             }
 
             // The receive stays open across iterations, so that the time limits and the stop flag
             // are checked while it waits.
-            let wait = self.idle.unwrap_or(RECEIVE_WAIT);
+            let wait = self.idle_limit.unwrap_or(RECEIVE_WAIT);
             let call = open_receive.get_or_insert_with(|| consumer.next_batch(free, wait));
             let Some(result) = wait_timeout(call, CHECK_EVERY) else { continue };
             let messages = result?;
             open_receive = None;
 
-            if messages.is_empty() && self.idle.is_some() {
+            let has_reached_idle_limit = messages.is_empty() && self.idle_limit.is_some();
+            if has_reached_idle_limit {
                 break;
             }
             for message in messages {

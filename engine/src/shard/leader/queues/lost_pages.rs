@@ -88,6 +88,8 @@ impl Inquiry {
             return None;
         }
         assert!(replica.pages.get(page).is_none(), "a page that is in memory is not lacking");
+
+        // Continue the previous inquiry only if it is about the same page.
         let mut inquiry =
             previous.filter(|it| it.page == page).unwrap_or_else(|| Inquiry::new(page));
 
@@ -96,10 +98,12 @@ impl Inquiry {
             inquiry.ask_members(replica, step);
         }
 
+        // `remove_lost` sets this again if its scan is to continue.
+        inquiry.has_more = false;
+
         // Once no member can read the page, remove its messages, with one entry in flight at a
         // time.
         let is_in_flight = inquiry.proposed > replica.applied;
-        inquiry.has_more = false;
         if !is_in_flight && inquiry.is_unanimous(other_members(replica), step.now) {
             inquiry.remove_lost(cx, step);
         }
@@ -118,15 +122,16 @@ impl Inquiry {
     }
 
     /// Continues the scan for messages whose bodies are in the lost page, and proposes to remove
-    /// those that this step finds. Sets `has_more` so that the next loop iteration continues,
-    /// unless the page is no longer in use or the proposal was refused.
+    /// those that this step finds. Sets `has_more` if the event loop's next iteration is to
+    /// continue. The scan wraps around, and ends only when no message uses the page.
     fn remove_lost(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         assert!(self.proposed <= cx.replica.applied, "the last removal is applied");
         assert!(cx.replica.pages.is_unreadable(self.page), "a readable page is never given up");
 
         let machine = cx.replica.state.machine();
         let page = self.page;
-        if machine.bodies().usage(page).is_none() {
+        let is_page_in_use = machine.bodies().usage(page).is_some();
+        if !is_page_in_use {
             return;
         }
 
@@ -135,7 +140,10 @@ impl Inquiry {
         let loss = machine.find_lost(page, &mut cursor);
         if let Some(loss) = loss {
             let proposed = cx.propose_own(step, kind::PAGE_LOST, &loss.encode());
-            let Some(index) = proposed else { return };
+            let Some(index) = proposed else {
+                // The proposal was refused. A later call retries from the same cursor.
+                return;
+            };
             self.proposed = index;
 
             let group = cx.replica.group;
