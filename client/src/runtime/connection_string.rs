@@ -261,27 +261,28 @@ impl ConnectionString {
     /// Reads the connection string in the file of `@FILE`.
     fn from_file(path: &Path) -> Result<ConnectionString, String> {
         let text = read_text(path)?;
+        let text = unwrapped(&text);
 
-        // A file without the scheme may contain a key or another secret, so the error message
-        // quotes no part of it.
-        let parsed = match unwrapped(&text) {
-            text if strip_scheme(text).is_some() => ConnectionString::from_text(text),
-            text => ConnectionString::from_text(text).map_err(|_| {
-                format!("it contains neither a connection string nor a list of addresses. {FORM}")
-            }),
-        };
+        let parsed = ConnectionString::from_text(text).map_err(|why| {
+            if strip_scheme(text).is_some() {
+                return why;
+            }
+            // A file without the scheme may contain a key or another secret, so replace the
+            // message with one that quotes no part of it.
+            format!("it contains neither a connection string nor a list of addresses. {FORM}")
+        });
         let mut parsed = parsed.map_err(|why| format!("{}: {why}", path.display()))?;
 
-        // Remember the file for reloads, unless it is a pipe, which can be read only once.
+        // Relative paths start at the file's directory.
         let absolute = std::path::absolute(path).unwrap_or_default();
         let directory = absolute.with_file_name("");
-        parsed.origin = Origin((!is_pipe(path)).then_some(absolute));
-
-        // Relative paths start at the file's directory.
         let ConnectionString { token_file, ca_file, cert, key, .. } = &mut parsed;
         for file in [token_file, ca_file, cert, key].into_iter().flatten() {
             *file = directory.join(&*file);
         }
+
+        // Remember the file for reloads, unless it is a pipe, which can be read only once.
+        parsed.origin = Origin((!is_pipe(path)).then_some(absolute));
         Ok(parsed)
     }
 

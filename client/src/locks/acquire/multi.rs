@@ -61,8 +61,8 @@ pub(crate) fn all(
     })
 }
 
-/// Acquires one of `locks` within `wait`. `first` selects the lock that is tried first.
-pub(crate) fn any(mut locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<LockGuard> {
+/// Acquires one of `locks` within `wait`. `random` selects the lock that is tried first.
+pub(crate) fn any(mut locks: Vec<Lock>, wait: Duration, random: u64) -> Operation<LockGuard> {
     let invalid = check(&locks).err();
     Operation::new(async move {
         if let Some(error) = invalid {
@@ -70,8 +70,8 @@ pub(crate) fn any(mut locks: Vec<Lock>, wait: Duration, first: u64) -> Operation
         }
 
         let until = Moment::now() + wait;
-        let first = usize::try_from(first % locks.len() as u64).expect("there are few");
-        locks.rotate_left(first);
+        let start = usize::try_from(random % locks.len() as u64).expect("there are few");
+        locks.rotate_left(start);
 
         let mut timeout = locks[0].handle().sleep(Moment::now() + TRIES_TIMEOUT);
         let tries = try_one_by_one(&locks, &mut timeout).await;
@@ -80,13 +80,14 @@ pub(crate) fn any(mut locks: Vec<Lock>, wait: Duration, first: u64) -> Operation
             Tries::Decided(result) => result,
             Tries::AllFailed(error) if wait.is_zero() => Err(error),
             Tries::AllFailed(_) => first_of(wait_for_each(locks, until).collect()).await,
-            // Keep the unanswered try, and request the locks concurrently: without a wait only the
-            // untried ones, and otherwise all.
             Tries::TimedOut { unanswered, tried_count } => {
+                // The unanswered try may still succeed, so it races with the requests below.
                 let mut in_flight = vec![unanswered];
                 if wait.is_zero() {
+                    // Each lock gets one try, so send the remaining ones concurrently.
                     in_flight.extend(locks[tried_count..].iter().map(send_try));
                 } else {
+                    // A try does not wait, so even the tried locks need a request that does.
                     in_flight.extend(wait_for_each(locks, until));
                 }
                 first_of(in_flight).await

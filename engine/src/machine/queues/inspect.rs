@@ -16,6 +16,9 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::queues::SubQueue;
 
+/// What a waitlist records in place of a ticket while it has no waiter to serve.
+const NO_TICKET: u64 = 0;
+
 impl Queues {
     /// See [`Machine::holdings`](crate::machine::Machine::holdings).
     pub(in crate::machine) fn count_holdings(
@@ -45,11 +48,12 @@ impl Queues {
                 || queue.awaits_topic_change;
             assert!(is_used, "an unused queue has no row");
 
-            // A queue records the ticket of its servable waiter, or 0, in its ordinary waitlist
-            // only, even if that waiter is an overflow consumer.
-            let unserved = self.servable(registry, queue).map_or(0, |waiter| waiter.ticket);
-            registry.verify_waitlist(&queue.waitlist, Resource::Queue(slot), unserved, census);
-            registry.verify_waitlist(&queue.overflow, Resource::Queue(slot), 0, census);
+            // If the next waiter could be served now, the ordinary waitlist records its ticket.
+            // That holds for an overflow consumer too, so the overflow waitlist never records one.
+            let resource = Resource::Queue(slot);
+            let servable_ticket = self.servable(registry, queue).map_or(NO_TICKET, |it| it.ticket);
+            registry.verify_waitlist(&queue.waitlist, resource, servable_ticket, census);
+            registry.verify_waitlist(&queue.overflow, resource, NO_TICKET, census);
 
             if let Some(partition) = &queue.partition {
                 assert!(
@@ -66,6 +70,7 @@ impl Queues {
         self.verify_subscriptions(registry);
 
         for (_, row) in self.message_rows.iter() {
+            // A message's row and its queue's backlog have the same handle.
             assert_eq!(self.queues[row.queue].backlog.get(row.handle.id), Some(row.handle));
             census.timers += usize::from(row.due() != Elapsed::MAX);
             if let MessageState::InFlight { session, .. } = row.state {
@@ -81,12 +86,16 @@ impl Queues {
         for (slot, group) in self.groups.iter() {
             let is_paused = group.group_state.paused_until != Elapsed::MAX;
             assert!(group.messages > 0 || is_paused, "an unused group has no row");
+
+            // `listed` is the group's key in its queue's `turns`, and must map to the group.
             assert_eq!(group.listed, self.turn_of(slot), "a group that can deliver has a turn");
             assert!(group.listed.is_none_or(|at| self.queues[group.queue].turns[&at] == slot));
             census.timers += usize::from(is_paused);
         }
 
+        // Each memo has one timer, at which it is forgotten.
         census.timers += self.memos.len();
+
         self.verify_usage();
     }
 
@@ -134,13 +143,11 @@ impl Queues {
         for (slot, row) in self.queues.iter() {
             assert_eq!(row.memos, memos.get(&slot).copied().unwrap_or(0), "memos are counted");
 
+            // The rest applies only to partitions, each of which has a dead-letter sub-queue.
             let Some(partition) = &row.partition else { continue };
-            let Some(side) = row.side(SubQueue::Dead) else { continue };
-            let mut dead = DeadLetters::default();
-            for handle in self.queues[side].backlog.from(0) {
-                let extras = self.extras(&self.message_of(side, handle));
-                dead.count(extras.expect("a dead letter has a history"), 1);
-            }
+            let Some(dead_queue) = row.side(SubQueue::Dead) else { continue };
+
+            let dead = self.recount_dead_letters(dead_queue);
             assert_eq!(dead, partition.dead, "dead letters are counted");
 
             if partition.due != Elapsed::MAX {
@@ -154,6 +161,16 @@ impl Queues {
             (&self.due_partitions, self.managed),
             "partitions are listed"
         );
+    }
+
+    /// Computes a partition's counts of dead letters from the messages in its `dead_queue`.
+    fn recount_dead_letters(&self, dead_queue: QueueId) -> DeadLetters {
+        let mut dead = DeadLetters::default();
+        for handle in self.queues[dead_queue].backlog.from(0) {
+            let extras = self.extras(&self.message_of(dead_queue, handle));
+            dead.count(extras.expect("a dead letter has a history"), 1);
+        }
+        dead
     }
 
     /// Returns the memory of a queue's rows and the size of its message bodies, in bytes, each

@@ -53,10 +53,10 @@ impl SessionRegistry {
         lease: Lease,
         principal: PrincipalId,
     ) -> Result<u32, Code> {
-        // Creating a keyed lease leaves an idempotency record under its id. Check for that record,
-        // so that a late retry cannot recreate a lease that has ended.
-        let is_used = self.recorded(principal, id.0).is_some();
-        if is_used || self.sessions.table.find(&id).is_some() {
+        // Refuse an id that still has a row or an idempotency record. The caller of a keyed lease
+        // is told that its key was used, and any other that the owner it named is gone.
+        let has_record = self.recorded(principal, id.0).is_some();
+        if has_record || self.sessions.table.find(&id).is_some() {
             return Err(if lease == Lease::Keyed { Code::KeyUsed } else { Code::OwnerUnknown });
         }
 
@@ -65,6 +65,8 @@ impl SessionRegistry {
             return Err(Code::StateFull);
         }
 
+        // A keyed lease leaves a record under its id. While that record lasts, the check above
+        // refuses a late retry that would recreate a lease that has ended.
         if lease == Lease::Keyed {
             self.record(principal, id.0, &Outcome::refused(Code::KeyUsed));
         }
@@ -78,7 +80,8 @@ impl SessionRegistry {
 
         self.sessions.leases += 1;
 
-        // If the call leaves a plain lease unused, the end of this entry removes it.
+        // List the lease for the check at the end of this entry, which removes a plain lease that
+        // the call left unused. A keyed lease stays until it ends.
         self.sessions.idle.push(slot);
         Ok(slot)
     }

@@ -33,16 +33,20 @@ impl Stream {
 }
 
 impl Replica {
-    /// Offers the snapshot file to followers, or asks the engine for a new file. Returns false if a
-    /// snapshot in memory is to be used instead.
+    /// Chooses the source of a snapshot for followers. Returns true for a file, which this either
+    /// offers now or requests from the engine. Returns false for a snapshot in memory, which is
+    /// left to the caller.
     pub(super) fn offer_file(&mut self, step: &mut Step<'_>) -> bool {
+        // The meta shard's state is always sent from memory.
         let State::Data(machine) = &self.state else { return false };
         self.stream.is_awaited = false;
 
-        // A small state is sent from memory, if plenty of that is free.
+        // So is a small shard's, if the free memory is over twice the state of the whole node.
         let room = &step.shared.rooms.own;
-        let is_small = !room.is_large(machine.footprint().state());
-        let has_spare_memory = room.host.memory_free > 2 * room.used.state();
+        let shard_bytes = machine.footprint().state();
+        let node_bytes = room.used.state();
+        let is_small = !room.is_large(shard_bytes);
+        let has_spare_memory = room.host.memory_free > 2 * node_bytes;
         if is_small && has_spare_memory {
             return false;
         }
@@ -54,7 +58,7 @@ impl Replica {
             && index == durable
             && log_continues_file
         {
-            // The file replaces any earlier offer, so no snapshot needs to stay in memory.
+            // The file replaces any earlier offer, so free all the snapshots in memory.
             self.raft.withdraw_offer();
             self.snapshots.retain_only(None, None);
             self.raft.on_snapshot_ready(step.now, index, term, bytes);

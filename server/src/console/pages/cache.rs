@@ -145,24 +145,14 @@ pub async fn one(cx: &Sources<'_>, key: &[u8], remembered_value: &mut Value) -> 
 /// Returns two cards for the keys with this prefix: a map of the near caches that hold them, and a
 /// table.
 async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
-    let page = async |list: List| list.page().await.map(|page| (page.lines, page.rest));
-    let of_shard =
+    // List the keys of each shard. A page gives its keys, and the request for the next page.
+    let first_request =
         |client: &client::Client, shard| client.cache().list().prefix(prefix).shard(shard);
-    let mut found = cx.list(LIST_ROWS_MAX, of_shard, page).await;
+    let read_page = async |list: List| list.page().await.map(|page| (page.lines, page.rest));
+    let mut found = cx.list(LIST_ROWS_MAX, first_request, read_page).await;
     found.rows.sort_by(|a, b| a.key.cmp(&b.key));
 
-    // Read the state of each key that fits in the table. If the query fails midway, the remaining
-    // keys are shown with an unknown state.
-    let mut states = Vec::new();
-    let read_states = cx.ask(async |client| {
-        let entries = found.rows.iter().take(ROWS_MAX);
-        let calls: Vec<_> = entries.map(|entry| client.cache().show_state(&entry.key)).collect();
-        for call in calls {
-            states.push(call.await?);
-        }
-        Ok(())
-    });
-    let states_error = read_states.await.err();
+    let (states, states_error) = read_states(cx, &found.rows).await;
 
     let row = |(at, entry): (usize, &Listed)| {
         let [state_cell, near_cache_cell] = match states.get(at) {
@@ -186,12 +176,31 @@ async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
         _ => "No key has this prefix.",
     });
 
-    (map(&found.rows, &states).missing(states_error), table)
+    (near_cache_map(&found.rows, &states).missing(states_error), table)
+}
+
+/// Reads the states of the entries that fit in the table, in order. If the query fails midway,
+/// returns the states read so far, with the error.
+async fn read_states(
+    cx: &Sources<'_>,
+    entries: &[Listed],
+) -> (Vec<(CacheState, Option<MesiState>)>, Option<String>) {
+    let mut states = Vec::new();
+    let query = cx.ask(async |client| {
+        let shown = entries.iter().take(ROWS_MAX);
+        let calls: Vec<_> = shown.map(|entry| client.cache().show_state(&entry.key)).collect();
+        for call in calls {
+            states.push(call.await?);
+        }
+        Ok(())
+    });
+    let error = query.await.err();
+    (states, error)
 }
 
 /// Builds a card with one row per near cache and one square per key. Each key appears in only one
 /// row: even if several near caches hold the key, its shard names just one of them.
-fn map(entries: &[Listed], states: &[(CacheState, Option<MesiState>)]) -> Card {
+fn near_cache_map(entries: &[Listed], states: &[(CacheState, Option<MesiState>)]) -> Card {
     let mut rows = BTreeMap::<_, Vec<Square>>::new();
     for (entry, (state, mesi)) in entries.iter().zip(states) {
         let Copies { symbol, class, what, .. } = copies(state, *mesi);

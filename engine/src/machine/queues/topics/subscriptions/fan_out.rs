@@ -59,27 +59,29 @@ impl Queue {
 
 impl Queues {
     /// Checks that every subscription has room for those of `drafts` that it selects, and sets
-    /// `pushed.copies`.
+    /// `total.copies`.
     ///
-    /// `earlier_writes` totals the messages of a batch's earlier writes, which count for all
-    /// subscriptions. `pushed` totals those messages and `drafts` together.
+    /// A batch of writes is validated as a whole before any of it is applied. During that
+    /// validation, `earlier_writes` sums the messages of the writes before this one. They are
+    /// charged to every subscription, whatever its filter. `total` is those plus `drafts`.
     #[inline(never)]
     pub(in crate::machine::queues) fn validate_fan_out(
         &self,
         topic: QueueId,
         earlier_writes: Pushed,
-        pushed: &mut Pushed,
+        total: &mut Pushed,
         drafts: &mut dyn Iterator<Item = Draft<'_>>,
     ) -> Result<(), Refusal> {
         let row = &self.queues[topic];
-        pushed.copies = pushed.count * row.subscriptions().len();
+        total.copies = total.count * row.subscriptions().len();
 
-        // A batch of writes was validated as a whole before its first write.
-        if self.is_in_write_batch {
+        // The flag is set only while a batch is applied, when its writes have passed these checks.
+        let is_already_validated = self.is_in_write_batch;
+        if is_already_validated {
             return Ok(());
         }
 
-        if pushed.copies > FAN_OUT_MAX {
+        if total.copies > FAN_OUT_MAX {
             return Err(Code::SendTooWide.into());
         }
 
@@ -93,14 +95,14 @@ impl Queues {
         // A subscription's *load* is the number and size of the messages that it would get. First
         // assume that every subscription gets all messages. Only if that does not fit, evaluate the
         // filters to find each one's real load.
-        let unfiltered_load = |_subscription| *pushed;
+        let unfiltered_load = |_subscription| *total;
         let fits_unfiltered = self.validate_loads(topic, unfiltered_load).is_ok();
         if !fits_unfiltered {
             let loads = self.filtered_loads(topic, earlier_writes, drafts);
             self.validate_loads(topic, |subscription| loads[subscription])?;
         }
 
-        self.validate_share(topic, pushed.bytes)
+        self.validate_share(topic, total.bytes)
     }
 
     /// Returns the load of each of [`Queues::with_subscriptions`], in that order: `earlier_writes`,
@@ -139,7 +141,8 @@ impl Queues {
         self.validate_each_load(topic, load)
     }
 
-    /// Checks that the sum of the loads fits in the namespace's quota, if it has one.
+    /// Checks that the sum of the loads fits in the namespace's quota, if it has one. `load(nth)`
+    /// is the number and size of the messages for the nth of [`Queues::with_subscriptions`].
     #[inline]
     fn validate_total_load(
         &self,
@@ -160,6 +163,7 @@ impl Queues {
             }
         }
 
+        // A send that adds nothing to the count passes, even if the quota is already exceeded.
         if new_messages > 0
             && (used_messages + new_messages > quota.messages_max
                 || used_bytes + new_bytes > quota.bytes_max)
@@ -366,7 +370,8 @@ impl Queues {
             self.queues.rows_mut()[topic].totals.pushed += 1;
         }
 
-        // The topic's own partition comes first, and then its named subscriptions.
+        // Number 0 is the topic's own partition, which is the default subscription if there is one.
+        // The named subscriptions follow, from number 1.
         for nth in 0..=self.queues[topic].subscriptions().len() {
             let queue = if nth == 0 { topic } else { self.queues[topic].subscriptions()[nth - 1] };
             if !self.queues[queue].selects(&headers) {
