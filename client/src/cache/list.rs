@@ -79,6 +79,8 @@ impl List {
         let (shard, cursor) = self.pages.next();
         let list = CacheList { cursor, rows_max: CACHE_ROWS_MAX, prefix: &self.pages.prefix };
         let op = Op::new(list);
+
+        // `finish` takes `self`, so first read what is needed to send the request.
         let handle = Arc::clone(&self.pages.handle);
         let needs_layout_check = self.pages.needs_layout_check();
 

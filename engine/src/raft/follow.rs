@@ -20,13 +20,15 @@ impl Raft {
             return;
         }
 
-        // Ignore a leader that lacks committed entries of this replica (a *conflict*, see
-        // `conflict.rs`). An append that simply continues this log contradicts no entry, so it
-        // needs the check only while an earlier conflict lasts. The check may begin or end one.
         let prev = Index(m.prev_index);
         let prev_term = Term(m.prev_term);
         let continues_log = prev == self.log.last_index() && prev_term == self.log.last_term();
+
+        // A leader that lacks committed entries of this replica is ignored (see `conflict.rs`).
+        // Screen the append in two cases: it does not start at the end of this log, so it may
+        // contradict an entry; or such a conflict is already known.
         if !continues_log || self.conflict.is_some() {
+            // This also records the beginning or the end of a conflict.
             let is_ignored = self.screen_append(from, m, out);
             if is_ignored {
                 return;
@@ -46,7 +48,7 @@ impl Raft {
         }
 
         // If the logs differ at `prev`, reject the append, and say where the leader should retry.
-        if let Some(hint) = self.conflict_hint(prev, prev_term) {
+        if let Some(hint) = self.rejection_hint(prev, prev_term) {
             self.follower().due.reject = Some(hint);
             return;
         }
@@ -138,7 +140,7 @@ impl Raft {
 
     /// Returns the index and term that the leader should probe next, or `None` if this log matches
     /// the leader's at `prev`.
-    fn conflict_hint(&self, prev: Index, prev_term: Term) -> Option<(Index, Term)> {
+    fn rejection_hint(&self, prev: Index, prev_term: Term) -> Option<(Index, Term)> {
         if self.matches_at(prev, prev_term) {
             return None;
         }

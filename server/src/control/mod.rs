@@ -209,7 +209,6 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let mut roll_calls = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers, tls);
 
     let Setup { inbox, facts, plane, dir, manifest, segments_max, nodes, stop, .. } = setup;
-    let Setup { resign_within, start_watchdog, gateway_threads, principals_max, .. } = setup;
     let node = facts.node;
     let cores = Cores(plane);
     let state = Rc::new(State::new(facts, cores.clone(), nodes, Arc::clone(&site.guard)));
@@ -231,6 +230,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     // Give the HTTP handlers access to the running node.
     let facts = Arc::clone(&state.facts);
     let gather = start_gathering(&state);
+    let Setup { gateway_threads, principals_max, .. } = setup;
     site.serving.get_or_init(|| Serving { facts, gather, gateway_threads, principals_max });
     publish_members(site, &state, &setup.on_members);
 
@@ -255,7 +255,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     };
     while state.shutdown.get() != Shutdown::Done && state.fatal.borrow().is_none() {
         if stop.is_asked() {
-            start_resigning(&state, site, &stop, resign_within);
+            start_resigning(&state, site, &stop, setup.resign_within);
         }
 
         while let Some(message) = inbox.take() {
@@ -267,12 +267,12 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     }
 
     // The watchdog limits the time of the shutdown, so it starts before any of the waits below.
-    start_watchdog();
+    (setup.start_watchdog)();
     cores.stop();
     finish_timings.await;
 
+    // Wait for the file threads. The manifest's writer ends only once its sender is dropped.
     snapshot_writers.join();
-    // Dropping its sender ends the manifest's writer.
     drop(manifest_updates);
     segment_writers.join();
     // The panic hook has already reported any panic.

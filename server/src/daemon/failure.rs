@@ -59,15 +59,22 @@ pub(super) enum Failure {
 }
 
 impl Failure {
+    /// The exit code of the process. Within each group of arms, the specific causes come first.
     pub(super) fn exit_code(&self) -> u8 {
         match self {
-            Failure::Bind { .. } | Failure::Join(JoinError::Listen(_)) => EXIT_UNAVAILABLE,
+            Failure::Config(_) => EXIT_CONFIG,
             Failure::Machine(_) | Failure::Files(_) | Failure::System(_) => EXIT_SYSTEM,
+            Failure::Dir(_) => EXIT_CANNOT_CREATE,
+            Failure::Bind { .. } => EXIT_UNAVAILABLE,
+            Failure::Unready(_) | Failure::Unwritten(_) => 1,
+
+            Failure::Join(JoinError::Listen(_)) => EXIT_UNAVAILABLE,
+            Failure::Join(_) => EXIT_CANNOT_CREATE,
+
             Failure::Start(StartError::Ring(_) | StartError::Executor(_)) => EXIT_SYSTEM,
             Failure::Start(StartError::Io { error, .. }) if is_disk_full(error) => EXIT_DISK_FULL,
-            Failure::Restore(RestoreError::Write { why, .. }) if is_disk_full(why) => {
-                EXIT_DISK_FULL
-            }
+            Failure::Start(_) => EXIT_CANNOT_CREATE,
+
             Failure::Restore(RestoreError::Damaged { .. } | RestoreError::OtherVersion { .. }) => {
                 EXIT_BAD_DATA
             }
@@ -75,7 +82,11 @@ impl Failure {
                 EXIT_NO_INPUT
             }
             Failure::Restore(RestoreError::Dir(_)) => EXIT_CANNOT_CREATE,
+            Failure::Restore(RestoreError::Write { why, .. }) if is_disk_full(why) => {
+                EXIT_DISK_FULL
+            }
             Failure::Restore(RestoreError::Write { .. }) => EXIT_IO,
+
             Failure::Recover(RecoverError::Io { why, .. }) if is_disk_full(why) => EXIT_DISK_FULL,
             Failure::Recover(RecoverError::Io { .. }) => EXIT_IO,
             Failure::Recover(RecoverError::With(
@@ -85,11 +96,9 @@ impl Failure {
                 EXIT_BAD_DATA
             }
             Failure::Recover(_) => EXIT_CANNOT_CREATE,
-            Failure::Dir(_) | Failure::Join(_) | Failure::Start(_) => EXIT_CANNOT_CREATE,
+
             Failure::Fatal(Fatal::DiskFull(_)) => EXIT_DISK_FULL,
             Failure::Fatal(_) => EXIT_IO,
-            Failure::Config(_) => EXIT_CONFIG,
-            Failure::Unready(_) | Failure::Unwritten(_) => 1,
         }
     }
 }

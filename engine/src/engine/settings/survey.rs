@@ -269,18 +269,21 @@ impl Engine {
         let message_bytes = led.state().status().message_bytes;
         let state_bytes = led.state().machine().footprint().state();
 
+        // A holder's position in the array is the number of its resource in the message.
         for (resource, holder) in (0..).zip(led.state().machine().holders()) {
             let Some((bytes, name)) = holder else { continue };
-            let holder = ShardHolder { survey: ask.survey, bytes, shard, resource, name };
-            self.shared.envelopes.put(GroupId::META, ShardHolder::KIND, |b| holder.encode(b));
+            let message = ShardHolder { survey: ask.survey, bytes, shard, resource, name };
+            self.shared.envelopes.put(GroupId::META, ShardHolder::KIND, |b| message.encode(b));
         }
 
+        // Page files may still lack the newest bodies, or keep unused ones. Count the larger size.
+        let body_disk_bytes = message_bytes.max(status.pages.file_bytes);
         let usage = ShardUsage {
             survey: ask.survey,
             memory_bytes: state_bytes + status.pages.memory_bytes,
             // The state counts twice, because the old snapshot stays on disk until the next one is
             // complete.
-            disk_bytes: 2 * state_bytes + message_bytes.max(status.pages.file_bytes),
+            disk_bytes: 2 * state_bytes + body_disk_bytes,
             shard,
             is_moving: (!led.has_its_voters()).into(),
         };

@@ -127,14 +127,17 @@ impl Shadow {
     /// Simulates a read or a write of a sampled key, and the evictions that it causes.
     fn access(&mut self, key: u64, cost: u64) {
         let before = self.take(key);
+        let no_reads = 0;
         match (self.policy, before) {
-            // LRU uses only the main queue, and puts the key last. So does S3-FIFO with a ghost.
-            (Eviction::Lru, _) | (_, Some(ShadowEntry { queue: GHOST, .. })) => {
-                self.push(key, MAIN, cost, 0)
+            // LRU uses only the main queue, and puts the key last.
+            (Eviction::Lru, _) => self.push(key, MAIN, cost, no_reads),
+            // A ghost is a recently evicted key. When it returns, it skips the queue of new keys.
+            (Eviction::S3Fifo, Some(ShadowEntry { queue: GHOST, .. })) => {
+                self.push(key, MAIN, cost, no_reads)
             }
-            (_, None) => self.push(key, NEW, cost, 0),
-            // Under S3-FIFO, a cached key keeps its position, and only its read count rises.
-            (_, Some(entry)) => {
+            (Eviction::S3Fifo, None) => self.push(key, NEW, cost, no_reads),
+            // A cached key keeps its position, and only its read count rises.
+            (Eviction::S3Fifo, Some(entry)) => {
                 let reads = READS_MAX.min(entry.reads + 1);
                 self.put(key, ShadowEntry { cost, reads, ..entry })
             }

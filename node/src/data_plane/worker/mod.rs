@@ -242,6 +242,7 @@ impl Worker {
         let inline_sends = self.net.flush(now, &mut self.ring);
         let inline_sends = inline_sends.map_err(|error| self.ring_failed(error))?;
 
+        // Background work, such as creating a snapshot, comes last so that replies do not wait.
         self.work(now);
         self.update_counters(completion_count);
 

@@ -587,8 +587,8 @@ impl Replica {
     /// towards giving up the page's messages as lost.
     pub fn on_page_loaded(&mut self, step: &mut Step<'_>, page: u64, file: Option<&[u8]>) {
         let group = self.group;
-        let work = self.pages.busy.remove(&page);
-        assert!(!matches!(work, None | Some(FileWork::Save(_))), "the page was being read");
+        let work = self.pages.busy.remove(&page).expect("the page was being read");
+        assert!(!matches!(work, FileWork::Save(_)), "the page was being read");
 
         // `review_pages` skips a page whose file is busy, so queue the page again.
         self.pages.shrunk.insert(page);
@@ -614,13 +614,16 @@ impl Replica {
         self.pages.fetches.end(page);
 
         match work {
-            Some(FileWork::Load) => self.pages.hold(page, bodies, step.now),
-            // A backup that began during the read may need all of the file's bodies.
-            Some(FileWork::Rewrite) if page >= self.kept_below() => {
-                let file = self.file_of(page, &bodies);
-                self.pages.write(step, group, page, file);
+            FileWork::Load => self.pages.hold(page, bodies, step.now),
+            // Skip the rewrite if a backup that began during the read may need all of the bodies.
+            FileWork::Rewrite if page < self.kept_below() => {}
+            FileWork::Rewrite => {
+                let thinned_file = self.file_of(page, &bodies);
+                self.pages.write(step, group, page, thinned_file);
             }
-            _ => {}
+            // The file was read only to be checked or passed on, which is done.
+            FileWork::Lend => {}
+            FileWork::Save(_) => unreachable!("the page was being read"),
         }
     }
 
