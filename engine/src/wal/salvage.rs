@@ -46,8 +46,10 @@ pub(super) fn salvage(
     let mut groups = BTreeMap::from_iter(snapshots.keys().map(|it| (*it, Remains::default())));
     let mut last = Position::ZERO;
     for batch in intact_batches(segments) {
-        // A hole precedes this batch if its header says that one after `last` was synced.
-        let follows_hole = batch.header.durable_below.0 > last.0 + 1;
+        // Batches are numbered consecutively. If this batch's header says that the expected batch
+        // had already been synced, then that one is lost, and has left a hole.
+        let expected = last.0 + 1;
+        let follows_hole = expected < batch.header.durable_below.0;
         if follows_hole {
             for remains in groups.values_mut() {
                 remains.on_hole();

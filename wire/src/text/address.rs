@@ -37,10 +37,11 @@ impl<'a> Address<'a> {
             return Err(wrong("it is a list. Write one HOST:PORT"));
         }
 
-        // The last colon separates the port, unless it is needed as a part of an IPv6 address.
         let (host, port) = match text.rsplit_once(':') {
-            Some((host, port)) if is_ipv6(host) || !is_ipv6(text) => (host, Some(port)),
-            _ => (text, None),
+            // An IPv6 address that is invalid without its last group, such as `::1`, has no port.
+            Some((before, _)) if is_ipv6(text) && !is_ipv6(before) => (text, None),
+            Some((host, port)) => (host, Some(port)),
+            None => (text, None),
         };
         let is_bare_port = port.is_none() && host.bytes().all(|b| b.is_ascii_digit());
         if host.is_empty() || is_bare_port {

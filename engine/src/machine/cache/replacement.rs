@@ -413,22 +413,23 @@ impl Pool {
                 round.probed.push(entry.key().into());
             }
         }
-        let spares_copy = is_copied && lap.spares_copies;
+        let is_kept_for_copy = is_copied && lap.spares_copies;
 
+        // The census of ages exists only under LRU, so it tells the two policies apart.
         match census {
-            // S3-FIFO has no census of ages. It decides by the read count, which each lap lowers.
+            // S3-FIFO decides by the read count, which each lap lowers.
             None => {
                 let lowered_by = 1;
                 let (reads_before, is_recent) = self.recency.pass(entry, lowered_by);
-                reads_before > 0 || spares_copy || (is_recent && lap.spares_recent)
+                reads_before > 0 || is_kept_for_copy || (is_recent && lap.spares_recent)
             }
             // LRU decides by age, and counts a copy in a near cache as a use.
             Some(census) => {
-                if spares_copy {
+                if is_kept_for_copy {
                     self.ages.on_used(entry);
                 }
                 let is_recent = || !census.is_due(&self.ages, entry);
-                let is_kept = spares_copy || (lap.spares_recent && is_recent());
+                let is_kept = is_kept_for_copy || (lap.spares_recent && is_recent());
 
                 // The census counts the kept entries by age, and derives from those counts the age
                 // at which an entry is due for eviction.
@@ -441,14 +442,16 @@ impl Pool {
     }
 
     /// Takes the next eviction candidate: a young entry if the young entries exceed their share or
-    /// no entry is old, and otherwise the old entry at the hand.
+    /// no entry is old, and otherwise the old entry at the hand. Returns `None` if there is no such
+    /// entry, or if the hand's lap is over and `hand_mode` allows no new one.
     fn next_candidate(&mut self, entries: &EntryTable, hand_mode: HandMode) -> Option<Candidate> {
         let state = &self.replacement;
         let first_old =
             self.by_version.first().filter(|slot| entries[*slot].version <= state.last_old_version);
 
         let young_bytes_max = match hand_mode {
-            // Young entries must supply all victims, so fewer may stay young.
+            // Young entries must supply all victims, so their share shrinks from a tenth of the
+            // budget to 1/32, the size of the free space at which eviction starts.
             HandMode::Paused => self.limit / EVICT_START_DIVISOR,
             // LRU keeps no entry young.
             _ if state.is_lru => 0,

@@ -145,10 +145,10 @@ impl Opening<'_> {
             let damaged = |offset, what| self.damaged(WalError::Damaged { slot, offset, what });
             let length = fs::metadata(&path).map_err(self.failed("listing WAL segments"))?.len();
             if length < self.plan.segment_bytes {
-                // Only a high-water mark can show that the newest segment is not among the short
-                // ones. Without a mark, a short file therefore counts as damage.
-                let has_no_mark = marks.allow_new();
-                if has_no_mark {
+                // A short file may count as missing only if the high-water mark can show that the
+                // newest segment is still there. Marks that allow a new, empty WAL are absent or
+                // zero, and cannot show that. The short file then counts as damage.
+                if marks.allow_new() {
                     return Err(damaged(length, "the file was cut short"));
                 }
                 tracing::warn!(

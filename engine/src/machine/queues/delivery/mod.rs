@@ -394,10 +394,12 @@ impl Queues {
         // no message is marked as delivered alone (`is_sole`).
         let state = MessageState::InFlight { session, deadline, is_sole: false };
         let receipts = self.gather(|queues, receipts| {
+            // A prefetch gets an empty reply if `first` is suspect.
             if messages_max == 0 {
                 return;
             }
 
+            // Add messages until the reply has reached its limit in bytes or in messages.
             let mut budget = ReplyBudget::default();
             let mut message = first;
             loop {

@@ -26,7 +26,7 @@ const CHILD_SILENT: Duration = Duration::from_secs(5);
 /// of the split. It is shorter because the parent accepts writes again, so the log that it retains
 /// for the child keeps growing. By then the child can also catch up from its own leader.
 const CHILD_SILENT_LATER: Duration = Duration::from_millis(200);
-/// A step of throttling takes 1/`PRESSURE_MEMORY_PART` of the node's memory in retained log, if
+/// A level of throttling takes 1/`PRESSURE_MEMORY_PART` of the node's memory in retained log, if
 /// that is less than [`FEED_PRESSURE_BYTES`].
 const PRESSURE_MEMORY_PART: u64 = 128;
 
@@ -276,10 +276,10 @@ impl Replica {
         // `ASK_EVERY / 2` after the answer, the answer was probably lost and is sent again.
         let position = [ask.last, ask.seed, ask.received];
         let asked_at = feeder.heard_at;
-        let was_just_answered = |(answered_position, answered_at)| {
-            answered_position == position && asked_at < answered_at + ASK_EVERY / 2
-        };
-        if feeder.answered.is_some_and(was_just_answered) {
+        if let Some((answered_position, answered_at)) = feeder.answered
+            && answered_position == position
+            && asked_at < answered_at + ASK_EVERY / 2
+        {
             return;
         }
 
@@ -293,13 +293,16 @@ impl Replica {
         let child_follows_log = feeder.follows_since.is_some();
         let child_last = Index(ask.last);
         if child_follows_log && child_last < last_to_send {
+            // The child lacks entries. Send one contiguous run of them, limited by its room.
             let log = self.raft.log();
             let first = child_last.next();
-            let entries = log.bytes(first, log.run_end(first, last_to_send, ask.room as usize));
+            let last = log.run_end(first, last_to_send, ask.room as usize);
+            let entries = log.bytes(first, last);
             assert!(!entries.is_empty(), "an answer has an entry, however little room there is");
             let feed = FeedEntries { leads, entries };
             envelopes.put_local(child, FeedEntries::KIND, |b| feed.encode(b));
         } else if let Seed::Made(seed) = &mut feeder.seed {
+            // The child needs the seed. Send the next piece, and free those that it has received.
             assert!(
                 !child_follows_log && ask.accepts == ACCEPTS_ALL,
                 "the child needs and accepts a seed"
@@ -352,28 +355,32 @@ impl Replica {
         let Some(feeder) = &self.feeder else { return };
         let range = feeder.range;
 
-        // The state awaits the cut once any previous split has narrowed it to `range`, and until
-        // this split's `SPLIT` entry is applied.
+        // This replica awaits the cut if its state has the range that is to be split (an earlier
+        // split may still have to narrow it), and it has not applied the cut yet.
         let awaits_cut = self.covers_exactly(range) && self.cut_of(range).is_none();
-        let is_offer_needed = awaits_cut && feeder.ask.is_none();
         let report = match &feeder.ask {
             Some(ask) if awaits_cut => Some(self.report_of(feeder, ask, step)),
             _ => None,
         };
 
         // Send a changed report at once. Repeat an unchanged one, or an offer, periodically.
-        let Some(feeder) = &mut self.feeder else { return };
+        let feeder = self.feeder.as_mut().expect("the feeder was found above");
         if feeder.report == report && step.now < feeder.report_at {
             return;
         }
         feeder.report = report;
         feeder.report_at = step.now + REPORT_EVERY;
 
-        if let Some(report) = report {
-            self.send_report(step, report);
-        } else if is_offer_needed {
-            let offer = FeedOffer { parent: self.group.0 };
-            step.shared.envelopes.put_local(feeder.child(), FeedOffer::KIND, |b| offer.encode(b));
+        match report {
+            Some(report) => self.send_report(step, report),
+            // There is no report because the child has not asked yet.
+            None if awaits_cut => {
+                let offer = FeedOffer { parent: self.group.0 };
+                let child = feeder.child();
+                step.shared.envelopes.put_local(child, FeedOffer::KIND, |b| offer.encode(b));
+            }
+            // It is too early for this split, or the cut has been applied.
+            None => {}
         }
     }
 
@@ -398,17 +405,7 @@ impl Replica {
         let lag_bytes = self.raft.log().bytes_between(Index(ask.durable), self.applied);
         let is_close = has_durable_copy && lag_bytes <= FEED_READY_BYTES_MAX as u64;
         let is_ready = feeder.follows_since.is_some() && is_close;
-
-        // `pressure` tells the leader how much to throttle writes. It rises with the size of the
-        // log that is retained for the child, and with each second for which the child fails to
-        // catch up.
-        let late_seconds = match feeder.follows_since {
-            Some(since) if has_durable_copy => step.now.since(since).as_secs(),
-            _ => 0,
-        };
-        let memory_part = step.shared.rooms.own.host.memory.div_ceil(PRESSURE_MEMORY_PART);
-        let bytes_per_step = FEED_PRESSURE_BYTES.min(memory_part);
-        let pressure = (self.pinned_bytes(feeder) / bytes_per_step).max(late_seconds);
+        let pressure = self.pressure(feeder, has_durable_copy, step);
 
         SplitReady {
             replica: self.raft.incarnation().0,
@@ -419,6 +416,24 @@ impl Replica {
         }
     }
 
+    /// The level of write throttling to request from the leader while the child is not ready. It is
+    /// the higher of two levels: one for the size of the child's backlog, and one for its duration.
+    fn pressure(&self, feeder: &Feeder, has_durable_copy: bool, step: &Step<'_>) -> u64 {
+        // One level for each `bytes_per_level` of log that is retained for the child. That log is
+        // in memory, so a node with little memory throttles sooner.
+        let memory_part = step.shared.rooms.own.host.memory.div_ceil(PRESSURE_MEMORY_PART);
+        let bytes_per_level = FEED_PRESSURE_BYTES.min(memory_part);
+        let level_by_size = self.pinned_bytes(feeder) / bytes_per_level;
+
+        // If the child has a durable copy, one level for each second that it has followed the log.
+        let level_by_time = match feeder.follows_since {
+            Some(since) if has_durable_copy => step.now.since(since).as_secs(),
+            _ => 0,
+        };
+        level_by_size.max(level_by_time)
+    }
+
+    /// The size of the applied log entries that are retained for the child.
     fn pinned_bytes(&self, feeder: &Feeder) -> u64 {
         feeder.needed_after().map_or(0, |after| self.raft.log().bytes_between(after, self.applied))
     }
