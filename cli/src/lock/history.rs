@@ -21,18 +21,18 @@ use wire::text::Readable;
 pub fn of_lock(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
     let history = client.locks().history(lock.as_bytes()).wait()?;
-    let seen = client.locks().show(lock.as_bytes()).wait()?;
+    let current = client.locks().show(lock.as_bytes()).wait()?;
     client.close();
 
     let document = json!({
         "lock": name(lock.as_bytes()),
-        "holders": seen.holders,
-        "waiters": seen.waiters,
+        "holders": current.holders,
+        "waiters": current.waiters,
         "reaches_ms": history.reaches.map(millis),
-        "past": history.stays.iter().map(document).collect::<Vec<_>>(),
+        "past": history.stays.iter().map(document_of_stay).collect::<Vec<_>>(),
     });
 
-    let mut text = format!("{} is {}", lock.as_bytes().readable(), lock_state(&seen));
+    let mut text = format!("{} is {}", lock.as_bytes().readable(), lock_state(&current));
     for stay in &history.stays {
         let _ = write!(text, "\n  {:>7} ago  {}", format_duration(stay.ended), line(stay, output));
     }
@@ -60,7 +60,7 @@ fn line(stay: &HistoryRecord, output: &Output) -> String {
     format!("{who} {did}{lasted}{fence}: {how}  {}", output.paint(&note, GREY))
 }
 
-fn document(stay: &HistoryRecord) -> Value {
+fn document_of_stay(stay: &HistoryRecord) -> Value {
     json!({
         "ended_ms": millis(stay.ended),
         "lasted_ms": stay.lasted.map(millis),

@@ -100,11 +100,14 @@ impl Round<'_> {
         }
 
         match follower.state {
-            // Repeat the entry at which the logs seem to match, so that the follower can compare
-            // it. If that entry is no longer in memory, the next arm sends an empty probe.
+            // The logs seem to match at the entry before `next`. Repeat that entry, so that the
+            // follower can compare it. The guard tests that the entry is still in memory; if it is
+            // not, the next arm sends an empty probe.
             ProgressState::Probe(Due::NowWithEntry) if follower.next > self.log.first_index() => {
                 follower.state = ProgressState::Probe(Due::Later);
                 let repeated = follower.next.prev();
+
+                // Like any append, this one names the entry before the first that it carries.
                 let prev_index = repeated.prev();
                 let prev_term = self.log.term_at(prev_index).expect("the entry is in memory");
                 self.send_range(follower, prev_index, prev_term, repeated, out);

@@ -234,7 +234,15 @@ fn parameters(route: &Route, schemas: &mut SchemaGenerator) -> Vec<Value> {
 
     // Path parameters come first and headers last. In each place, the required ones come first.
     let mut parameters: Vec<Value> = fields(&struct_schema["properties"]).map(parameter).collect();
-    parameters.sort_by_key(|it| (it["in"] != "path", it["in"] == "header", it["required"] != true));
+    parameters.sort_by_key(|it| {
+        let place_rank = match it["in"].as_str() {
+            Some("path") => 0,
+            Some("header") => 2,
+            _ => 1,
+        };
+        let is_optional = it["required"] != true;
+        (place_rank, is_optional)
+    });
     parameters
 }
 

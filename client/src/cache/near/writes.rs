@@ -271,11 +271,14 @@ impl Write {
 
     /// Sends the write's request, and returns the number in the cluster's `Token` reply.
     async fn request(&self, near: &Near, caller: Caller) -> Result<u64, Error> {
+        // A placeholder: the call gets its identity when it is sent.
         let call = Call::NONE;
         let (expect, version) = self.expect.wire();
         let agent = near.id;
         let key = &self.permit.key[..];
         let ttl_ms = self.ttl_ms;
+
+        // Sends an operation, and passes its outcome to the function `token` to get the number.
         let ask = |op| caller.finish(near.shared.call_for_buffer(op, WRITE_GRACE, token));
 
         let Some(value) = self.value.as_deref() else {

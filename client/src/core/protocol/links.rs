@@ -739,10 +739,6 @@ impl<A: ShardRequest> Call<A> {
         epoch: u64,
         identity: wire::Call,
     ) {
-        // The timer of a call in flight must be at its deadline. `Core::place` would set it, but
-        // this function assigns `self.place` directly, so the timer must be correct already.
-        debug_assert!(self.timer == self.deadline);
-
         // In the header, 0 means no deadline.
         let deadline_ms = match self.deadline {
             Moment::MAX => 0,
@@ -758,17 +754,23 @@ impl<A: ShardRequest> Call<A> {
             trace: ask.trace(),
         };
 
-        // The two flags are independent. The kind of request selects the flow-control limit, even
-        // if this attempt does not wait.
+        // The kinds of request that may wait for long have a flow-control limit `apart` from the
+        // others. They use it even for an attempt that does not wait.
         let is_reply_due_at_once = ask.wait_ms() == 0;
         let uses_long_wait_limit = ask.facts().apart;
         let body = |out: &mut Vec<u8>| ask.encode(identity, out);
         let sent = link.send(&header, now, is_reply_due_at_once, uses_long_wait_limit, body);
 
-        self.sent = Some(sent);
+        // The timer of a call in flight must be at its deadline. This assignment bypasses
+        // `Core::place`, which would set the timer, so it must be correct already.
+        debug_assert!(self.timer == self.deadline);
         self.place = Place::InFlight(to);
+
+        self.sent = Some(sent);
         self.attempts += 1;
         self.first_sent.get_or_insert(now);
+
+        // Forget the last obstacle that held the call up.
         self.last = None;
     }
 }

@@ -508,41 +508,45 @@ impl Topic {
     /// and otherwise `reconciled`, so that the next call checks again.
     async fn reconcile_topic(&self, reconciled: u64) -> Result<u64, Error> {
         let KnownPolicy { version, policy } = self.read().await?;
+        let done = version;
+        let check_again = reconciled;
+
         let is_plain_queue = version == 0;
         if version == reconciled || is_plain_queue {
-            return Ok(version);
+            return Ok(done);
         }
 
         // First, all partitions must have the current policy.
         let partition_states = self.partition_states(policy.partitions).await?;
         if partition_states.iter().any(|it| it.version != version) {
             self.propagate().await?;
-            return Ok(reconciled);
+            return Ok(check_again);
         }
 
         // `settled` is the partition count at the last completed growth.
         let is_growing = policy.settled != policy.partitions;
         if !is_growing {
-            return Ok(version);
+            return Ok(done);
         }
 
         // The growth cannot be completed while a partition has keys that belong in another.
         if partition_states.iter().any(|it| it.has_strays) {
-            return Ok(reconciled);
+            return Ok(check_again);
         }
 
-        // Mark the growth as complete.
+        // Mark the growth as complete. That creates a new policy version, for the next call to
+        // check.
         let policy = Policy { settled: policy.partitions, ..policy };
         match self.set(KnownPolicy { version, policy }).await {
             Ok(()) => {
                 self.propagate().await?;
-                Ok(reconciled)
+                Ok(check_again)
             }
             // This client may not change the policy, so leave `settled` to a consumer that may. The
             // topic works correctly in the meantime.
-            Err(Error::Refused { code: Code::NotAllowed, .. }) => Ok(version),
+            Err(Error::Refused { code: Code::NotAllowed, .. }) => Ok(done),
             // Another client has changed the policy first.
-            Err(Error::Refused { code: Code::TopicChanged, .. }) => Ok(reconciled),
+            Err(Error::Refused { code: Code::TopicChanged, .. }) => Ok(check_again),
             Err(error) => Err(error),
         }
     }

@@ -223,16 +223,20 @@ impl Queues {
             }
         }
 
-        // The queue's share of the shard's disk, any logged shortage, and last its share of memory.
+        // The queue's share of the shard's disk: it must use less than `QUEUE_SHARE_OF_FREE` times
+        // the space that would remain free.
         let free = self.room.bodies_bytes.saturating_sub(self.bodies_bytes() + pushed.bytes);
         if queue_bytes / QUEUE_SHARE_OF_FREE >= free {
             return full(Code::QueueDisk);
         }
+
+        // A logged shortage of disk or memory stops all queues.
         if self.shortage.has(Shortage::DATA) {
             let is_disk = self.shortage.has(Shortage::DISK);
             return full(if is_disk { Code::QueueDisk } else { Code::QueueMemory });
         }
 
+        // The queue's share of the shard's memory.
         self.validate_memory(queue).or_else(full)
     }
 

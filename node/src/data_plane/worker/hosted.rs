@@ -195,6 +195,7 @@ impl Hosted {
             control.send(ToControl::ReadSnapshot { engine, read });
         }
 
+        // File jobs are rare, and the test saves setting up an empty drain.
         if !self.effects.files.is_empty() {
             for job in self.effects.files.drain(..) {
                 control.send(ToControl::File { engine, job });
@@ -208,6 +209,8 @@ impl Hosted {
         if wants_report {
             control.send(ToControl::Report { engine });
         }
+
+        // This test also only saves an empty drain.
         if !self.effects.audit.is_empty() {
             for event in self.effects.audit.drain(..) {
                 control.audit(engine, event, counters);

@@ -82,7 +82,7 @@ impl Queues {
             return Err(Code::TooLarge);
         }
 
-        let receipts = self.gather(|queues, receipts| {
+        let results = self.gather(|queues, results| {
             for Receipt { id, number } in Receipt::each(request.receipts).flatten() {
                 // The lookup need not check the caller, because `ack_or_nack_one` does that.
                 let by = None;
@@ -100,15 +100,16 @@ impl Queues {
 
                 // In the reply, `number` is the error code, or 0 for success.
                 let error_code = result.err().map_or(0, |code| code.number().into());
-                receipts.push(Receipt { id, number: error_code });
+                results.push(Receipt { id, number: error_code });
             }
         });
 
+        // Serve the queue's waiters, now that all the deliveries are handled.
         let found = self.find_cached(request.name, SubQueue::Live);
         if let Ok(queue) = found {
             self.advance(registry, queue, context);
         }
-        Ok(Outcome::Receipts(receipts))
+        Ok(Outcome::Receipts(results))
     }
 
     /// Ends or extends one delivery, as `request.how` says. `by` is the caller's session, which
@@ -185,21 +186,22 @@ impl Queues {
         }
 
         let MessageState::InFlight { session, deadline, .. } = message_row.state else {
-            // Report a retained message (acknowledged, and kept in `SubQueue::Kept`) as
-            // `MessageUnknown`. The lookup above returns that code if the message has no
-            // `MessageRow`, and having one must not change the answer.
-            let is_retained = self.queues[message.queue].side == SubQueue::Kept
+            // An acknowledged message counts as gone, even if it is retained in `SubQueue::Kept`.
+            // Feature levels below `TOPIC_INCARNATIONS` report a stale delivery for it instead.
+            let counts_as_gone = self.queues[message.queue].side == SubQueue::Kept
                 && registry.rules().topic_incarnations;
-            return Err(if is_retained { Code::MessageUnknown } else { Code::StaleDelivery });
+            return Err(if counts_as_gone { Code::MessageUnknown } else { Code::StaleDelivery });
         };
 
-        // Do the work of a timer that is late: fail the delivery, and then serve the waiters, one
-        // of which may now get the message.
+        // If the visibility timeout has passed, do the work of its late timer: fail the delivery,
+        // and then serve the waiters, one of which may now get the message.
         if deadline <= context.now {
             self.fail(registry, message, Event::TimedOut, 0);
             self.advance(registry, message.queue, context);
             return Err(Code::StaleDelivery);
         }
+
+        // Do the same if the consumer's session is over, but its deliveries have not been failed.
         if registry.is_session_over(session, context.now) {
             assert!(registry.rules().bounded_work, "older levels have already ended the session");
             self.orphan(registry, id);
@@ -418,8 +420,8 @@ impl Queues {
         self.record_event(registry, &message, Event::Expired, 0);
         self.total(message.queue, |it| it.expired += 1);
 
-        // The subscription's filter may reject this message, so it must not become one of its dead
-        // letters.
+        // A backfill's copy that the subscription's filter has not seen yet may not belong in the
+        // subscription at all, so it must not become a dead letter there.
         if registry.rules().unfiltered_expiry && self.is_unfiltered_copy(&message) {
             return self.discard(&message);
         }
@@ -472,22 +474,25 @@ impl Queues {
             self.queues[message.queue].side(SubQueue::Dead).expect("a partition has dead letters");
         assert!(dead != message.queue, "a dead letter does not fail");
 
-        // A dead letter is in no group, and only remembers the name. Read the group first, because
-        // taking the message out of its queue may remove the group's row.
+        // The message leaves its group, but remembers the group's name for a redrive. Read the
+        // group first, because taking the message out of its queue may remove the group's row.
         let group_name = self.group_name(message).into();
 
-        // A group that has moved to another partition is *detached*. Any other must stay here even
-        // if the topic grows, so that a redrive can return the dead letter to it. That rule applies
-        // only in a partition that its topic's coordinator manages.
-        let is_group_here = message.handle.group != NIL
+        // In a managed partition, a dead letter pins its group: the group stays in this partition
+        // when the topic grows, so that a redrive can return the message to it. A detached group
+        // has moved already, and cannot be pinned.
+        let has_group_here = message.handle.group != NIL
             && !self.groups[message.handle.group].group_state.is_detached;
-        let keeps_group = is_group_here && self.partition(message.queue).is_managed;
+        let pins_group = has_group_here && self.partition(message.queue).is_managed;
 
+        // The message has extras, because they hold the history of its failures.
         let mut extras = self.take(message).expect("a dead letter has a history");
         extras.group = group_name;
+        extras.keeps_group = pins_group;
+
+        // A dead letter does not expire, and need not be delivered alone as a suspect message is.
         extras.expires = None;
         extras.is_suspect = false;
-        extras.keeps_group = keeps_group;
 
         let handle = MessageHandle { group: NIL, ..message.handle };
         let id = self.append(registry, dead, handle, Some(extras));
