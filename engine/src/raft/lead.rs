@@ -263,10 +263,11 @@ impl Raft {
 
         let follower = leader.followers.iter_mut().find(|f| f.node == from);
         let follower = follower.expect("every other member is followed");
+
+        // Even a rejection echoes a timestamp of this leader, and so helps to confirm that it still
+        // leads. That is why both branches below call `confirm`.
         follower.on_echo(self.now, m.sent_at, leader.stamp);
 
-        // Both kinds of reply echo a timestamp of this leader, and so help to confirm that it still
-        // leads.
         let is_acknowledgement = m.reject == 0;
         if is_acknowledgement {
             follower.on_agreed(index, Time(m.sent_at), self.log.first_index());
@@ -294,15 +295,16 @@ impl Raft {
         }
 
         // The messages in flight will be rejected too, and must not restart the probing. So move
-        // the floor just past the newest timestamp that was sent.
+        // the floor just past `stamp`, the newest timestamp that the leader has sent.
         follower.floor = leader.stamp + Duration::from_nanos(1);
 
-        // From the suggested index and term, find the last index at which the logs can still match.
+        // `index` is where the follower suggests to retry. From it and its term, find the last
+        // index at which the logs can still match.
         let index = Index(m.index);
         let match_max = self.log.last_with_term_at_most(index, Term(m.index_term));
 
         // The follower had acknowledged the entries up to `promised` before the rejected message
-        // was sent. So a rejection below that index proves that it has lost some of them.
+        // was sent. So a suggestion below `promised` proves that it has lost some of them.
         let has_lost_entries = index < follower.promised;
         if has_lost_entries {
             self.on_reverted(from, match_max.unwrap_or(index), out);

@@ -182,9 +182,11 @@ impl Restoration {
         let mut machine = Machine::from_backup(old_config, self.machine(), self.times, state)?;
         check_level(machine.level())?;
 
-        // Narrow the old shard's state to the names of the new shard.
+        // Narrow the old shard's state to the names of the new shard. If that state records no
+        // range, the old shard still had its `initial_range`, from the bootstrap.
         let initial_range = Range { shard: shard % bootstrap_shards, modulus: bootstrap_shards };
-        machine.become_shard(initial_range, Range { shard, modulus: self.shards })?;
+        let new_range = Range { shard, modulus: self.shards };
+        machine.become_shard(initial_range, new_range)?;
 
         // A message whose body is not in the backup is removed, and reported as lost.
         let is_in_backup =
@@ -192,6 +194,7 @@ impl Restoration {
         let lost = machine.remove_bodiless(is_in_backup);
         machine.snapshot_whole(&mut snapshot);
 
+        // List the pages of message bodies that the new shard still uses.
         let with_usage = |page| Some((page, machine.bodies().usage(page)?.clone()));
         let pages = machine.pages().filter_map(with_usage).collect();
         Ok(RestoredGroup { snapshot, level: machine.level(), pages, lost })

@@ -6,7 +6,7 @@
 use super::nesting::{is_inside, is_nested};
 use super::{LockInfo, Locks, Party};
 use crate::runtime::operation::Operation;
-use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of locks that are read concurrently.
 const READS_AT_ONCE: usize = 64;
@@ -143,23 +143,31 @@ impl Graph {
             neighbours.entry(holder.id()).or_default().insert(waiter.id());
         }
 
-        // Start each connected part at its shallowest party.
-        let mut roots: Vec<PartyId> = depths.keys().copied().collect();
-        roots.sort_by_key(|node| depths[node]);
+        let mut shallowest_first: Vec<PartyId> = depths.keys().copied().collect();
+        shallowest_first.sort_by_key(|node| depths[node]);
 
         let mut rows = BTreeMap::new();
         // The first free row at each depth.
         let mut free_rows = BTreeMap::new();
-        for root in roots {
+        for root in shallowest_first {
+            // Each walk places a whole connected part, so a party without a row starts a new one.
+            if rows.contains_key(&root) {
+                continue;
+            }
+
+            // The new part begins below all parties that are placed so far.
             let below_all = free_rows.values().copied().max().unwrap_or(0);
             let mut pending = vec![(root, below_all)];
             while let Some((node, row_min)) = pending.pop() {
+                if rows.contains_key(&node) {
+                    continue;
+                }
+
                 // Place the party in the first free row of its depth, but not above the neighbour
                 // from which it was reached.
-                let Entry::Vacant(unplaced) = rows.entry(node) else { continue };
                 let free_row = free_rows.entry(depths[&node]).or_insert(0);
                 let row = row_min.max(*free_row);
-                unplaced.insert(row);
+                rows.insert(node, row);
                 *free_row = row + 1;
 
                 // Push the neighbours in reverse, so that they are popped in order.

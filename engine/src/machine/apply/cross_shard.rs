@@ -121,12 +121,14 @@ impl Machine {
         payload: &[u8],
         context: &mut ApplyContext<'_>,
     ) {
-        // Messages are addressed by the number of shards at bootstrap. The entry's number serves
-        // until this shard has learned that.
+        // Addressing a message needs the cluster's shard count at bootstrap. The payload is that
+        // count, and is used until this shard has recorded it. A payload of 0 is malformed.
         let Ok(shards_in_entry @ 1..) = Reader::new(payload).u32() else { return };
         let shards = self.bootstrap_shards().unwrap_or(shards_in_entry);
         let range = self.registry.range();
 
+        // In each iteration, `drive_next` does one piece of due work for one topic. It calls `send`
+        // at most once for each of that topic's partitions.
         for _ in 0..TOPICS_PER_ENTRY_MAX {
             if !self.outbox.is_half_free() {
                 return;

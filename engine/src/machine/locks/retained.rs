@@ -93,13 +93,15 @@ impl Locks {
         let now = registry.clock();
         let shortened = |until: Elapsed| until.saturating_sub(outage).max(now);
 
-        // Shorten the holds of the present grants. `hold_until` can only extend one, so it is
-        // reset.
+        // Shorten the holds of the present grants.
         let held = self.grants.iter().filter(|(_, grant)| grant.held_until() > now);
         for slot in Vec::from_iter(held.map(|(slot, _)| slot)) {
+            // A snapshot in progress needs the lock as it was before this change.
             self.save_lock(registry, self.grants[slot].lock);
             let grant = &mut self.grants[slot];
             let until = shortened(grant.held_until());
+
+            // `hold_until` can only extend a hold, so cancel the old hold first.
             grant.forget_hold();
             grant.hold_until(until);
         }

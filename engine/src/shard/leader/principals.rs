@@ -170,6 +170,8 @@ impl Principals {
 
         // A quota of 0 means no limit.
         let is_at = |quota, used| quota > 0 && used >= quota;
+
+        // An acquire that finds its lock free does not wait, so the waiter quota does not apply.
         let limit = if wanted.locks > 0 && is_at(sender.locks_max, used.locks) {
             Limit::Locks
         } else if wanted.waiters > 0

@@ -74,7 +74,7 @@ impl Leader {
         // Each round removes the first read from the queue. A read of an expired item joins the
         // queue again, so visit only the reads that wait now.
         let mut scan_count = 0;
-        for position in 0..self.base.reads.len() {
+        for removed_count in 0..self.base.reads.len() {
             let Some((read, _)) = self.base.reads.first() else { break };
             let is_ready = is_outage_counted && is_barrier_passed(read.until);
             let is_timed_out = step.now >= read.deadline;
@@ -82,8 +82,9 @@ impl Leader {
                 break;
             }
 
-            // Load the keys of each batch of reads into the CPU cache together.
-            let position_in_batch = position % PREFETCH_MAX;
+            // A batch is `PREFETCH_MAX` reads. At its start, `prefetch` loads the keys of that many
+            // reads from the front of the queue into the CPU cache.
+            let position_in_batch = removed_count % PREFETCH_MAX;
             if position_in_batch == 0 {
                 let keys = self.base.reads.asks().map(|ask| ask.read().key());
                 replica.state.prefetch(keys, &mut prefetched);
@@ -191,6 +192,7 @@ impl Leader {
             Item::Read { caller, deadline, kind, ref body } => {
                 (caller, deadline, Encoded { kind, body })
             }
+            // Messages are not a read, so none of the steps below applies to them.
             Item::Messages { caller, ref wanted } => {
                 let cx = &mut self.base.with(replica);
                 return self.services.deliver(cx, step, caller, wanted) != Served::Deferred;
@@ -198,6 +200,7 @@ impl Leader {
         };
 
         // A deferred read is evaluated again from the current state, so it is checked again too.
+        // On a refusal, `refuses_read` has already sent the error as the reply.
         let read = &ask.read();
         let is_refused = self.services.refuses_read(replica, step, caller, read);
         if is_refused {

@@ -202,16 +202,10 @@ impl Replica {
             ..Footprint::default()
         };
 
-        // The child of a split copies its parent's state up to the cut (the `SPLIT` entry), which
-        // names the parent's range.
-        let is_parent = |cut: &machine::Cut| Some(cut.range.shard) == self.group.shard();
-        let is_finishing_split = machine.phase() != machine::Phase::Serving;
-        let is_child_after_cut =
-            is_finishing_split && machine.cut().is_some_and(|cut| !is_parent(cut));
-
         // Until the split has ended, the child is only a copy, for which the parent has checked
         // the free memory. So its machine counts as a snapshot, and not as state.
-        if is_child_after_cut || self.is_forming() {
+        if self.is_unfinished_child(machine) {
+            // Unlike unloaded state, an unloaded copy reserves no memory.
             let copy_bytes = if self.is_unloaded { 0 } else { of_machine.state() };
             return Footprint {
                 snapshots: besides_machine.snapshots + copy_bytes,
@@ -220,9 +214,20 @@ impl Replica {
         }
 
         // A compaction may have the cache in memory twice, and a split ends with one.
+        let is_finishing_split = machine.phase() != machine::Phase::Serving;
         let is_compaction_due = machine.is_compacting() || is_finishing_split;
         let compacting = if is_compaction_due { of_machine.cache } else { 0 };
         of_machine + Footprint { compacting, ..besides_machine }
+    }
+
+    /// True if this replica belongs to the child of a split that has not ended: it is still copying
+    /// its parent, or it has applied the cut (the `SPLIT` entry) and is finishing the split.
+    fn is_unfinished_child(&self, machine: &machine::Machine) -> bool {
+        // Parent and child both apply the cut. It names the parent's range, which tells them apart.
+        let is_finishing_split = machine.phase() != machine::Phase::Serving;
+        let is_child_after_cut = is_finishing_split
+            && machine.cut().is_some_and(|cut| Some(cut.range.shard) != self.group.shard());
+        is_child_after_cut || self.is_forming()
     }
 
     /// Sets the limits, in bytes, that the WAL's size imposes on one append and on the uncommitted
