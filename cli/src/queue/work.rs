@@ -210,7 +210,7 @@ impl Worker<'_> {
         received: Result<Option<Received>, Error>,
         intake: &mut Intake,
     ) -> Result<ControlFlow<()>, Failure> {
-        let is_idle =
+        let is_idle_limit_reached =
             self.busy_slots() == 0 && self.work.idle.is_some_and(|it| self.busy_at.elapsed() >= it);
         match received {
             // A termination signal arrived during the wait.
@@ -220,15 +220,20 @@ impl Worker<'_> {
             Ok(Some(message)) => {
                 self.jobs.push(Job::start(self.work, message, self.output)?);
                 intake.jobs_left -= 1;
+                // This delivery succeeded, so an earlier refusal is out of date.
                 intake.refusal = None;
             }
             // After a refused delivery the queue only seems empty, so report the refusal.
-            Ok(None) if is_idle => match intake.refusal.take() {
+            Ok(None) if is_idle_limit_reached => match intake.refusal.take() {
                 Some(refusal) => return Err(refusal.into()),
                 None => return Ok(ControlFlow::Break(())),
             },
             Ok(None) => {}
-            Err(error) if error.is_transient() && !is_idle => self.note_error(&error)?,
+            // Wait out a transient error, but only until the idle limit. The worker then fails,
+            // because the queue may not be empty.
+            Err(error) if error.is_transient() && !is_idle_limit_reached => {
+                self.note_error(&error)?
+            }
             Err(error) => return Err(error.into()),
         }
         Ok(ControlFlow::Continue(()))
@@ -321,7 +326,8 @@ impl Worker<'_> {
 
         // Treat a termination signal that the supervisor received as a request to stop this worker.
         if let Some(Report::Ran(Outcome { signalled, .. })) = report {
-            self.stop_signals.poll_at_least(usize::from(signalled));
+            let supervisor_signal_count = usize::from(signalled);
+            self.stop_signals.poll_at_least(supervisor_signal_count);
         }
 
         // `status` is the command's exit status, or else the text that is reported in its place.
@@ -337,14 +343,15 @@ impl Worker<'_> {
             None => Err("the command's supervisor was killed"),
         };
 
-        let (ack_kind, label) = match status.is_ok_and(|status| status.success()) {
-            true => (AckKind::Ack, "acknowledged"),
+        let has_succeeded = status.is_ok_and(|status| status.success());
+        let (ack_kind, label) = if has_succeeded {
+            (AckKind::Ack, "acknowledged")
+        } else if self.stop_signals.poll_count() > 0 && !is_overdue {
             // Ctrl-C also kills the command, so return the message without counting a failed
-            // delivery.
-            false if self.stop_signals.poll_count() > 0 && !is_overdue => {
-                (AckKind::GiveBack, "given-back")
-            }
-            false => (AckKind::Backoff, "nacked"),
+            // delivery. A command that exceeded `--time-limit` has failed regardless of the signal.
+            (AckKind::GiveBack, "given-back")
+        } else {
+            (AckKind::Backoff, "nacked")
         };
 
         let call = message.ack_with(ack_kind);

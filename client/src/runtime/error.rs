@@ -197,23 +197,23 @@ impl Error {
         }
 
         // If the seed check has found several clusters, each address's error names its cluster.
-        let code = Code::WrongCluster;
         let names_cluster = |why: &ConnectionError| match why {
-            ConnectionError::Said(said) => said.code == code.number(),
+            ConnectionError::Said(said) => said.code == Code::WrongCluster.number(),
             _ => false,
         };
         let has_several_clusters =
             tried.len() > 1 && tried.iter().all(|(_, why)| names_cluster(why));
 
-        let node = tried.first().map(|(address, _)| address.to_string()).unwrap_or_default();
-        let tried = tried.iter().map(|(address, why)| format!("{address}: {why}"));
-        let tried = tried.collect::<Vec<_>>().join("; ");
+        let failures = tried.iter().map(|(address, why)| format!("{address}: {why}"));
+        let summary = failures.collect::<Vec<_>>().join("; ");
         if !has_several_clusters {
-            return Error::Connect { tried };
+            return Error::Connect { tried: summary };
         }
 
+        let code = Code::WrongCluster;
+        let node = tried.first().map(|(address, _)| address.to_string()).unwrap_or_default();
         let text = format!(
-            "the addresses answer for different clusters ({tried}), and each could grant the same lock. Give the addresses of one cluster only, or stop the node that should not be there"
+            "the addresses answer for different clusters ({summary}), and each could grant the same lock. Give the addresses of one cluster only, or stop the node that should not be there"
         );
         Error::Refused { code, subject: String::from("connect"), node, text, detail: None }
     }

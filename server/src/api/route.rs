@@ -147,6 +147,7 @@ impl Route {
         // for it. `serve` then handles that header in the handler's place.
         let schema = P::json_schema(&mut SchemaGenerator::default()).to_value();
         let is_undeclared = |header: &&str| schema["properties"].get(*header).is_none();
+        let undeclared = conditions::HEADERS.into_iter().filter(is_undeclared).collect();
 
         // Hide the handler's types behind a closure that parses its arguments and encodes its
         // reply.
@@ -173,7 +174,7 @@ impl Route {
             replies: R::describe,
             prefix: path.split_once('{').map_or(path, |(prefix, _)| prefix),
             around_key,
-            undeclared: conditions::HEADERS.into_iter().filter(is_undeclared).collect(),
+            undeclared,
             run: Box::new(run),
         }
     }

@@ -129,12 +129,11 @@ impl Queues {
         let found = self.queues.find(name);
         let old_slot = found.and_then(|queue| self.schedules.find(queue, label));
 
-        // An empty `when` asks to remove the schedule. Its queue exists, and may then be unused.
+        // An empty `when` asks to remove the schedule, and its queue if that is then unused.
         if when.is_empty() {
             let slot = old_slot.ok_or(Code::ScheduleUnknown)?;
-            let queue = self.find_or_create_queue(name, SubQueue::Live);
-            self.take_schedule(slot);
-            self.prune_queue(queue);
+            let removed = self.take_schedule(slot);
+            self.prune_queue(removed.queue);
             return Ok(());
         }
 
@@ -201,8 +200,7 @@ impl Queues {
 
         // If a split has moved the queue to another shard, only that shard pushes.
         let should_push = tick.pushes && !registry.is_foreign_row(&self.queues[row.queue].name);
-        let was_pushed =
-            if should_push { self.push_scheduled(registry, row.queue, &schedule) } else { false };
+        let was_pushed = should_push && self.push_scheduled(registry, row.queue, &schedule);
 
         // An entry with a `tick_ms` of 0 only sets the first tick, and skips nothing.
         if was_pushed {
@@ -212,6 +210,8 @@ impl Queues {
         }
 
         self.insert_schedule(row.queue, row.number, &schedule);
+
+        // Serve the waiting consumers. A tick has pushed at most one message for them.
         self.advance_after_send(registry, row.queue, 1, context);
     }
 

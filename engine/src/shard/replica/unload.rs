@@ -71,25 +71,27 @@ impl Replica {
 
     /// Takes the next step towards unloading the state, to make room for the snapshot that `piece`
     /// belongs to. Returns true if it did, and the piece must then be ignored. Returns false if the
-    /// state stays in memory, because it is not outdated, is in use, or is small, or because a
-    /// snapshot is already being received.
+    /// state stays in memory, because it is not outdated, is in use, or is small, or because Raft
+    /// has found a conflict or is already receiving a snapshot.
     fn advance_unload(&mut self, step: &Step<'_>, piece: &Snapshot<'_>) -> bool {
         let State::Data(machine) = &self.state else { return false };
 
-        // The state is outdated if the current leader's snapshot ends with an entry that this log
-        // lacks.
+        // The state is outdated if the current leader's snapshot ends beyond this replica's commit
+        // index, with an entry that this log lacks.
+        let is_from_current_leader = piece.term == self.raft.term().0;
         let snapshot_index = Index(piece.index);
-        let is_outdated = piece.term == self.raft.term().0
+        let is_outdated = is_from_current_leader
             && snapshot_index > self.raft.commit()
             && self.raft.log().term_at(snapshot_index) != Some(Term(piece.index_term));
 
-        // The state is in use during a split or a backup, and is kept if Raft has found a conflict.
-        let is_in_use = self.feeder.is_some()
-            || self.is_forming()
-            || self.has_backup()
-            || self.raft.conflict().is_some()
-            || machine.phase() != Phase::Serving;
-        if !is_outdated || is_in_use || self.raft.receiving().is_some() {
+        // The state is in use during a split or a backup.
+        let is_splitting =
+            self.feeder.is_some() || self.is_forming() || machine.phase() != Phase::Serving;
+        let is_in_use = is_splitting || self.has_backup();
+
+        // In a conflict, a leader lacks entries that this replica has committed, so keep the state.
+        let has_conflict = self.raft.conflict().is_some();
+        if !is_outdated || is_in_use || has_conflict || self.raft.receiving().is_some() {
             return false;
         }
 

@@ -33,7 +33,7 @@ pub enum Pace<'a> {
 
 impl Pace<'_> {
     /// Divides the range `0..bytes` into pieces, and calls `write` with the offset and length of
-    /// each. A throttled pace uses smaller pieces, and sleeps after each of them.
+    /// each. A throttled pace uses smaller pieces and sleeps after each, unless it has to hurry.
     pub(super) fn fill(
         self,
         bytes: u64,
@@ -56,8 +56,10 @@ impl Pace<'_> {
             write(at, piece.min(bytes - at) as usize)?;
             at += piece;
 
-            // Pause only after a throttled piece. A full one means that filling has to hurry.
-            if piece < PIECE_BYTES_MAX {
+            // A piece has the maximum size only if somebody may be waiting for the segment, or if
+            // filling has fallen far behind the WAL.
+            let must_hurry = piece == PIECE_BYTES_MAX;
+            if !must_hurry {
                 std::thread::sleep(PAUSE);
             }
         }

@@ -245,13 +245,16 @@ impl Queues {
     ) -> SliceProgress {
         // A queue in a slot beyond those in `places` was created after the snapshot began.
         while (self.walk.next_message.queue.0 as usize) < self.walk.places.by_slot.len() {
-            let queue = self.walk.next_message.queue;
+            let start = self.walk.next_message;
+            let queue = start.queue;
+
+            // `saved` holds only unwritten messages, so its first key is the next one to write.
             let next_saved = self.walk.saved.keys().next().copied().filter(|it| it.queue == queue);
 
             // First write the unchanged messages before the queue's next saved one or, if it has
             // none, up to the snapshot's highest id.
             let end = next_saved.map_or(self.walk.id_max + 1, |key| key.id);
-            let stopped_at = self.put_unchanged(registry, end, slice, out);
+            let stopped_at = self.put_unchanged(registry, start, end, slice, out);
             if let Some(id) = stopped_at {
                 self.walk.next_message.id = id;
                 return SliceProgress::More;
@@ -259,18 +262,13 @@ impl Queues {
 
             // Then write the saved message, or go on to the next queue.
             let length_before = out.len();
-            if let Some(key) = next_saved {
-                self.walk.next_message = MessageKey { queue, id: key.id + 1 };
-
-                // An empty row marks a message that was added after the snapshot began.
-                let mut row = self.walk.saved.remove(&key).unwrap_or_default();
-                if !row.is_empty() {
-                    self.walk.places.slot_to_position(&mut row);
-                    put_bytes(out, &row);
+            self.walk.next_message = match next_saved {
+                Some(key) => {
+                    self.put_and_remove_saved(key, out);
+                    MessageKey { queue, id: key.id + 1 }
                 }
-            } else {
-                self.walk.next_message = MessageKey { queue: QueueId(queue.0 + 1), id: 0 };
-            }
+                None => MessageKey { queue: QueueId(queue.0 + 1), id: 0 },
+            };
 
             let has_budget = slice.spend(1, out.len() - length_before);
             if !has_budget {
@@ -283,25 +281,39 @@ impl Queues {
         SliceProgress::Done
     }
 
-    /// Writes one queue's messages from `walk.next_message` up to, but excluding, the id `end`.
+    /// Moves a message's saved row to the snapshot. An empty row is dropped, because it marks a
+    /// message that was added after the snapshot began.
+    fn put_and_remove_saved(&mut self, key: MessageKey, out: &mut Vec<u8>) {
+        if let Some(mut row) = self.walk.saved.remove(&key)
+            && !row.is_empty()
+        {
+            self.walk.places.slot_to_position(&mut row);
+            put_bytes(out, &row);
+        }
+    }
+
+    /// Writes one queue's messages from `start` up to, but excluding, the id `end`.
     /// Returns the id at which to continue if `slice` is used up, or `None` if all are written.
     fn put_unchanged(
         &self,
         registry: &SessionRegistry,
+        start: MessageKey,
         end: u64,
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> Option<u64> {
-        // An empty slot has no messages to write.
-        let MessageKey { queue, id: from } = self.walk.next_message;
-        let row = self.queues.get(queue)?;
-        let handles = row.backlog.from(from).take_while(|it| it.id < end);
+        let queue = start.queue;
+        let Some(row) = self.queues.get(queue) else {
+            // The slot is empty, so no message remains to be written.
+            return None;
+        };
+        let handles = row.backlog.from(start.id).take_while(|it| it.id < end);
         let mut unchanged = handles.map(|it| self.message_of(queue, it)).peekable();
 
         let mut written = 0_usize;
         while let Some(first) = unchanged.next() {
             // Consecutive messages without a `MessageRow` share a snapshot row, called a run.
-            let at = begin_row(out);
+            let content_at = begin_row(out);
             let starts_run = first.message_row.is_none() && self.walk.level.rules().backlog_budgets;
             let (count, last_id) = if starts_run {
                 let others =
@@ -311,12 +323,13 @@ impl Queues {
                 self.put_message(out, &first, registry, self.walk.level);
                 (1, first.handle.id)
             };
-            end_row(out, at);
-            self.walk.places.slot_to_position(&mut out[at..]);
+            end_row(out, content_at);
+            self.walk.places.slot_to_position(&mut out[content_at..]);
 
+            let row_bytes = LENGTH_BYTES + (out.len() - content_at);
             let rows = rows_to_charge(written, count);
             written += count;
-            let has_budget = slice.spend(rows, out.len() - at + LENGTH_BYTES);
+            let has_budget = slice.spend(rows, row_bytes);
             if !has_budget {
                 return Some(last_id + 1);
             }
@@ -372,6 +385,10 @@ impl Queues {
     /// Encodes the *common* row: the state that belongs to no single queue. Returns `None` below
     /// `Level::TOPICS`, whose snapshots have no such row.
     pub(super) fn common(&self, registry: &SessionRegistry) -> Option<Vec<u8>> {
+        if !registry.rules().topics {
+            return None;
+        }
+
         let mut out = Vec::new();
         put_bytes(&mut out, &self.room.encode());
         out.put_u64(self.bodies.count);
@@ -397,7 +414,7 @@ impl Queues {
             }
         }
 
-        registry.rules().topics.then_some(out)
+        Some(out)
     }
 
     /// Writes a message in the format of a feature level. The row ends early if the message has no
@@ -577,22 +594,8 @@ impl Queues {
             QueueTable::Common => self.read_common(from)?,
             QueueTable::Queues => self.read_queue(registry, from)?,
             QueueTable::Groups => self.read_group(registry, from)?,
-            QueueTable::Messages => {
-                // A run of messages has 0 in place of a message id.
-                let (id, queue) = self.read_head(from)?;
-                let part = match id {
-                    0 => self.read_run(registry, queue, from)?,
-                    _ => self.read_message(registry, id, queue, from)?,
-                };
-
-                // Dead letters can halt a partition, and retained messages set its timer.
-                if let Some(live) = self.queues[queue].side(SubQueue::Live)
-                    && live != queue
-                {
-                    self.refresh_partition(registry, live);
-                }
-                return Ok(part);
-            }
+            // This arm returns its own `Part`, which counts the messages of a run.
+            QueueTable::Messages => return self.read_run_or_message(registry, from),
             QueueTable::Memos => {
                 let (number, queue) = self.read_head(from)?;
                 let (kind, label) = from.bytes()?.split_first().ok_or(Corrupt::Malformed)?;
@@ -606,6 +609,29 @@ impl Queues {
             }
         }
         Ok(Part::Last)
+    }
+
+    /// Loads a row of the message table, which is either a run of messages or a single message.
+    fn read_run_or_message(
+        &mut self,
+        registry: &mut SessionRegistry,
+        from: &mut RowReader<'_>,
+    ) -> Result<Part, Corrupt> {
+        // A run has 0 in place of a message id.
+        let (id, queue) = self.read_head(from)?;
+        let part = match id {
+            0 => self.read_run(registry, queue, from)?,
+            _ => self.read_message(registry, id, queue, from)?,
+        };
+
+        // A partition's state is kept with its live sub-queue, but depends on the messages of its
+        // other sub-queues: dead letters can halt it, and retained messages set its timer.
+        if let Some(live) = self.queues[queue].side(SubQueue::Live)
+            && live != queue
+        {
+            self.refresh_partition(registry, live);
+        }
+        Ok(part)
     }
 
     /// Reads the start of a row. Returns the row's number and its queue's slot.
@@ -749,11 +775,12 @@ impl Queues {
             if from.left() > 0 { Some((from.u32()?, read_state(registry, from)?)) } else { None };
         let extras = if from.left() > 0 { Some(read_extras(from)?) } else { None };
 
-        // Before `VERSION_TOPICS`, no handle is stored, so it is derived from the inline payload.
-        let inline_handle = |it: &MessageExtras| MessageHandle::inline(id, priority, &it.inline);
-        let handle = stored_handle
-            .or_else(|| extras.as_deref().map(inline_handle))
-            .ok_or(Corrupt::Malformed)?;
+        let handle = match (stored_handle, &extras) {
+            (Some(handle), _) => handle,
+            // Before `VERSION_TOPICS`, no handle is stored, so derive it from the inline payload.
+            (None, Some(extras)) => MessageHandle::inline(id, priority, &extras.inline),
+            (None, None) => return Err(Corrupt::Malformed),
+        };
 
         let mut message = self.insert(queue, handle);
         if let Some((delivery, state)) = delivery_state {
