@@ -116,7 +116,7 @@ impl Keys {
         Keys { bytes, ranges }
     }
 
-    fn get(&self, at: usize) -> &[u8] {
+    fn key_at(&self, at: usize) -> &[u8] {
         &self.bytes[self.ranges[at].clone()]
     }
 
@@ -132,13 +132,13 @@ impl Keys {
     ) -> Vec<Result<Option<Entry>, Error>> {
         let (by_shard, invalid_keys) = self.partition(layout);
 
-        // Sort the groups by their first key's position, which spreads the requests in flight over
-        // the shards.
+        // A group lists the positions of the keys for one request. Sort the groups by their first
+        // position, which spreads the requests in flight over the shards.
         let mut groups = Vec::from_iter(by_shard.iter().flat_map(|it| it.chunks(APPLY_OPS_MAX)));
         groups.sort_unstable_by_key(|group| group[0]);
 
-        // An invalid key is read on its own, so that it fails alone.
         let results = Vec::from_iter(self.ranges.iter().map(|_| Ok(None)));
+        // An invalid key is read on its own, so that it fails alone.
         let mut progress = ReadProgress { results, singles: invalid_keys };
 
         // A reply has a size limit, so each round returns the keys that did not fit, as new groups.
@@ -149,7 +149,7 @@ impl Keys {
 
         // Read the invalid keys and those of failed groups one by one.
         let ReadProgress { mut results, singles } = progress;
-        let gets = singles.iter().map(|at| Op::new(CacheGet { key: self.get(*at) })).collect();
+        let gets = singles.iter().map(|at| Op::new(CacheGet { key: self.key_at(*at) })).collect();
         let replies = pipeline.run(gets, CALLS_IN_FLIGHT, entry_of).await;
         for (at, reply) in singles.into_iter().zip(replies) {
             results[at] = reply;
@@ -162,7 +162,7 @@ impl Keys {
         let mut by_shard = vec![Vec::new(); layout.count() as usize];
         let mut invalid_keys = Vec::new();
         for at in 0..self.ranges.len() {
-            let key = self.get(at);
+            let key = self.key_at(at);
             if name::is_valid(key) {
                 by_shard[layout.shard(key) as usize].push(at);
             } else {
@@ -202,11 +202,11 @@ impl Keys {
     }
 
     fn fetch(&self, group: &[usize]) -> Op {
-        let mut more = Vec::with_capacity(group.iter().map(|at| 2 + self.get(*at).len()).sum());
+        let mut more = Vec::with_capacity(group.iter().map(|at| 2 + self.key_at(*at).len()).sum());
         for at in &group[1..] {
-            put_key(&mut more, self.get(*at));
+            put_key(&mut more, self.key_at(*at));
         }
-        Op::new(CacheFetch { key: self.get(group[0]), more: &more }).at_present_level()
+        Op::new(CacheFetch { key: self.key_at(group[0]), more: &more }).at_present_level()
     }
 }
 

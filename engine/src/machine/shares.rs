@@ -67,15 +67,17 @@ impl Machine {
             add(Leases, self.lacks_owner(owner.id).into());
         }
 
-        if let Some(key) = command.key()
+        // A write with an idempotency key stores its result in a record, where a retry finds it.
+        if let Some(idempotency_key) = command.key()
             && is_recorded(command)
         {
-            let is_new = self.lacks_record(principal, key);
+            let is_new = self.lacks_record(principal, idempotency_key);
             add(Records, is_new.into());
 
-            // The record answers a repeated write, whose operations then add nothing. The
-            // operations of a command with an owner are counted even if it is repeated.
-            if !is_new && command.owner().is_none() {
+            // A retry without an owner is answered from its record, so its operations add nothing.
+            // A retry with an owner may run again in spite of the record (`apply/proxied.rs`).
+            let is_answered_by_record = !is_new && command.owner().is_none();
+            if is_answered_by_record {
                 return;
             }
         }
@@ -87,8 +89,11 @@ impl Machine {
         });
     }
 
+    /// Calls `add` for one operation of `command`. A batch itself adds nothing, because `growth`
+    /// passes each of its operations separately.
     fn op_growth(&self, command: &Command<'_>, op: &Op<'_>, add: Add<'_>) {
         match op {
+            // Only an `Open` that names a principal counts. Any other opens an anonymous session.
             Op::Session(SessionOp::Open { session, principal: Some(_), .. }) => {
                 let sessions = self.lacks_owner(*session).into();
                 add(Sessions, sessions);

@@ -89,7 +89,8 @@ impl Net {
 
         self.set_role(now, index, Role::Lingering);
 
-        // A lingering connection's input is discarded, so free its incomplete frame.
+        // A lingering connection's input is discarded, so free the incomplete frame in its
+        // splitter.
         let conn = &mut self.conns[index as usize];
         conn.splitter = Splitter::default();
 
@@ -99,7 +100,8 @@ impl Net {
             self.flush_session(now, index);
         }
 
-        // Take the freed frame out of the thread's total for incomplete frames.
+        // The splitter is empty now, so update `carry_bytes`, the thread's memory total for
+        // incomplete frames.
         self.count_carry_bytes(index);
 
         // Shut down writing now if no output is queued. Otherwise `on_send` does that once the

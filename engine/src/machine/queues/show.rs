@@ -200,7 +200,8 @@ impl Queues {
             |queue: &QueueId| self.queues[*queue].subscription().is_some_and(|it| it.has_ended());
         let found = self.queues.find(name).filter(|queue| !has_ended(queue));
 
-        let mut cursor = 0;
+        // The next cursor stays 0 if no further page follows.
+        let mut next_cursor = 0;
         let mut out = Vec::new();
         match (show.shown, found) {
             (QueueReport::Quota, _) => self.quota(name).write(&mut out),
@@ -212,6 +213,7 @@ impl Queues {
                 let empty = Queue::empty(self.queues.probe(name));
                 QueueState { name, ..self.standing(registry, &empty, now) }.write(&mut out);
             }
+            // The other reports have no rows for a missing queue.
             (_, None) => {}
             // This report has no pages. A cursor above 0 instead asks for only the deliverable
             // messages, up to that many per priority.
@@ -229,24 +231,24 @@ impl Queues {
                 }
             }
             (QueueReport::Consumers, Some(queue)) => {
-                return tallied(self.consumers(registry, queue, show.cursor, at));
+                (next_cursor, out) = tallied(self.consumers(registry, queue, show.cursor, at));
             }
             (QueueReport::Groups, Some(queue)) => {
-                return tallied(self.message_groups(queue, show.cursor, at));
+                (next_cursor, out) = tallied(self.message_groups(queue, show.cursor, at));
             }
             (QueueReport::Schedules, Some(queue)) => {
                 let mut all = self.schedules.of(queue, show.cursor);
                 for schedule in all.by_ref().take(QUEUE_ROWS_SHOWN_MAX) {
                     out.extend(&schedule.bytes);
                 }
-                cursor = all.next().map_or(0, |it| it.number);
+                next_cursor = all.next().map_or(0, |it| it.number);
             }
             (QueueReport::Transitions, Some(queue)) => {
-                cursor = self.put_transitions(queue, show.cursor, now, &mut out)
+                next_cursor = self.put_transitions(queue, show.cursor, now, &mut out)
             }
         }
 
-        (cursor, out)
+        (next_cursor, out)
     }
 
     /// One page of a report that counts a queue's messages in flight for each consumer. A page

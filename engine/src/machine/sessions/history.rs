@@ -404,8 +404,8 @@ impl SessionRegistry {
         let history = &self.history;
         let report_kind = asked.told;
         let lock_hash = history.lock_hash(asked.lock);
-        let rows = history.report(report_kind, lock_hash, now);
-        assert!(rows.len() <= LOCK_LIST_BYTES_MAX, "the reply is bounded");
+        let encoded_rows = history.report(report_kind, lock_hash, now);
+        assert!(encoded_rows.len() <= LOCK_LIST_BYTES_MAX, "the reply is bounded");
 
         // Find how far back the report reaches. A full ring buffer covers only the time since its
         // oldest row.
@@ -418,14 +418,17 @@ impl SessionRegistry {
             HistoryReport::Taken if history.taken.len() == LOCK_HISTORY_REVOCATIONS_MAX => {
                 history.taken[0].at
             }
-            _ => history.begun,
+            // The report's ring buffer is not full yet.
+            HistoryReport::Deadlocks | HistoryReport::Taken => history.begun,
+            // This report spans all rings, so each of its rows has its own reach, in `within_ms`.
+            HistoryReport::Busiest => history.begun,
         };
 
         // Until the first row is written, the history has not begun.
         let reaches_ms = if history.rows.is_empty() { 0 } else { millis_since(since, now) };
 
         let mut body = Vec::new();
-        LockPast { told: report_kind, reaches_ms, rows: &rows }.encode(&mut body);
+        LockPast { told: report_kind, reaches_ms, rows: &encoded_rows }.encode(&mut body);
         View::Answer { kind: LockPast::KIND, body }
     }
 }

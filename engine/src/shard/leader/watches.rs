@@ -355,10 +355,13 @@ impl Watches {
             let watch = &self.all[&number];
             let caller = watch.caller;
 
-            // No deadline is passed, because the second loop handles timeouts.
-            match serve(&cx.replica.state, at, step, caller, None, &watch.read(), Time::MAX) {
+            // Try to answer the watch. Timeouts are left to the second loop.
+            let no_deadline = Time::MAX;
+            let no_probe = None;
+            match serve(&cx.replica.state, at, step, caller, no_probe, &watch.read(), no_deadline) {
                 // The watch has nothing to report yet, and keeps waiting.
                 Served::Quiet => self.advance_cursor(number),
+                // There is no room for the reply now, so the watch becomes a deferred read.
                 Served::Deferred => {
                     let watch = self.end(number).expect("it was just looked at");
                     let Watch { deadline, kind, body, .. } = watch;
@@ -368,6 +371,8 @@ impl Watches {
                     // iteration.
                     break;
                 }
+                // The watch is answered. `ExpiryPending` does not occur here, because neither a
+                // lock watch nor a cache watch waits for an expiry to be applied.
                 Served::Yes | Served::ExpiryPending => drop(self.end(number)),
             }
         }

@@ -48,12 +48,14 @@ impl ReplayedPages {
             match event {
                 PageEvent::Sealed(page, bodies) => {
                     let is_over_budget = store.resident_bytes + bodies.memory() > budget;
-                    let spill_to = files.as_deref_mut().filter(|_| is_over_budget);
-                    let file_bytes =
-                        spill_to.and_then(|files| spill(files, (group, page), level, &bodies));
-                    match file_bytes {
-                        Some(bytes) => _ = store.files.insert(page, bytes),
-                        None => store.hold(page, bodies, NEVER_NEEDED),
+                    if is_over_budget
+                        && let Some(files) = files.as_deref_mut()
+                        && let Some(file_size) = spill(files, (group, page), level, &bodies)
+                    {
+                        store.files.insert(page, file_size);
+                    } else {
+                        // The page fits, or there are no page files, or the write failed.
+                        store.hold(page, bodies, NEVER_NEEDED);
                     }
                 }
                 // None of the page's bodies is in use any more.
