@@ -182,7 +182,7 @@ fn put_header(batch: &mut [u8], header: &BatchHeader) {
 }
 
 /// Parses the batch header at `offset`, verifying only its magic number.
-pub fn claim(segment: &[u8], offset: usize) -> Option<BatchHeader> {
+pub fn unverified_header(segment: &[u8], offset: usize) -> Option<BatchHeader> {
     let head = segment.get(offset..offset + BATCH_HEADER_BYTES)?;
     (u32_at(head, AT_MAGIC) == MAGIC).then(|| BatchHeader {
         length: u32_at(head, AT_LENGTH),
@@ -204,7 +204,7 @@ pub fn claim(segment: &[u8], offset: usize) -> Option<BatchHeader> {
 pub fn read(segment: &[u8], offset: usize) -> Result<Batch<'_>, BatchError> {
     assert!(offset.is_multiple_of(PAGE_BYTES), "batches begin on pages");
 
-    let header = claim(segment, offset).ok_or(BatchError::Absent)?;
+    let header = unverified_header(segment, offset).ok_or(BatchError::Absent)?;
     let length = header.length as usize;
     if length < BATCH_HEADER_BYTES {
         return Err(BatchError::Torn);

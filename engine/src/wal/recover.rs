@@ -79,7 +79,7 @@ pub(super) fn recover(
     let next = draw_next_batch_number(&replayed, &mut rng);
 
     // A batch counts as empty if it has no record of any group.
-    let last_nonempty_batch = replayed.last_of_groups;
+    let last_nonempty_batch = replayed.last_nonempty_batch;
     let ends_with_empty_batch = last_nonempty_batch < replayed.last;
 
     // A node that stops in order flags its high-water mark as closed. The flag is stale if a
@@ -221,7 +221,7 @@ fn follows<'a>(bytes: &'a [u8], batch: &Batch<'a>) -> Result<Option<Batch<'a>>, 
             Ok(Some(next))
         }
         Err(BatchError::Newer { got })
-            if batch::claim(bytes, here).as_ref().is_some_and(same_use) =>
+            if batch::unverified_header(bytes, here).as_ref().is_some_and(same_use) =>
         {
             Err(newer(got))
         }
@@ -253,7 +253,7 @@ fn find_torn(
         let replayed_to = live.iter().position(|h| h.slot == slot).map(|at| replayed.ends[at]);
         for page in (replayed_to.unwrap_or(0)..bytes.len()).step_by(PAGE_BYTES) {
             // Only the header's magic number is verified here, so a torn batch is found too.
-            let Some(header) = batch::claim(bytes, page) else { continue };
+            let Some(header) = batch::unverified_header(bytes, page) else { continue };
 
             // Files are reused, so skip what an earlier use or another WAL has left behind.
             if !is_past_end(&header, live.last(), replayed.last) {

@@ -40,7 +40,7 @@ pub(super) struct Replayed {
     pub torn: Position,
     /// The number of the last batch that has a record of some group, unlike the empty batch that
     /// `Wal::request_empty_batch` requests.
-    pub last_of_groups: Position,
+    pub last_nonempty_batch: Position,
 }
 
 impl Replayed {
@@ -50,7 +50,7 @@ impl Replayed {
             last: Position::ZERO,
             ends: Vec::new(),
             torn: Position::ZERO,
-            last_of_groups: Position::ZERO,
+            last_nonempty_batch: Position::ZERO,
         }
     }
 
@@ -90,7 +90,7 @@ impl Replayed {
     /// replay has missed a synced batch.
     fn scan_after_last_batch(&mut self, head: &Head<'_>, end: usize) -> Result<(), WalError> {
         for page in (end..head.bytes.len()).step_by(PAGE_BYTES) {
-            let Some(claim) = batch::claim(head.bytes, page) else { continue };
+            let Some(claim) = batch::unverified_header(head.bytes, page) else { continue };
             if claim.seed != head.batch.header.seed || claim.wal != head.batch.header.wal {
                 continue;
             }
@@ -148,7 +148,7 @@ impl Replayed {
                 // Every other kind of record belongs to one group, so this batch is now the last
                 // one with a group's record.
                 _ => {
-                    self.last_of_groups = batch.header.number;
+                    self.last_nonempty_batch = batch.header.number;
                     let place = Extent::At { segment, offset: body_at, length: body.len() };
                     self.apply_to_group(&header, place)
                 }

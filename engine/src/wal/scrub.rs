@@ -73,7 +73,7 @@ impl SegmentVerifier {
 
     /// True if a page claims to begin a batch at this place, in this use of the file.
     fn starts_batch(&self, page: &[u8]) -> bool {
-        batch::claim(page, 0).is_some_and(|header| {
+        batch::unverified_header(page, 0).is_some_and(|header| {
             header.seed == self.segment.seed
                 && u64::from(header.page) * PAGE_BYTES as u64 == self.offset
         })

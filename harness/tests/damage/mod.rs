@@ -290,7 +290,7 @@ fn segments_of(engine_dir: &Path) -> Vec<(u64, PathBuf)> {
     let begun = segments.filter_map(|path| {
         let mut head = [0; BATCH_HEADER_BYTES];
         fs::File::open(&path).and_then(|file| file.read_exact_at(&mut head, 0)).ok()?;
-        Some((batch::claim(&head, 0)?.segment, path))
+        Some((batch::unverified_header(&head, 0)?.segment, path))
     });
     Vec::from_iter(BTreeMap::from_iter(begun))
 }

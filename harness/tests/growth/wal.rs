@@ -51,7 +51,7 @@ fn continues_in_a_filled_segment(path: &Path) -> bool {
     assert!(allocated(path) >= SEGMENT_BYTES);
     let mut page = [0; engine::wal::batch::PAGE_BYTES];
     std::io::Read::read_exact(&mut file, &mut page).expect("a segment is readable");
-    engine::wal::batch::claim(&page, 0).is_some()
+    engine::wal::batch::unverified_header(&page, 0).is_some()
 }
 
 /// Returns the disk space of a file or a directory tree, in bytes.

@@ -168,11 +168,11 @@ impl<A: ShardRequest> Core<A> {
         });
 
         // Check the session when its lease ends, in case the shard has not replied by then.
-        self.session_due(first_sent_at + self.lease_of(key));
+        self.schedule_session_check(first_sent_at + self.lease_of(key));
     }
 
     /// Schedules a check for due heartbeats and expired sessions no later than `at`.
-    pub(in crate::core) fn session_due(&mut self, at: Moment) {
+    pub(in crate::core) fn schedule_session_check(&mut self, at: Moment) {
         self.sessions_due = self.sessions_due.min(at);
         self.due(at);
     }
@@ -202,7 +202,7 @@ impl<A: ShardRequest> Core<A> {
         {
             in_shard.confirm(since, lease);
             let at = in_shard.beat_at;
-            self.session_due(at);
+            self.schedule_session_check(at);
             self.report_lease(key, shard);
         }
     }
@@ -264,7 +264,7 @@ impl<A: ShardRequest> Core<A> {
             self.sessions[key.0 as usize].wake_at(self.lease_of(key), self.patience)
         };
         let next = self.session_keys().map(wake_at).min();
-        self.session_due(next.unwrap_or(Moment::MAX));
+        self.schedule_session_check(next.unwrap_or(Moment::MAX));
     }
 
     fn end_expired_sessions(&mut self, now: Moment) {
@@ -294,7 +294,7 @@ impl<A: ShardRequest> Core<A> {
     pub(in crate::core) fn end_patience(&mut self, now: Moment) {
         self.patience = Duration::ZERO;
         self.end_expired_sessions(now);
-        self.session_due(now);
+        self.schedule_session_check(now);
     }
 
     fn own_sessions(&self) -> &[Session] {
@@ -352,7 +352,7 @@ impl<A: ShardRequest> Core<A> {
 
             let in_shard = self.sessions[key.0 as usize].in_shard_mut(shard);
             in_shard.expect("it is due").beat_at = next_beat_at;
-            self.session_due(next_beat_at);
+            self.schedule_session_check(next_beat_at);
         }
 
         for (link, shards) in by_link {
@@ -461,7 +461,7 @@ impl<A: ShardRequest> Core<A> {
         if is_any_missing {
             self.want_map(now);
         }
-        self.session_due(wake_at);
+        self.schedule_session_check(wake_at);
     }
 
     /// Returns whether each shard of each session has confirmed a heartbeat sent at or after
@@ -481,7 +481,7 @@ impl<A: ShardRequest> Core<A> {
                 }
             }
         }
-        self.session_due(at);
+        self.schedule_session_check(at);
     }
 
     /// Closes a session, which releases everything that it holds, and starts a new one.

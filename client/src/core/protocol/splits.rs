@@ -172,7 +172,7 @@ impl<A: ShardRequest> Core<A> {
         }
 
         // Schedule a check of the sessions, because `inherit` may have made heartbeats due.
-        self.session_due(now);
+        self.schedule_session_check(now);
     }
 
     /// After `parent` has split, assigns one of its open calls to the half that now has the call's

@@ -365,7 +365,7 @@ impl Machine {
         context: &mut ApplyContext<'_>,
     ) {
         match resource {
-            Resource::Lock(lock) => self.locks.advance(&mut self.registry, lock, context),
+            Resource::Lock(lock) => self.locks.serve_waiters(&mut self.registry, lock, context),
             Resource::Queue(queue) => self.queues.advance(&mut self.registry, queue, context),
         }
     }

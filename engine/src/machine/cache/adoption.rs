@@ -184,7 +184,8 @@ impl Cache {
 
     /// Moves an entry from the common pool to the oldest position in `pool`.
     fn move_to_front(&mut self, slot: u32, pool: usize) {
-        // Skip `save_entry`: only `pool` and `rank` change here, and snapshots store neither.
+        // Skip `save_entry_for_snapshot`: only `pool` and `rank` change here, and snapshots store
+        // neither.
         let entry = &mut self.entries.rows_mut()[slot];
         assert!(usize::from(entry.pool) == COMMON && pool != COMMON, "it leaves the common pool");
         self.pools[COMMON].leave(slot, entry);

@@ -41,7 +41,7 @@ impl Cache {
     /// Copies an entry if the snapshot in progress still needs it. Must be called before the entry
     /// changes.
     #[inline]
-    pub(super) fn save_entry(&mut self, slot: u32) {
+    pub(super) fn save_entry_for_snapshot(&mut self, slot: u32) {
         if self.entries.owes(slot) {
             let bytes = saved_row(|out| put_entry(out, &self.entries[slot]));
             self.entries.save(slot, bytes);

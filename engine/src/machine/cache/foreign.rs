@@ -52,7 +52,7 @@ impl Cache {
         let probe = self.entries.probe(key);
         let Some(slot) = self.entries.find_at(&probe, key) else { return };
 
-        self.save_entry(slot);
+        self.save_entry_for_snapshot(slot);
         let entry = &self.entries[slot];
         self.pools[usize::from(entry.pool)].unlink(registry, slot, entry);
         self.entries.remove_by(probe, slot, Blocks::remove);

@@ -514,7 +514,7 @@ impl Cache {
         let (slot, entry, resized) = match found {
             Some(slot) => {
                 // A snapshot in progress may still need the old value.
-                self.save_entry(slot);
+                self.save_entry_for_snapshot(slot);
                 let entry = self.entries.row_mut(slot);
                 let charge = charge_after_write(registry, entry.charge, length);
 
@@ -571,7 +571,7 @@ impl Cache {
         let Pool { by_version, bytes_max, .. } = &mut self.pools[pool];
         if by_version.is_sparse(*bytes_max) {
             // Merging changes only the entries' `rank`, which snapshots do not store, so
-            // `save_entry` is not needed.
+            // `save_entry_for_snapshot` is not needed.
             let entries = self.entries.rows_mut();
             by_version.merge_next(|slot, rank| entries[slot].rank = rank);
         }
@@ -767,7 +767,7 @@ impl Cache {
         assert!(!became.exists(), "the change is a removal");
 
         // A snapshot in progress may still need the entry.
-        self.save_entry(slot);
+        self.save_entry_for_snapshot(slot);
 
         let entry = &self.entries[slot];
         let pool = &mut self.pools[usize::from(entry.pool)];

@@ -195,7 +195,7 @@ impl Locks {
     /// Preserves a lock's current state for the snapshot in progress. Must be called before the
     /// lock or one of its grants changes.
     #[inline]
-    pub(super) fn save_lock(&mut self, registry: &SessionRegistry, slot: u32) {
+    pub(super) fn save_lock_for_snapshot(&mut self, registry: &SessionRegistry, slot: u32) {
         if self.locks.owes(slot) {
             self.save_for_snapshot(registry, slot);
         }

@@ -47,7 +47,7 @@ impl Locks {
         context: &mut ApplyContext<'_>,
     ) {
         if let Some(lock) = self.locks.find(name) {
-            self.advance(registry, lock, context);
+            self.serve_waiters(registry, lock, context);
         }
     }
 }

@@ -119,7 +119,7 @@ impl Locks {
         slot: u32,
         context: &mut ApplyContext<'_>,
     ) {
-        self.save_lock(registry, lock);
+        self.save_lock_for_snapshot(registry, lock);
         self.locks.row_mut(lock).mode = LockMode::Shared;
         if registry.rules().lock_fixes {
             // A downgrade cancels the minimum hold time. At feature levels below `LOCK_FIXES`
@@ -127,7 +127,7 @@ impl Locks {
             self.grants[slot].forget_hold();
         }
 
-        self.advance(registry, lock, context);
+        self.serve_waiters(registry, lock, context);
     }
 
     /// True if a lock has exactly one grant.

@@ -186,7 +186,7 @@ impl Locks {
         let lock = lock_of(registry, wait);
         registry.end_wait(self.waitlist(lock), wait, outcome, context);
         self.deadlocks += 1;
-        self.advance(registry, lock, context);
+        self.serve_waiters(registry, lock, context);
     }
 }
 

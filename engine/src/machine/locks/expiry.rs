@@ -69,9 +69,9 @@ impl Locks {
                 self.drop_grant(registry, grant, end);
             }
 
-            // `advance` ends or serves the first waits, and removes the lock's row if it is no
-            // longer used.
-            self.advance(registry, lock, context);
+            // `serve_waiters` ends or serves the first waits, and removes the lock's row if it is
+            // no longer used.
+            self.serve_waiters(registry, lock, context);
             if self.locks.find(name) != Some(lock) {
                 return LockLookup::Free;
             }

@@ -71,7 +71,7 @@ impl Locks {
         for slot in slots {
             context.step();
             let lock = self.drop_grant(registry, slot, EndReason::Taken);
-            self.advance(registry, lock, context);
+            self.serve_waiters(registry, lock, context);
         }
     }
 }

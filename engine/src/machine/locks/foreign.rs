@@ -52,10 +52,10 @@ impl Locks {
         if self.is_closed(lock) {
             self.force_open(registry, lock);
         }
-        self.save_lock(registry, lock);
+        self.save_lock_for_snapshot(registry, lock);
         self.locks.row_mut(lock).extras = None;
 
-        // Without grants and retained state, `advance` removes the row.
-        self.advance(registry, lock, &mut context.without_steps());
+        // Without grants and retained state, `serve_waiters` removes the row.
+        self.serve_waiters(registry, lock, &mut context.without_steps());
     }
 }

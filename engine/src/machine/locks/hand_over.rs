@@ -58,7 +58,7 @@ impl Locks {
         self.serve(registry, lock, waiter, owner, claim, context);
 
         // The other waiters may be able to share the lock with the recipient.
-        self.advance(registry, lock, context);
+        self.serve_waiters(registry, lock, context);
         Outcome::Done { token: 0 }
     }
 

@@ -402,12 +402,12 @@ impl Locks {
         let acquires_left = count - 1;
         if acquires_left > 0 {
             // The grant stays. A snapshot in progress needs the lock's state before the change.
-            self.save_lock(registry, lock);
+            self.save_lock_for_snapshot(registry, lock);
             self.grants[slot].count = acquires_left;
         } else {
             // End the grant, and serve the next waiters.
             self.drop_grant(registry, slot, EndReason::Released);
-            self.advance(registry, lock, context);
+            self.serve_waiters(registry, lock, context);
         }
 
         // The reply to a release carries no fence.
@@ -464,7 +464,7 @@ impl Locks {
     ) {
         assert!(self.grants[grant].deadline <= context.now, "a lease never ends early");
         let lock = self.drop_grant(registry, grant, EndReason::Lapsed);
-        self.advance(registry, lock, context);
+        self.serve_waiters(registry, lock, context);
     }
 
     /// Creates a grant for an owner that has none on this lock. The lock must admit `claim`.
@@ -477,7 +477,7 @@ impl Locks {
         note: &[u8],
     ) -> Outcome {
         assert!(self.locks[lock].admits(&claim), "an exclusive grant is the only grant");
-        self.save_lock(registry, lock);
+        self.save_lock_for_snapshot(registry, lock);
         self.locks.row_mut(lock).mode = claim.mode;
 
         let fence = registry.issue();
@@ -542,7 +542,7 @@ impl Locks {
             return Outcome::refused(Code::HeldAgain);
         }
 
-        self.save_lock(registry, lock);
+        self.save_lock_for_snapshot(registry, lock);
         let grant = &mut self.grants[slot];
         let now = registry.clock();
 
@@ -566,7 +566,8 @@ impl Locks {
         Outcome::Done { token: fence }
     }
 
-    /// Ends a grant. Returns its lock's slot, for which the caller must call [`Locks::advance`].
+    /// Ends a grant. Returns its lock's slot, for which the caller must call
+    /// [`Locks::serve_waiters`].
     pub(super) fn drop_grant(
         &mut self,
         registry: &mut SessionRegistry,
@@ -591,7 +592,7 @@ impl Locks {
     #[inline(always)]
     fn take_grant(&mut self, registry: &mut SessionRegistry, slot: u32, end: EndReason) -> Grant {
         let lock = self.grants[slot].lock;
-        self.save_lock(registry, lock);
+        self.save_lock_for_snapshot(registry, lock);
         self.locks.row_mut(lock).grants.unlink(&mut self.grants, slot);
         let grant = self.grants.remove(slot);
 
@@ -660,7 +661,7 @@ impl Locks {
 
     /// Serves waiters in order, while the lock admits them and the step budget lasts. Then removes
     /// the lock's row if it is unused.
-    pub(super) fn advance(
+    pub(super) fn serve_waiters(
         &mut self,
         registry: &mut SessionRegistry,
         lock: u32,
@@ -698,7 +699,7 @@ impl Locks {
         if row.grants.is_empty() && !has_deferred_job && !row.has_retained_state() {
             assert!(row.waitlist.is_empty(), "a free lock has no waiters");
             let probe = row.probe;
-            self.save_lock(registry, lock);
+            self.save_lock_for_snapshot(registry, lock);
             self.locks.remove_at(probe, lock);
         }
     }

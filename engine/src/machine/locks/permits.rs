@@ -100,9 +100,9 @@ impl Locks {
     ) {
         let Some(lock) = self.locks.find(name) else { return };
         if self.locks[lock].permits().permits != permits {
-            self.save_lock(registry, lock);
+            self.save_lock_for_snapshot(registry, lock);
             self.locks.row_mut(lock).set_permits(permits);
-            self.advance(registry, lock, context);
+            self.serve_waiters(registry, lock, context);
         }
     }
 }

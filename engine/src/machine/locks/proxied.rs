@@ -116,7 +116,7 @@ impl Locks {
 
         context.step();
         let lock = self.drop_grant(registry, slot, EndReason::Released);
-        self.advance(registry, lock, context);
+        self.serve_waiters(registry, lock, context);
         None
     }
 

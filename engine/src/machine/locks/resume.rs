@@ -79,9 +79,9 @@ impl Locks {
             self.queue_deadlock_check(registry, owner);
         }
 
-        // If the previous owner was waiting to upgrade, `advance` refuses that wait, because that
-        // owner no longer holds the lock.
-        self.advance(registry, lock, context);
+        // If the previous owner was waiting to upgrade, `serve_waiters` refuses that wait, because
+        // that owner no longer holds the lock.
+        self.serve_waiters(registry, lock, context);
         Outcome::Done { token: new_fence }
     }
 }

@@ -97,7 +97,7 @@ impl Locks {
         let held = self.grants.iter().filter(|(_, grant)| grant.held_until() > now);
         for slot in Vec::from_iter(held.map(|(slot, _)| slot)) {
             // A snapshot in progress needs the lock as it was before this change.
-            self.save_lock(registry, self.grants[slot].lock);
+            self.save_lock_for_snapshot(registry, self.grants[slot].lock);
             let grant = &mut self.grants[slot];
             let until = shortened(grant.held_until());
 
@@ -125,11 +125,11 @@ impl Locks {
         context: &mut ApplyContext<'_>,
     ) {
         self.open(registry, lock);
-        self.advance(registry, lock, context);
+        self.serve_waiters(registry, lock, context);
     }
 
     /// Makes a lock available again after its minimum hold time has passed. The caller must then
-    /// call [`Locks::advance`].
+    /// call [`Locks::serve_waiters`].
     pub(super) fn open(&mut self, registry: &mut SessionRegistry, lock: u32) {
         assert!(
             self.opens_at(lock) <= Some(registry.clock()),
@@ -139,9 +139,9 @@ impl Locks {
     }
 
     /// Makes a lock available again, even if its minimum hold time has not passed. The caller must
-    /// then call [`Locks::advance`].
+    /// then call [`Locks::serve_waiters`].
     pub(super) fn force_open(&mut self, registry: &mut SessionRegistry, lock: u32) {
-        self.save_lock(registry, lock);
+        self.save_lock_for_snapshot(registry, lock);
         let extras = self.locks.row_mut(lock).extras.as_mut();
         let Closed { until, fence } =
             extras.and_then(|it| it.closed.take()).expect("it was closed");
@@ -157,7 +157,7 @@ impl Locks {
         fence: u64,
         value: &[u8],
     ) {
-        self.save_lock(registry, lock);
+        self.save_lock_for_snapshot(registry, lock);
         let extras = self.locks.row_mut(lock).extras.get_or_insert_default();
         extras.value = value.into();
         extras.written = fence;

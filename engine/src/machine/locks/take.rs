@@ -52,11 +52,11 @@ impl Locks {
 
         // Forget the minimum hold time first, or dropping the grant would close the lock.
         if ends_minimum_hold(registry) {
-            self.save_lock(registry, lock);
+            self.save_lock_for_snapshot(registry, lock);
             self.grants[slot].forget_hold();
         }
         self.drop_grant(registry, slot, EndReason::Taken);
-        self.advance(registry, lock, context);
+        self.serve_waiters(registry, lock, context);
         Verdict::Now(Outcome::Done { token: fence })
     }
 
@@ -79,7 +79,7 @@ impl Locks {
         registry.note_forced(take.name, fence, None, by, take.reason);
         context.step();
         self.force_open(registry, lock);
-        self.advance(registry, lock, context);
+        self.serve_waiters(registry, lock, context);
         Outcome::Done { token: fence }
     }
 

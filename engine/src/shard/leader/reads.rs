@@ -200,9 +200,9 @@ impl Leader {
         };
 
         // A deferred read is evaluated again from the current state, so it is checked again too.
-        // On a refusal, `refuses_read` has already sent the error as the reply.
+        // On a refusal, `refuse_if_hidden` has already sent the error as the reply.
         let read = &ask.read();
-        let is_refused = self.services.refuses_read(replica, step, caller, read);
+        let is_refused = self.services.refuse_if_hidden(replica, step, caller, read);
         if is_refused {
             return true;
         }

@@ -175,7 +175,7 @@ impl Services {
     }
 
     /// Refuses a read that would report a key as missing while a near cache may still serve it.
-    pub fn refuses_read(
+    pub fn refuse_if_hidden(
         &mut self,
         replica: &Replica,
         step: &mut Step<'_>,
@@ -216,7 +216,7 @@ impl Services {
         // A key must not be reported as missing while a near cache may still serve it. With an idle
         // directory, no near cache can.
         if !self.near_caches.directory.is_idle() {
-            let has_sent_refusal = self.refuses_read(replica, step, caller, read);
+            let has_sent_refusal = self.refuse_if_hidden(replica, step, caller, read);
             if has_sent_refusal {
                 return Served::Yes;
             }
@@ -236,8 +236,8 @@ impl Services {
             Read::Fill { fill, keeps_absence: is_lookup } => {
                 // Only a `CacheLookup` sets `keeps_absence`. If its key is being written, it may be
                 // parked and answered after the write, so that its result can be cached.
-                let was_parked =
-                    is_lookup && self.near_caches.parks(replica, step.now, caller, deadline, &fill);
+                let was_parked = is_lookup
+                    && self.near_caches.try_park(replica, step.now, caller, deadline, &fill);
                 if was_parked {
                     Served::Yes
                 } else {

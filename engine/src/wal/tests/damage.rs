@@ -49,7 +49,7 @@ fn file(disk: &mut Disk, slot: u32) -> &mut Vec<u8> {
 }
 
 fn segment_number(bytes: &[u8]) -> u64 {
-    batch::claim(bytes, 0).map_or(0, |claim| claim.segment)
+    batch::unverified_header(bytes, 0).map_or(0, |claim| claim.segment)
 }
 
 pub(super) fn without_commit(mut oracle: Oracle) -> Oracle {
@@ -79,7 +79,7 @@ fn an_index_out_of_range_is_damage_whatever_its_checksum() {
     let write = writes.iter().rfind(|write| write.offset > 0).expect("there were writes");
     let (at, end) = (write.offset as usize, write.offset as usize + write.length);
     let bytes = &mut file(&mut world.disk, write.slot)[at..end];
-    let header = batch::claim(bytes, 0).expect("a batch begins there");
+    let header = batch::unverified_header(bytes, 0).expect("a batch begins there");
     let (record, _, _) = record::split(&bytes[BATCH_HEADER_BYTES..]).expect("a record");
     let beyond = RecordHeader { last: u64::MAX, ..record };
     let place = BATCH_HEADER_BYTES..BATCH_HEADER_BYTES + RECORD_HEADER_BYTES;

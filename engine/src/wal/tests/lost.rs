@@ -14,7 +14,7 @@ type HighWaterMarks = [Option<Vec<u8>>; HIGH_WATER_MARK_COPIES];
 
 /// Reads the seed and the segment number from a segment's bytes.
 fn opened(bytes: &[u8]) -> Option<(u64, u64)> {
-    batch::claim(bytes, 0).map(|claim| (claim.seed, claim.segment))
+    batch::unverified_header(bytes, 0).map(|claim| (claim.seed, claim.segment))
 }
 
 fn newest(disk: &Disk) -> u32 {

@@ -69,7 +69,7 @@ fn a_repair_that_a_crash_cut_off_anywhere_comes_to_the_same_end() {
         assert_eq!(engine_dir.exists(), steps < 3, "the directory is moved last");
         if steps == 2 {
             let left = high_water::load(temp.path(), 1).unwrap();
-            assert!(!left.allow_new(), "the directory still says that it was written to");
+            assert!(!left.is_absent_or_zero(), "the directory still says that it was written to");
         }
         drop(cut_off);
 
@@ -82,7 +82,7 @@ fn a_repair_that_a_crash_cut_off_anywhere_comes_to_the_same_end() {
         assert_eq!(fs::read(damaged_dir.join("wal/0000.seg")).unwrap(), b"damaged");
         assert!(!engine_dir.join("wal").exists(), "nothing of it is left to be opened");
         assert!(
-            high_water::load(temp.path(), 1).unwrap().allow_new(),
+            high_water::load(temp.path(), 1).unwrap().is_absent_or_zero(),
             "and nothing says that it was"
         );
         let known = repair.manifest();

@@ -97,7 +97,7 @@ impl Opening<'_> {
         let has_wal = segments::list(dir).is_ok_and(|segments| !segments.is_empty());
         let repair_allows_new =
             plan.repair.as_ref().is_none_or(|repair| repair.may_be_new(engine_number));
-        if has_wal || (repair_allows_new && marks.allow_new()) {
+        if has_wal || (repair_allows_new && marks.is_absent_or_zero()) {
             return Ok(());
         }
         Err(StartError::Missing { engine: engine_number, dir: dir.clone(), peers: self.peers() })
@@ -148,7 +148,7 @@ impl Opening<'_> {
                 // A short file may count as missing only if the high-water mark can show that the
                 // newest segment is still there. Marks that allow a new, empty WAL are absent or
                 // zero, and cannot show that. The short file then counts as damage.
-                if marks.allow_new() {
+                if marks.is_absent_or_zero() {
                     return Err(damaged(length, "the file was cut short"));
                 }
                 tracing::warn!(
@@ -297,7 +297,7 @@ impl Opening<'_> {
 
         for &Torn { slot, offset } in opened.torn() {
             let map = maps.iter().find(|(mapped, _)| *mapped == slot);
-            let header = map.and_then(|(_, map)| batch::claim(map, offset as usize));
+            let header = map.and_then(|(_, map)| batch::unverified_header(map, offset as usize));
             let (records, bytes) = header.map(|it| (it.records, it.length)).unzip();
             tracing::warn!(engine, slot, offset, records, bytes, "{DROPPED}");
         }

@@ -36,7 +36,7 @@ impl Found {
 
     /// True if the engine may start with a new, empty WAL: no high-water mark is stored, or its
     /// position is zero.
-    pub fn allow_new(&self) -> bool {
+    pub fn is_absent_or_zero(&self) -> bool {
         let stored = read(self.copies());
         stored.is_ok_and(|it| it.is_none_or(|mark| mark.position == Position::ZERO))
     }

@@ -487,7 +487,8 @@ impl Disk {
             0..=1 => drop(self.gone.insert(slot)),
             2..=3 => self.overwrite(File::Segment(slot), 0, vec![0; self.segment_bytes]),
             4 => {
-                let seed = |bytes: &[u8]| batch::claim(bytes, 0).map(|batch| batch.seed);
+                let seed =
+                    |bytes: &[u8]| batch::unverified_header(bytes, 0).map(|batch| batch.seed);
                 // Roll a segment file back to the copy in `older`, but only if recovery can detect
                 // that. After a crash, it cannot detect that the newest segment has lost its last
                 // batches, because no later batch proves that they existed. So roll that file back

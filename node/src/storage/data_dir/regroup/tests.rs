@@ -47,7 +47,7 @@ fn assert_regrouped(dir: &DataDir, engines: u32) {
     let mut expected = BTreeSet::from(["LOCK", "MANIFEST"].map(String::from));
     for engine in 0..engines {
         expected.extend(["", ".witness"].map(|end| format!("engine-{engine:02}{end}")));
-        assert!(!high_water::load(dir.path(), engine).unwrap().allow_new());
+        assert!(!high_water::load(dir.path(), engine).unwrap().is_absent_or_zero());
         assert!(engine_dir(dir.path(), engine).join("wal/witness").exists(), "it is the new one");
     }
     assert_eq!(BTreeSet::from_iter(dir.names().unwrap()), expected);

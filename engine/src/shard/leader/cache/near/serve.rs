@@ -488,7 +488,7 @@ impl NearCaches {
 
     /// Delays a lookup if its key is being written and could be cached after the write. Returns
     /// true if the lookup was delayed.
-    pub fn parks(
+    pub fn try_park(
         &mut self,
         replica: &Replica,
         now: Time,
