@@ -146,6 +146,13 @@ fn a_node_whose_data_directory_is_a_relative_path_makes_snapshots() {
 }
 
 #[test]
+fn a_cluster_watch_accepts_the_longest_timeout() {
+    let cluster = start();
+    let changes = Watch::new(servers(&cluster)).next(Duration::MAX).unwrap();
+    assert!(matches!(changes[..], [Change::Told { .. }]), "{changes:?}");
+}
+
+#[test]
 fn a_cluster_watch_reports_a_failed_leader_and_survives_the_loss_of_its_node() {
     let mut cluster = start();
     let addresses = servers(&cluster);

@@ -268,13 +268,13 @@ impl fmt::Display for Detail<'_> {
                 write!(f, "the reason: {}", reason.readable())
             }
             Detail::InBatch { place, version: 0 } => {
-                write!(f, "write {} of the batch was refused", place + 1)
+                write!(f, "write {} of the batch was refused", u32::from(*place) + 1)
             }
             Detail::InBatch { place, version } => {
                 write!(
                     f,
                     "write {} of the batch was refused: its key has version {version}",
-                    place + 1
+                    u32::from(*place) + 1
                 )
             }
             Detail::Subscription(name) => {
@@ -299,6 +299,14 @@ mod tests {
 
     fn member(lock: &[u8]) -> Member<'_> {
         Member { owner: owner([7; 16]), transaction: 12, lock: Cow::Borrowed(lock) }
+    }
+
+    #[test]
+    fn the_highest_place_in_a_batch_is_displayed_without_overflow() {
+        for version in [0, 7] {
+            let text = alloc::format!("{}", Detail::InBatch { place: u16::MAX, version });
+            assert!(text.starts_with("write 65536 of the batch"), "{text}");
+        }
     }
 
     #[test]

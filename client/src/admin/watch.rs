@@ -108,7 +108,7 @@ impl Watch {
     /// [`Error::Connect`] when no node answers any more. You can call it again, and it then waits
     /// until a node answers.
     pub fn next(&mut self, within: Duration) -> Result<Vec<Change>, Error> {
-        let until = Instant::now() + within;
+        let begun = Instant::now();
         let mut changes = Vec::new();
 
         // A notification may change nothing, so keep reading until one does.
@@ -118,7 +118,7 @@ impl Watch {
                 none => none.insert(Subscription::new(&self.addresses, self.transport.clone())?),
             };
 
-            let left = until.saturating_duration_since(Instant::now());
+            let left = within.saturating_sub(begun.elapsed());
             match feed.events.recv_timeout(left) {
                 Ok(FeedEvent::Subscribed { node, address }) => {
                     changes.push(Change::Told { node, address: String::from(&*address) });
