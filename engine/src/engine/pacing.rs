@@ -249,24 +249,11 @@ impl Engine {
         }
 
         // A transfer that has begun may continue.
-        let is_receiving = |shard: &Shard| shard.raft().receiving().is_some();
-        if is_receiving(&self.shards[at]) {
+        if is_receiving_snapshot(&self.shards[at]) {
             return false;
         }
 
-        // On a tight disk, wait for the other snapshots that are being received or written, unless
-        // there is space to write this one beside them.
-        let uses_disk = |shard: &&Shard| is_receiving(shard) || shard.replica.is_snapshotting();
-        let others_using_disk = self.shards.iter().filter(uses_disk).count();
-        if self.is_disk_tight() && !self.has_disk_for(bytes, others_using_disk) {
-            return true;
-        }
-
-        // The incoming snapshots, with this one, share the free memory equally. A decoded state is
-        // up to twice as large as its snapshot. A single snapshot never waits for memory.
-        let others_incoming = self.shards.iter().filter(|shard| is_receiving(shard)).count() as u64;
-        let bytes_max = self.shared.rooms.own.host.memory_free / 2 / (others_incoming + 1);
-        if others_incoming > 0 && bytes > bytes_max {
+        if self.must_take_turns_on_disk(bytes) || self.must_take_turns_in_memory(bytes) {
             return true;
         }
 
@@ -274,6 +261,25 @@ impl Engine {
         // In that case, this call records it as awaited.
         let fits_on_disk = self.shared.rooms.request_disk_for_snapshot(now, bytes);
         !fits_on_disk
+    }
+
+    /// True if the disk is tight, and has no space for a new snapshot of `bytes` beside those that
+    /// are being received or written.
+    fn must_take_turns_on_disk(&self, bytes: u64) -> bool {
+        let uses_disk =
+            |shard: &&Shard| is_receiving_snapshot(shard) || shard.replica.is_snapshotting();
+        let running = self.shards.iter().filter(uses_disk).count();
+        self.is_disk_tight() && !self.has_disk_for(bytes, running)
+    }
+
+    /// True if other snapshots are being received, and a new one of `bytes` would need more than an
+    /// equal share of the free memory.
+    fn must_take_turns_in_memory(&self, bytes: u64) -> bool {
+        let others = self.shards.iter().filter(|it| is_receiving_snapshot(it)).count() as u64;
+
+        // A decoded state is up to twice as large as its snapshot.
+        let bytes_max = self.shared.rooms.own.host.memory_free / 2 / (others + 1);
+        others > 0 && bytes > bytes_max
     }
 
     /// Starts to write the pending batch, unless it must wait for snapshots.
@@ -348,4 +354,9 @@ impl Engine {
 
         self.wake_at = self.wake_at.min(self.pacing.mark_at);
     }
+}
+
+/// True if the shard's replica has begun to receive a snapshot from another replica.
+fn is_receiving_snapshot(shard: &Shard) -> bool {
+    shard.raft().receiving().is_some()
 }

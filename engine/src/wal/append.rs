@@ -143,10 +143,7 @@ fn push(wal: &mut Wal, header: &RecordHeader, body: &[u8]) {
 /// Completes the pending batch, places it in a segment, and returns the write to carry out. Returns
 /// `None` if there is nothing to write, or the batch must wait for the previous write or for space.
 pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
-    // An empty batch is written only on request. It proves to recovery that the batch before it was
-    // synced.
-    let has_nothing_to_write = wal.records == 0 && !wal.is_empty_batch_requested;
-    if wal.in_flight.is_some() || has_nothing_to_write {
+    if wal.in_flight.is_some() || !has_batch_to_write(wal) {
         return None;
     }
 
@@ -174,12 +171,26 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     // with each new segment, so that recovery detects the loss of that segment.
     let is_raise_requested = core::mem::take(&mut wal.raises_high_water);
     if is_raise_requested || opens_segment {
-        wal.high_water = wal.last_required_batch;
-        // `high_water_mark()` stops at the last synced batch, but this mark may name the new one.
-        write.high_water_mark =
-            Some(HighWaterMark { position: wal.last_required_batch, ..wal.high_water_mark() });
+        write.high_water_mark = Some(raise_high_water_mark(wal));
     }
     Some(write)
+}
+
+/// True if the pending batch has records, or an empty batch was requested. An empty batch proves to
+/// recovery that the batch before it was synced.
+#[inline]
+fn has_batch_to_write(wal: &Wal) -> bool {
+    wal.records != 0 || wal.is_empty_batch_requested
+}
+
+/// Raises the high-water mark to the last batch that recovery must find, and returns the mark to
+/// write. That batch may be the one being sealed, which is not synced yet.
+#[inline]
+fn raise_high_water_mark(wal: &mut Wal) -> HighWaterMark {
+    wal.high_water = wal.last_required_batch;
+
+    let up_to_last_sync = wal.high_water_mark();
+    HighWaterMark { position: wal.last_required_batch, ..up_to_last_sync }
 }
 
 /// Ensures that the newest segment can take the pending batch, by opening a new one if necessary.

@@ -199,6 +199,7 @@ impl Streams {
     ) -> io::Result<()> {
         let bytes = self.buffers.filled(completion).filter(|bytes| !bytes.is_empty());
         let stream = &mut self.streams[slot];
+        // One receive yields many completions.
         stream.receiving = completion.more();
 
         let is_out_of_buffers = completion.result == -libc::ENOBUFS;
@@ -213,8 +214,14 @@ impl Streams {
         }
         self.buffers.give_back(completion);
 
-        // One receive yields many completions. After its last one, an open stream needs another.
-        if !self.streams[slot].receiving && !self.streams[slot].closing {
+        self.keep_receiving(slot)
+    }
+
+    /// Starts a new receive on an open stream whose previous receive has yielded its last
+    /// completion.
+    fn keep_receiving(&mut self, slot: usize) -> io::Result<()> {
+        let stream = &self.streams[slot];
+        if !stream.receiving && !stream.closing {
             self.receive(slot)?;
         }
         Ok(())

@@ -297,25 +297,41 @@ impl<A: ShardRequest> Core<A> {
 
         assert!(self.map.is_some(), "calls are made once the topology is known");
 
-        // `patience` is the time by which sessions may outlast their leases, to survive an outage.
-        // A lock must end with its session's lease, so the first lock request ends the patience.
-        if !self.patience.is_zero() && asks_for_lock(order.ask.facts()) {
-            self.end_patience(now);
-        }
-
-        // The caller may have chosen its shard before a split.
-        let shard = match order.shard {
-            Some(shard) => self.present_shard(shard, order.ask.name()),
-            None => self.layout.shard(order.ask.name()),
-        };
-        assert!(shard < self.layout.count(), "the shard exists");
-
-        // Only a gateway uses *wait sessions*, which have a short TTL. Move a call that may wait
-        // into one of them, so that its wait ends soon if the gateway dies.
-        if self.waits.are_used() && order.ask.facts().is_call && order.ask.wait_ms() > 0 {
+        self.end_patience_if_locking(now, &order);
+        let shard = self.shard_of_submission(&order);
+        if self.needs_wait_session(&order) {
             order.session = self.wait_session(now, shard);
         }
         self.register(now, shard, order)
+    }
+
+    /// Ends the *patience* at the first lock request. The patience is the time by which sessions
+    /// may outlast their leases to survive an outage, but a lock must end with its session's lease.
+    #[inline(always)]
+    fn end_patience_if_locking(&mut self, now: Moment, order: &Submission<A>) {
+        if !self.patience.is_zero() && asks_for_lock(order.ask.facts()) {
+            self.end_patience(now);
+        }
+    }
+
+    /// Returns the shard to which a call goes: the caller's choice, corrected for any split since
+    /// then, or else the shard of the call's name.
+    #[inline(always)]
+    fn shard_of_submission(&self, order: &Submission<A>) -> u32 {
+        let shard = match order.shard {
+            Some(chosen) => self.present_shard(chosen, order.ask.name()),
+            None => self.layout.shard(order.ask.name()),
+        };
+        assert!(shard < self.layout.count(), "the shard exists");
+        shard
+    }
+
+    /// True if this client is a gateway and the call may wait. Such a call is made in a *wait
+    /// session*, which has a short TTL, so that the wait ends soon if the gateway dies.
+    #[inline(always)]
+    fn needs_wait_session(&self, order: &Submission<A>) -> bool {
+        let is_gateway = self.waits.are_used();
+        is_gateway && order.ask.facts().is_call && order.ask.wait_ms() > 0
     }
 
     /// Returns a failure if the core cannot accept this call, because it is closing or has too many

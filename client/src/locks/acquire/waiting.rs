@@ -128,35 +128,53 @@ pub(super) async fn explain_timeout(
 ) -> Acquired {
     // The search starts shortly before the timeout, because the timeout breaks the cycle.
     let search_at = begun + (wait - SEARCH_LEAD_MAX.min(wait / 4));
-
-    // Sleep until then in two steps. The client keeps each timer until it is due, and most acquires
-    // end during the short first step, so they never set the long timer.
-    let first_step_until = begun + EXPLAINED_WAIT_MIN / 4;
-    for at in [first_step_until, search_at] {
-        if let ControlFlow::Break(acquired) = during(&mut acquire, handle.sleep(at)).await {
-            return acquired;
-        }
+    if let ControlFlow::Break(acquired) = wait_until(&handle, &mut acquire, begun, search_at).await
+    {
+        return acquired;
     }
 
-    // Search while the acquire continues. A search that fails leaves the timeout unexplained.
-    let search = async {
-        // The searches of one client start at least `SEARCHES_APART` after each other.
-        let start_at = reserve_search_time(&handle)?;
-        handle.sleep(start_at).await.ok()?;
-        find_cycle(&handle, &name, Waits::All).await.unwrap_or(None)
-    };
-    let cycle = match during(&mut acquire, search).await {
+    let cycle = match during(&mut acquire, search_in_turn(&handle, &name)).await {
         ControlFlow::Break(acquired) => return acquired,
         ControlFlow::Continue(cycle) => cycle,
     };
 
     let mut acquired = acquire.await;
-    if let (Some(cycle), Err(Error::Refused { code: Code::LockTimeout, text, .. })) =
-        (cycle, &mut acquired)
-    {
-        *text = format!("the wait ran out. The probable cause is {cycle}");
+    if let Some(cycle) = cycle {
+        name_cycle_in_timeout(&mut acquired, &cycle);
     }
     acquired
+}
+
+/// Awaits `acquire`, which started at `begun`, until the time `until`. Returns `Break` with its
+/// result if it ends before then.
+async fn wait_until(
+    handle: &Arc<Handle>,
+    acquire: &mut Pending<LockGuard>,
+    begun: Moment,
+    until: Moment,
+) -> ControlFlow<Acquired> {
+    // Set a short timer first. The client keeps each timer until it is due, and most acquires end
+    // so soon that they never set the long one.
+    let short_timer_at = begun + EXPLAINED_WAIT_MIN / 4;
+    let _ = during(acquire, handle.sleep(short_timer_at)).await?;
+    let _ = during(acquire, handle.sleep(until)).await?;
+    ControlFlow::Continue(())
+}
+
+/// Searches for a cycle through the wait for `name`, at least `SEARCHES_APART` after the start of
+/// this client's previous search. Returns `None` if there is no cycle, or the search is skipped or
+/// fails.
+async fn search_in_turn(handle: &Arc<Handle>, name: &[u8]) -> Option<Cycle> {
+    let start_at = reserve_search_time(handle)?;
+    handle.sleep(start_at).await.ok()?;
+    find_cycle(handle, name, Waits::All).await.unwrap_or(None)
+}
+
+/// If `acquired` is a timeout, changes its text to name `cycle` as the probable cause.
+fn name_cycle_in_timeout(acquired: &mut Acquired, cycle: &Cycle) {
+    if let Err(Error::Refused { code: Code::LockTimeout, text, .. }) = acquired {
+        *text = format!("the wait ran out. The probable cause is {cycle}");
+    }
 }
 
 /// Reserves and returns the time at which a search for the cause of a timeout may begin. Returns

@@ -40,22 +40,13 @@ impl Topic {
         let topic = self.clone();
         let trace_id = trace::current();
 
-        // Choosing the reply queue may have to wait for the client's permissions. A promise runs in
-        // the background, so the request is then sent even if the caller is not polling.
-        let started = Promise::of(async move {
+        // Choosing the reply queue may have to wait for the client's permissions. Do that in the
+        // background, so that the request is sent even if the caller is not polling.
+        start_in_background(async move {
             let reply_queue = topic.reply_queue(&correlation).await?;
-            let send = || topic.exchange(request, &reply_queue, correlation, within);
-            let reply = trace::traced(trace_id, send);
-
-            // A promise clones its result, but an operation cannot be cloned. Share it in a slot.
-            Ok::<_, Error>(Arc::new(Mutex::new(Some(reply))))
-        });
-
-        // The caller takes that operation out of the slot, and waits for the reply.
-        Operation::new(async move {
-            let slot = started.get().await?;
-            let reply = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
-            reply.expect("only this operation takes it").await
+            let send = || topic.send_request(request, &reply_queue, correlation, within);
+            let awaiting_reply = trace::traced(trace_id, send);
+            Ok(awaiting_reply)
         })
     }
 
@@ -81,8 +72,9 @@ impl Topic {
         grants.private_name(&[Verb::QueuePop], &shared, remedy)
     }
 
-    /// Sends a request, and waits for its reply in the queue `name`.
-    fn exchange(
+    /// Starts to send a request at once. The returned operation waits for the reply in the queue
+    /// `name`.
+    fn send_request(
         &self,
         request: Outgoing,
         name: &[u8],
@@ -152,6 +144,24 @@ impl Received {
             request.ack().await
         })
     }
+}
+
+/// Runs `start` in the background, whether or not the caller polls. The returned operation waits
+/// for `start`, and then for the operation that `start` has produced.
+fn start_in_background<T: Send + 'static>(
+    start: impl Future<Output = Result<Operation<T>, Error>> + Send + 'static,
+) -> Operation<T> {
+    // A promise clones its result, but an operation cannot be cloned. Hand it over in a slot.
+    let promised_slot = Promise::of(async move {
+        let operation = start.await?;
+        Ok::<_, Error>(Arc::new(Mutex::new(Some(operation))))
+    });
+
+    Operation::new(async move {
+        let slot = promised_slot.get().await?;
+        let operation = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+        operation.expect("only this operation takes it").await
+    })
 }
 
 /// Returns whether a name is reserved for replies. A request must not make its consumer push to any

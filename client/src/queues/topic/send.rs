@@ -217,30 +217,23 @@ impl Sending {
         }
     }
 
-    /// Returns whether the reply `receipts` shows that each message must be routed by its own
-    /// deduplication id, instead of by the shared `BatchKey`. There are two cases:
-    ///
-    /// - The shard is below feature level 15, so it does not support batch keys.
-    /// - The batch's first message is a duplicate, so the batch was sent before. If that was below
-    ///   level 15, each message was routed by its own id, and only the partition that received it
-    ///   can detect it as a duplicate.
-    fn must_give_up_batch_key(
-        &self,
-        indexes: &[usize],
-        receipts: &Result<Vec<Receipt>, Error>,
-    ) -> bool {
+    /// True if the request for the messages at `indexes` had a batch key, and `error` says that the
+    /// shard does not support one. That is so below feature level 15.
+    fn is_batch_key_refused(&self, indexes: &[usize], error: &Error) -> bool {
+        indexes.iter().any(|at| self.batch_key_of(*at).is_some())
+            && matches!(error.code(), Some(Code::LevelTooLow | Code::UnknownKind))
+    }
+
+    /// True if the `receipts` for the messages at `indexes` report the keyed batch's first message
+    /// as a duplicate.
+    fn was_batch_sent_before(&self, indexes: &[usize], receipts: &[Receipt]) -> bool {
         let Some(row) = indexes.iter().position(|at| self.batch_key_of(*at).is_some()) else {
             return false;
         };
 
         let is_first = |draft: Draft<'_>| self.batch.iter().any(|it| it.key == draft.dedup);
-        match receipts {
-            Ok(all) => {
-                all[row].send_status() == Some(SendStatus::Duplicate)
-                    && is_first(self.messages[indexes[row]].draft())
-            }
-            Err(error) => matches!(error.code(), Some(Code::LevelTooLow | Code::UnknownKind)),
-        }
+        receipts[row].send_status() == Some(SendStatus::Duplicate)
+            && is_first(self.messages[indexes[row]].draft())
     }
 
     /// Sends one request to each partition of `round`, all at once. Returns the next round: the
@@ -263,23 +256,30 @@ impl Sending {
         for ((partition, mut indexes), call) in round.into_iter().zip(calls) {
             let count = indexes.len().min(request_messages_max);
             let receipts = call.await.and_then(|page| page.exactly::<Receipt>(count));
-            match receipts.as_ref().map_err(Error::code) {
+            match receipts {
                 // The messages stay without a result, so `run` sends them again after the repair.
-                Err(Some(Code::TopicBehind)) => outdated_partitions.push(partition),
-                // Retry with half as many messages per request. That is impossible for a keyed
-                // batch, whose messages must stay in one request.
-                Err(Some(Code::SendTooWide)) if self.batch.is_none() && count > 1 => {
+                Err(error) if error.code() == Some(Code::TopicBehind) => {
+                    outdated_partitions.push(partition);
+                }
+                Err(error) if self.can_retry_with_fewer(count, &error) => {
                     self.request_messages_max = self.request_messages_max.min(count / 2);
                     next_round.entry(partition).or_default().extend(indexes);
                 }
+                Err(error) if self.is_batch_key_refused(&indexes, &error) => {
+                    self.reroute_without_batch_key(partition, &indexes, known, &mut next_round);
+                }
                 // Any other error also applies to the messages that did not fit in the request.
-                Err(_) => self.record(partition, indexes, &receipts, known, &mut next_round),
-                Ok(_) => {
+                Err(error) => {
+                    for at in indexes {
+                        self.results[at] = Some(Err(error.clone()));
+                    }
+                }
+                Ok(receipts) => {
                     // The messages that did not fit in the request go in the next round.
                     if count < indexes.len() {
                         next_round.entry(partition).or_default().extend(indexes.drain(count..));
                     }
-                    self.record(partition, indexes, &receipts, known, &mut next_round);
+                    self.record_receipts(partition, &indexes, &receipts, known, &mut next_round);
                 }
             }
         }
@@ -291,37 +291,54 @@ impl Sending {
         next_round
     }
 
-    /// Records a partition's reply for the messages at `indexes`. Each message gets its result,
-    /// unless it is routed into `next_round` for one of two reasons:
-    ///
-    /// - The partition has redirected the message.
-    /// - The shard has refused the whole request, because it does not support a `BatchKey`.
-    fn record(
+    /// True if `error` says that a request of `count` messages was too wide, and the request can be
+    /// split. A keyed batch cannot, because its messages must stay in one request.
+    fn can_retry_with_fewer(&self, count: usize, error: &Error) -> bool {
+        error.code() == Some(Code::SendTooWide) && self.batch.is_none() && count > 1
+    }
+
+    /// Gives up the batch key, which the partition `refused_by` does not support, and routes the
+    /// messages at `indexes` into `next_round`.
+    fn reroute_without_batch_key(
         &mut self,
-        partition: u32,
-        indexes: Vec<usize>,
-        receipts: &Result<Vec<Receipt>, Error>,
+        refused_by: u32,
+        indexes: &[usize],
         known: &KnownPolicy,
         next_round: &mut Round,
     ) {
-        // The batch key is given up after an error if the shard does not support it, and after a
-        // success if the batch turns out to have been sent before.
-        let gives_up_batch_key = self.must_give_up_batch_key(&indexes, receipts);
-        let is_batch_key_refused = gives_up_batch_key && receipts.is_err();
+        for &at in indexes {
+            let next = match self.batch_key_of(at) {
+                // The message was routed by the batch key, and now starts over with its own key.
+                Some(_) => partition::first(self.messages[at].draft().key(), &known.policy),
+                // The message was already routed by its own key.
+                None => refused_by,
+            };
+            next_round.entry(next).or_default().push(at);
+        }
+        self.batch = None;
+    }
 
-        for (row, at) in indexes.into_iter().enumerate() {
-            let receipt = receipts.as_ref().map(|all| &all[row]);
-            let is_redirected = receipt.is_ok_and(|it| it.send_status() == Some(SendStatus::Moved));
+    /// Records a partition's `receipts` for the messages at `indexes`. A redirected message is
+    /// routed into `next_round`, and any other message gets its result.
+    fn record_receipts(
+        &mut self,
+        partition: u32,
+        indexes: &[usize],
+        receipts: &[Receipt],
+        known: &KnownPolicy,
+        next_round: &mut Round,
+    ) {
+        // If the batch was sent before, that may have been below feature level 15. Each message was
+        // then routed by its own id, and only the partition that received it detects a duplicate.
+        let gives_up_batch_key = self.was_batch_sent_before(indexes, receipts);
 
-            if is_redirected {
+        for (&at, receipt) in indexes.iter().zip(receipts) {
+            if receipt.send_status() == Some(SendStatus::Moved) {
                 // If the known policy has no next partition, `run` refreshes it and starts over.
                 let next = self.partition_after_redirect(at, partition, gives_up_batch_key, known);
                 if let Some(next) = next {
                     next_round.entry(next).or_default().push(at);
                 }
-            } else if is_batch_key_refused {
-                let next = self.partition_after_refused_batch_key(at, partition, known);
-                next_round.entry(next).or_default().push(at);
             } else {
                 self.results[at] = Some(self.result_of(partition, receipt));
             }
@@ -351,26 +368,8 @@ impl Sending {
         }
     }
 
-    /// Returns the partition to try for the message at index `at`, after `refused_by` has refused
-    /// its whole request because of the batch key.
-    fn partition_after_refused_batch_key(
-        &self,
-        at: usize,
-        refused_by: u32,
-        known: &KnownPolicy,
-    ) -> u32 {
-        match self.batch_key_of(at) {
-            // The message was routed by the batch key, and now starts over with its own key.
-            Some(_) => partition::first(self.messages[at].draft().key(), &known.policy),
-            // Only other messages in the request used the batch key, so this one keeps its route.
-            None => refused_by,
-        }
-    }
-
-    /// Returns the result of a message that `partition` has not redirected, given its receipt or
-    /// the error of its request.
-    fn result_of(&self, partition: u32, receipt: Result<&Receipt, &Error>) -> Result<Sent, Error> {
-        let receipt = receipt.map_err(Error::clone)?;
+    /// Returns the result of a message that `partition` has not redirected.
+    fn result_of(&self, partition: u32, receipt: &Receipt) -> Result<Sent, Error> {
         match receipt.send_status() {
             Some(SendStatus::Refused) => Err(self.topic.refused(SEND, partition, Code::NotUnique)),
             Some(fate) => Ok(Sent { id: MessageId { partition, id: receipt.id }, fate }),

@@ -127,40 +127,51 @@ impl Machine {
     ) -> Result<Verdict, Code> {
         let owner = self.renew_owner(call, named, context)?;
 
-        // A late duplicate of a cancelled acquire is refused. If the grant needs an idempotency
-        // record, `repeat_recorded_grant` finds the cancellation. Otherwise it is looked up here.
+        // A late duplicate of a cancelled acquire is refused. An acquire that needs an idempotency
+        // record gets that check later, when its record is looked up.
         let needs_record = self.needs_record(named, key, acquire);
-        let checks_cancellation = !needs_record && self.may_have_late_duplicates(named);
-        if checks_cancellation && self.is_cancelled(owner, key) {
+        if !needs_record && self.may_have_late_duplicates(named) && self.is_cancelled(owner, key) {
             return Err(Code::KeyUsed);
         }
 
-        // With `keep_ms`, the caller wants to keep a place in the lock's wait queue between polls.
-        // An acquire joins the queue only if it waits for at least 1 ms.
-        let wait_ms = if named.keep_ms > 0 { acquire.wait_ms.max(1) } else { acquire.wait_ms };
+        let wait_ms = wait_ms_of(named, acquire);
         let acquire = LockAcquireFor { wait_ms, ..*acquire };
-
-        // If a transaction takes only this lock and holds it already, an earlier attempt got that
-        // grant. The retry is then recognized without its record.
-        let name = acquire.name;
-        let holder = holder_of(owner, acquire.transaction);
-        let has_earlier_grant = needs_record
-            && is_single_lock(&acquire)
-            && self.locks.live_grant(&self.registry, name, holder).is_some();
+        let has_earlier_grant = needs_record && self.holds_its_single_lock(owner, &acquire);
 
         let proxy = Proxy::new(key, needs_record, named.keep_ms);
-        let attempt = Attempt { call, owner, name, wait_ms, proxy, has_earlier_grant };
+        let attempt =
+            Attempt { call, owner, name: acquire.name, wait_ms, proxy, has_earlier_grant };
         self.attempt(attempt, context, |machine, context| {
-            let Machine { locks, registry, .. } = machine;
-            let caller = SessionCall { session: owner, ..call };
-            let may_be_retry = key != NO_KEY;
-            if may_be_retry && is_single_lock(&acquire) {
-                // Repeats an earlier attempt's grant, without counting that as a re-entry.
-                locks.acquire_once(registry, caller, &acquire, context)
-            } else {
-                locks.request(registry, caller, &LockOp::Acquire(acquire), context)
-            }
+            machine.request_lock(SessionCall { session: owner, ..call }, key, &acquire, context)
         })
+    }
+
+    /// True if the acquire's transaction takes only this lock, and holds it already. An earlier
+    /// attempt must have got that grant, so the acquire is a retry.
+    #[inline(always)]
+    fn holds_its_single_lock(&self, owner: u32, acquire: &LockAcquireFor<'_>) -> bool {
+        let holder = holder_of(owner, acquire.transaction);
+        is_single_lock(acquire)
+            && self.locks.live_grant(&self.registry, acquire.name, holder).is_some()
+    }
+
+    /// Passes an acquire to the lock table. If it retries a single-lock acquire that was granted,
+    /// the grant is repeated, and that does not count as a re-entry.
+    #[inline(always)]
+    fn request_lock(
+        &mut self,
+        caller: SessionCall,
+        key: [u8; 16],
+        acquire: &LockAcquireFor<'_>,
+        context: &mut ApplyContext<'_>,
+    ) -> Verdict {
+        let Machine { locks, registry, .. } = self;
+        let may_be_retry = key != NO_KEY;
+        if may_be_retry && is_single_lock(acquire) {
+            locks.acquire_once(registry, caller, acquire, context)
+        } else {
+            locks.request(registry, caller, &LockOp::Acquire(*acquire), context)
+        }
     }
 
     /// True if the grant of an acquire must be stored in an idempotency record.
@@ -239,21 +250,39 @@ impl Machine {
             return Ok(verdict);
         }
 
-        let Attempt { call, owner, wait_ms, proxy, .. } = attempt;
+        if attempt.wait_ms > 0 {
+            self.check_may_wait(&attempt)?;
+        }
 
-        // A wait needs a key, by which a retry finds it.
-        if wait_ms > 0 && proxy.key == NO_KEY {
+        let verdict = request(self, context);
+        self.remember_for_retry(attempt, principal, &verdict, context);
+        Ok(verdict)
+    }
+
+    /// Checks that an attempt may begin a wait. It needs a key, by which a retry finds the wait,
+    /// and its owner must be below the limit on waits.
+    #[inline(always)]
+    fn check_may_wait(&self, attempt: &Attempt<'_>) -> Result<(), Code> {
+        if attempt.proxy.key == NO_KEY {
             return Err(Code::BadMessage);
         }
-
-        // Each owner has a limit on its number of waits.
-        if wait_ms > 0 && self.registry.is_proxied_at_wait_limit(owner) {
+        if self.registry.is_proxied_at_wait_limit(attempt.owner) {
             return Err(Code::WaitersFull);
         }
+        Ok(())
+    }
 
-        // Leave the grant or the wait where a retry can find it.
-        let verdict = request(self, context);
-        match &verdict {
+    /// Leaves an attempt's grant or wait where a retry can find it by its idempotency key.
+    #[inline(always)]
+    fn remember_for_retry(
+        &mut self,
+        attempt: Attempt<'_>,
+        principal: PrincipalId,
+        verdict: &Verdict,
+        context: &mut ApplyContext<'_>,
+    ) {
+        let Attempt { call, wait_ms, proxy, .. } = attempt;
+        match verdict {
             Verdict::Now(granted @ Outcome::Done { .. }) if proxy.is_recorded => {
                 self.registry.record(principal, proxy.key, granted);
             }
@@ -263,7 +292,6 @@ impl Machine {
             }
             Verdict::Now(_) | Verdict::NotYet => {}
         }
-        Ok(verdict)
     }
 
     /// Repeats the grant in an earlier attempt's idempotency record. Returns `None` if the request
@@ -473,4 +501,11 @@ fn is_single_lock(acquire: &LockAcquireFor<'_>) -> bool {
 /// transaction's start time.
 fn holder_of(session: u32, id: u64) -> Owner {
     Owner { session, transaction: Transaction { id, begun_ms: 0 } }
+}
+
+/// Returns the time for which an acquire waits. With `keep_ms`, the caller wants to keep a place in
+/// the lock's wait queue between polls, and only an acquire that waits at least 1 ms joins it.
+#[inline]
+fn wait_ms_of(named: &command::Owner, acquire: &LockAcquireFor<'_>) -> u32 {
+    if named.keep_ms > 0 { acquire.wait_ms.max(1) } else { acquire.wait_ms }
 }

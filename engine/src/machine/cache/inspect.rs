@@ -19,6 +19,27 @@ impl Pool {
             self.by_version.after(entries[*slot].rank)
         })
     }
+
+    /// Checks the pool's running totals of bytes and TTLs against its entries.
+    fn verify_totals(&self, entries: &EntryTable) {
+        let bytes: u64 = self.slots(entries).map(|slot| entries[slot].cost()).sum();
+        assert_eq!(self.bytes, bytes, "bytes are counted");
+
+        let mut expiring = 0;
+        let mut deadline_sum = 0;
+        let deadlines = self.slots(entries).map(|slot| entries[slot].deadline);
+        for deadline in deadlines.filter(|it| *it != Elapsed::MAX) {
+            expiring += 1;
+            deadline_sum += u128::from(deadline.0);
+        }
+        assert_eq!(self.expiring, expiring, "TTLs are counted");
+        assert_eq!(self.deadlines, deadline_sum, "TTLs are summed");
+    }
+
+    /// Checks that the pool lists its entries in the order of their versions.
+    fn verify_order(&self, entries: &EntryTable) {
+        assert!(self.slots(entries).is_sorted_by_key(|slot| entries[slot].version));
+    }
 }
 
 impl Cache {
@@ -42,35 +63,26 @@ impl Cache {
         );
 
         for pool in &self.pools {
-            let entries = || pool.slots(&self.entries).map(|slot| &self.entries[slot]);
-            assert_eq!(
-                pool.bytes,
-                entries().map(|entry| entry.cost()).sum::<u64>(),
-                "bytes are counted"
-            );
-
-            let deadlines = || entries().map(|it| it.deadline).filter(|it| *it != Elapsed::MAX);
-            assert_eq!(pool.expiring, deadlines().count() as u64, "TTLs are counted");
-            assert_eq!(
-                pool.deadlines,
-                deadlines().map(|it| u128::from(it.0)).sum::<u128>(),
-                "TTLs are summed"
-            );
-
-            // A pool can exceed its budget for two reasons:
-            // - A namespace has been given a pool. Its policy can lower the budget of that pool, or
-            //   of the common one, below what the pool already holds.
-            // - With `eviction_control`, a write does not evict. The leader does so later.
-            let has_namespace_pool = self.pools.len() > 1;
-            let may_exceed = has_namespace_pool || level.rules().eviction_control;
-            assert!(pool.bytes <= pool.bytes_max || may_exceed, "the budget is kept");
-
-            // A log entry that has to evict does so before the next one is applied.
-            assert_eq!(pool.owed_bytes, 0, "an entry makes the room that it needs");
-
-            assert!(entries().is_sorted_by_key(|entry| entry.version));
+            pool.verify_totals(&self.entries);
+            self.verify_budget(pool, level);
+            pool.verify_order(&self.entries);
             pool.verify_replacement(&self.entries);
         }
+    }
+
+    /// Checks that a pool is within its budget wherever that is guaranteed, and that no eviction is
+    /// left over from the last log entry.
+    fn verify_budget(&self, pool: &Pool, level: Level) {
+        // A namespace's policy can lower the budget of its own pool, or of the common one, below
+        // what that pool already holds.
+        let has_namespace_pool = self.pools.len() > 1;
+        // With `eviction_control`, a write does not evict. The leader does so later.
+        let evicts_later = level.rules().eviction_control;
+        if !has_namespace_pool && !evicts_later {
+            assert!(pool.bytes <= pool.bytes_max, "the budget is kept");
+        }
+
+        assert_eq!(pool.owed_bytes, 0, "an entry makes the room that it needs");
     }
 
     /// See [`Machine::holdings`](crate::machine::Machine::holdings).

@@ -108,34 +108,12 @@ impl Replica {
 
         // A state hash that is in progress would block the snapshot below.
         self.discard_check();
-        let mut wakes = Vec::new();
-        while self.applied < index {
-            let next = self.applied.next();
-            let entry = self.raft.log().entry(next).expect("what is not applied is in the log");
-            self.state.apply(next, entry.header.time, entry.header.kind, entry.payload, &mut wakes);
-            self.applied = next;
-            wakes.clear();
-        }
-        assert_eq!(self.applied, index, "all that it has is in the state");
-
-        // A replica that was still catching up may not know the members yet. It then lists itself
-        // as the only voter.
-        let known = self.raft.configuration();
-        let only_self = [(self.node, self.raft.incarnation())].into_iter();
-        let unknown = *known == Configuration::UNKNOWN;
-        let members = if unknown { Configuration::of_voters(only_self) } else { known.clone() };
+        self.apply_regardless_of_commit(index);
+        let members = self.known_members_or_self();
 
         // Move the pages that the entries have just sealed to the page store, `self.pages`.
         self.take_page_updates();
-
-        // Encode each page that the store has in memory, with all its bodies, used or not.
-        let level = self.state.level();
-        let mut sealed = BTreeMap::new();
-        for page in self.state.bodies().into_iter().flat_map(|bodies| bodies.pages_from(0)) {
-            if let Some(in_memory) = self.pages.get(page) {
-                sealed.insert(page, in_memory.to_file((self.group, page), level, None));
-            }
-        }
+        let sealed = self.encode_pages_in_memory();
 
         let mut snapshot = Vec::new();
         members.encode(&mut snapshot);
@@ -152,6 +130,43 @@ impl Replica {
             snapshot,
             sealed,
         })
+    }
+
+    /// Applies the log's entries up to `index`, whether or not they are committed.
+    fn apply_regardless_of_commit(&mut self, index: Index) {
+        let mut wakes = Vec::new();
+        while self.applied < index {
+            let next = self.applied.next();
+            let entry = self.raft.log().entry(next).expect("what is not applied is in the log");
+            self.state.apply(next, entry.header.time, entry.header.kind, entry.payload, &mut wakes);
+            self.applied = next;
+            wakes.clear();
+        }
+        assert_eq!(self.applied, index, "all that it has is in the state");
+    }
+
+    /// Returns the group's members. A replica that was still catching up may not know them yet, and
+    /// then lists itself as the only voter.
+    fn known_members_or_self(&self) -> Configuration {
+        let known = self.raft.configuration();
+        if *known == Configuration::UNKNOWN {
+            Configuration::of_voters([(self.node, self.raft.incarnation())].into_iter())
+        } else {
+            known.clone()
+        }
+    }
+
+    /// Returns the file of each page that the page store has in memory, by page number. A file
+    /// contains all the bodies of its page, used or not.
+    fn encode_pages_in_memory(&self) -> BTreeMap<u64, Vec<u8>> {
+        let level = self.state.level();
+        let mut files = BTreeMap::new();
+        for page in self.state.bodies().into_iter().flat_map(|bodies| bodies.pages_from(0)) {
+            if let Some(in_memory) = self.pages.get(page) {
+                files.insert(page, in_memory.to_file((self.group, page), level, None));
+            }
+        }
+        files
     }
 
     fn term_starts(&self) -> Vec<(Index, Term)> {

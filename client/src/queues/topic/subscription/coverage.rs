@@ -137,14 +137,24 @@ impl Topic {
         Ok(!page.await?.bytes.is_empty())
     }
 
-    /// Reads the names from the shard of partition 0, which decides about subscriptions.
+    /// Reads the names of the subscriptions that the caller may see, in sorted order.
     async fn read_subscription_names(&self) -> Result<Vec<Vec<u8>>, Error> {
+        let mut names = self.list_named_subscriptions().await?;
+        if self.has_visible_default().await? {
+            names.insert(DEFAULT.to_vec());
+        }
+        Ok(names.into_iter().collect())
+    }
+
+    /// Lists the named subscriptions from the shard of partition 0, which decides about
+    /// subscriptions.
+    async fn list_named_subscriptions(&self) -> Result<BTreeSet<Vec<u8>>, Error> {
         // A named subscription's address starts with `topic@`. The anchor selects the shard.
         let mut pages = Pages::new(Arc::clone(&self.handle));
         pages.prefix = [self.name(), b"@"].concat();
         pages.anchor = Some(wire::name::hash(self.name()));
 
-        // List the named subscriptions. A topic whose name is too long for the prefix has none.
+        // A topic whose name is too long for the prefix has no named subscriptions.
         let mut names = BTreeSet::new();
         let mut continues = wire::name::is_valid(&pages.prefix);
         while continues {
@@ -157,11 +167,7 @@ impl Topic {
             }
             continues = pages.advance(shard, page.cursor);
         }
-
-        if self.has_visible_default().await? {
-            names.insert(DEFAULT.to_vec());
-        }
-        Ok(names.into_iter().collect())
+        Ok(names)
     }
 
     /// True if the default subscription exists and the caller may see it.
