@@ -461,32 +461,39 @@ impl Engine {
 
     /// Records the groups that `peer` announces as led by itself.
     fn on_leads(&mut self, now: Time, peer: NodeId, mut rows: &[u8], effects: &mut Effects) {
-        while let Some((LeadsRow { group, term, members }, rest)) = parse_leads_row(rows) {
+        while let Some((row, rest)) = parse_leads_row(rows) {
             rows = rest;
 
-            // Skip the groups of this node's other engines. A peer with a different engine count
-            // reports those too.
-            if !self.is_ours(group) {
-                continue;
+            // A peer with a different engine count also reports groups of this node's other
+            // engines.
+            if self.is_ours(row.group) {
+                self.on_leader_announced(now, peer, row, effects);
             }
+        }
+    }
 
-            let has_informed_replica = self.has_informed_replica(group);
-            let Some(known) = self.known.get_mut(group.0 as usize) else { continue };
-            let is_outdated = term < known.term;
-            if is_outdated {
-                continue;
+    /// Handles the announcement that `peer` leads one of this engine's groups. Ignores it if a
+    /// later term of that group is known.
+    fn on_leader_announced(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        LeadsRow { group, term, members }: LeadsRow,
+        effects: &mut Effects,
+    ) {
+        let learns_leader_from_replica = self.has_informed_replica(group);
+        let Some(known) = self.known.get_mut(group.0 as usize) else { return };
+        if term < known.term {
+            return;
+        }
+
+        if learns_leader_from_replica {
+            // The announcement serves only to detect that the group has removed the local replica.
+            if !members.contains(&self.config.node) {
+                known.removed_by = Some((peer, term));
             }
-
-            // If a local replica learns the group's leader through Raft, use the announcement only
-            // to detect that the group has removed that replica.
-            if has_informed_replica {
-                if !members.contains(&self.config.node) {
-                    known.removed_by = Some((peer, term));
-                }
-                continue;
-            }
-
-            // Otherwise, the announcement is how this engine hears from the group's leader.
+        } else {
+            // The announcement is how this engine hears from the group's leader.
             if group == GroupId::META {
                 self.meta_heard_at = now;
             }

@@ -208,29 +208,47 @@ impl Lanes {
     /// Periodically reads the topic's policy into the topic's cache, and resizes the lanes to match
     /// the cached policy.
     fn refresh_policy(&mut self, now: Moment, context: &mut Context<'_>) -> Result<(), Error> {
+        self.begin_refresh_if_due(now);
+
+        let Some(refresh) = &mut self.policy_refresh else { return Ok(()) };
+        match Pin::new(refresh).poll(context) {
+            Poll::Pending => {
+                self.on_refresh_pending();
+                Ok(())
+            }
+            Poll::Ready(result) => self.on_refresh_ended(result),
+        }
+    }
+
+    /// Begins a refresh of the policy, if one is due and none is in progress.
+    fn begin_refresh_if_due(&mut self, now: Moment) {
         if self.policy_refresh.is_none() && now >= self.refresh_at {
             self.refresh_at = now + POLICY_READ_EVERY;
             self.policy_refresh = Some(self.new_refresh());
         }
+    }
 
-        let Some(refresh) = &mut self.policy_refresh else { return Ok(()) };
-        match Pin::new(refresh).poll(context) {
-            // No lane can be created before the partition count is known.
-            Poll::Pending if self.lanes.is_empty() => {}
-            // The refresh may have cached a new policy already, and still be working to bring the
-            // partitions up to date with it.
-            Poll::Pending => self.resize_lanes(),
-            Poll::Ready(Ok(reconciled_version)) => {
-                self.policy_refresh = None;
+    /// Resizes existing lanes without waiting for the refresh to end. The refresh may have cached a
+    /// new policy already, and still be bringing the partitions up to date with it.
+    fn on_refresh_pending(&mut self) {
+        let is_partition_count_known = !self.lanes.is_empty();
+        if is_partition_count_known {
+            self.resize_lanes();
+        }
+    }
+
+    /// Creates or resizes the lanes after a successful refresh. A failed refresh leaves them as
+    /// they are, and its error is returned unless it is transient.
+    fn on_refresh_ended(&mut self, result: Result<u64, Error>) -> Result<(), Error> {
+        self.policy_refresh = None;
+        match result {
+            Ok(reconciled_version) => {
                 self.reconciled_version = reconciled_version;
                 self.resize_lanes();
+                Ok(())
             }
-            Poll::Ready(Err(error)) => {
-                self.policy_refresh = None;
-                self.tolerate(error)?;
-            }
+            Err(error) => self.tolerate(error),
         }
-        Ok(())
     }
 
     /// Makes the number of lanes equal to the cached policy's partition count.
@@ -348,14 +366,9 @@ impl Lanes {
             }
             // `confirm_empty` cancelled this long poll to get a current answer from a probe.
             (ReceiveKind::Cancelled(_), _) => self.ask(at, ReceiveKind::Probe),
-            // A success without messages signals that a message is ready. An overflow consumer's
-            // long poll ignores the signal for a while, so that others can take the message first.
-            (ReceiveKind::LongPoll { .. }, Ok(_)) if self.how.overflow => {
-                self.lanes[at] = Lane::Backoff(now + OVERFLOW_GRACE);
-            }
-            (ReceiveKind::Probe | ReceiveKind::LongPoll { .. }, Ok(_)) => {
-                self.lanes[at] = Lane::Signalled;
-            }
+            // A success without messages signals that a message is ready.
+            (ReceiveKind::Probe, Ok(_)) => self.lanes[at] = Lane::Signalled,
+            (ReceiveKind::LongPoll { .. }, Ok(_)) => self.on_long_poll_signalled(now, at),
             // A take found nothing, or the partition is empty.
             (ReceiveKind::Take { .. }, Ok(_))
             | (_, Err(Error::Refused { code: Code::QueueEmpty, .. })) => {
@@ -364,16 +377,24 @@ impl Lanes {
                 let empty_at = is_same_receive.then_some(now);
                 self.ask(at, ReceiveKind::LongPoll { empty_at });
             }
-            (_, Err(error)) => {
-                let until = now + BACKOFF_MAX;
-                self.lanes[at] = match error.is_transient() {
-                    true => Lane::Unreachable(until),
-                    false => Lane::Backoff(until),
-                };
-                self.tolerate(error)?;
-            }
+            (_, Err(error)) => self.pause_after_failure(now, at, error)?,
         }
         Ok(())
+    }
+
+    /// Marks a lane as signalled. An overflow consumer pauses the lane instead, so that other
+    /// consumers can take the message first.
+    fn on_long_poll_signalled(&mut self, now: Moment, at: usize) {
+        self.lanes[at] =
+            if self.how.overflow { Lane::Backoff(now + OVERFLOW_GRACE) } else { Lane::Signalled };
+    }
+
+    /// Pauses a lane whose request has failed. Returns the error unless the topic tolerates it.
+    fn pause_after_failure(&mut self, now: Moment, at: usize, error: Error) -> Result<(), Error> {
+        let until = now + BACKOFF_MAX;
+        self.lanes[at] =
+            if error.is_transient() { Lane::Unreachable(until) } else { Lane::Backoff(until) };
+        self.tolerate(error)
     }
 
     /// Returns the number of messages that each lane may prefetch.

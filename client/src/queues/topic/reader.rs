@@ -6,6 +6,7 @@ use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 use wire::Call;
@@ -127,29 +128,44 @@ impl Source {
             return Ok(Vec::new());
         }
 
-        // The selection is either one message, or any message of the partition.
-        let (selected_ids, most) = match self.which.id {
-            Some(only) => (only.id..=only.id, 1),
-            None => (1..=u64::MAX, most),
-        };
+        let selects_one_message = self.which.id.is_some();
+        let most = if selects_one_message { 1 } else { most };
+        let messages = self.first_page_within(partition, self.unread_ids(partition), most).await?;
 
-        // Start after the last message that this reader has returned.
-        let name = &self.topic.partition(partition);
+        if let Some(last) = messages.last() {
+            self.place().passed.insert(partition, last.id.id);
+        }
+        Ok(messages)
+    }
+
+    /// The selected ids that come after the last message that this reader has returned from the
+    /// partition. The range is empty if the reader has passed the only selected message.
+    fn unread_ids(&self, partition: u32) -> RangeInclusive<u64> {
         let first_unread = self.place().passed.get(&partition).map_or(1, |passed| passed + 1);
-        let mut from = first_unread.max(*selected_ids.start());
+        match self.which.id {
+            Some(only) => first_unread.max(only.id)..=only.id,
+            None => first_unread.max(1)..=u64::MAX,
+        }
+    }
+
+    /// Returns the partition's first page that has messages and lies within `ids`. The result is
+    /// empty if there is no such page.
+    async fn first_page_within(
+        &self,
+        partition: u32,
+        ids: RangeInclusive<u64>,
+        most: u32,
+    ) -> Result<Vec<NewMessage>, Error> {
+        let name = &self.topic.partition(partition);
 
         // A page can be empty before the partition's end, so follow the pages' cursors.
-        while from != END_CURSOR && from <= *selected_ids.end() {
+        let mut from = *ids.start();
+        while from != END_CURSOR && from <= *ids.end() {
             let page = self.peek_page(name, from, most).await?;
             let messages = NewMessage::all_of(&page, partition)?;
 
-            // Return the first page with selected messages. A peek has no upper bound, so if the
-            // one selected message is gone, the page can have a later one instead.
-            let last_id = messages.last().map(|message| message.id.id);
-            if let Some(last_id) = last_id
-                && last_id <= *selected_ids.end()
-            {
-                self.place().passed.insert(partition, last_id);
+            // The request has no upper bound, so the page can lie beyond `ids`.
+            if messages.last().is_some_and(|last| last.id.id <= *ids.end()) {
                 return Ok(messages);
             }
             from = page.cursor;

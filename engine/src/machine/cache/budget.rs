@@ -85,6 +85,14 @@ impl Growth {
     }
 }
 
+/// The room that a write needs, together with any earlier writes of its batch.
+struct RoomNeeded {
+    /// The entries that the writes add to all pools, and the bytes that they add to this write's.
+    total: Added,
+    /// The bytes that the earlier writes claim for other pools, which leaves less for this one.
+    claimed_by_others: u64,
+}
+
 /// The bytes that a cache's pools contain, summed by the kind of pool.
 #[derive(Default)]
 struct PoolUsage {
@@ -121,6 +129,50 @@ impl PoolUsage {
     }
 }
 
+/// The part of the shard's limit that the evicting pools divide among themselves.
+struct EvictingSpace {
+    used: PoolUsage,
+    /// The shard's limit, less the bytes of the pools that never evict.
+    total: u64,
+    /// The contested bytes are the shard's limit, less the bytes that their pools are sure to keep:
+    /// those that are never evicted, and those within a reservation.
+    contested: u64,
+}
+
+impl EvictingSpace {
+    /// However much the pools use, `1 / COMMON_PART` of `shard_limit` always counts as left.
+    #[inline]
+    fn of(pools: &[Pool], shard_limit: u64) -> EvictingSpace {
+        let used = PoolUsage::of(pools);
+        let left_min = shard_limit / COMMON_PART;
+        let left_after = |used_bytes| shard_limit.saturating_sub(used_bytes).max(left_min);
+
+        let total = left_after(used.never_evicted);
+        let contested = left_after(used.never_evicted + used.within_reservations);
+        EvictingSpace { used, total, contested }
+    }
+
+    /// A pool with a budget gets its reservation, and the contested bytes that no other pool uses.
+    /// It never gets more than its own maximum, or than all evicting pools have together.
+    #[inline]
+    fn budgeted_limit(&self, pool: &Pool, reserved: u64) -> u64 {
+        let used_by_all = self.used.unbudgeted + self.used.above_reservations;
+        let own_excess = pool.bytes.saturating_sub(reserved);
+        let spare = self.contested.saturating_sub(used_by_all - own_excess);
+        (reserved + spare).min(pool.bytes_max).min(self.total)
+    }
+
+    /// A pool without a budget gets the contested bytes that the other such pools do not use, and
+    /// at least an equal share. It takes precedence over the pools with a budget, so what they use
+    /// above their reservations is not subtracted.
+    #[inline]
+    fn unbudgeted_limit(&self, pool: &Pool) -> u64 {
+        let used_by_others = self.used.unbudgeted - pool.bytes;
+        let equal_share = self.contested / self.used.unbudgeted_pools;
+        self.contested.saturating_sub(used_by_others).max(equal_share)
+    }
+}
+
 impl Cache {
     /// True if the leader must choose entries to evict, or to move into their namespace's own pool
     /// (adoption).
@@ -142,37 +194,12 @@ impl Cache {
     /// Returns each pool with its present eviction limit, in bytes. That limit depends on what the
     /// other pools use, and is `u64::MAX` for a pool that never evicts.
     pub(super) fn limits(&self) -> impl Iterator<Item = (&Pool, u64)> {
-        let used = PoolUsage::of(&self.pools);
-
-        // However much the other pools use, some of the shard's limit always counts as left.
-        let left_min = self.limit / COMMON_PART;
-        let left_after = |used_bytes| self.limit.saturating_sub(used_bytes).max(left_min);
-
-        // The evicting pools share what the never-evicting pools leave.
-        let for_evicting = left_after(used.never_evicted);
-        // They compete for what is left after the used parts of their reservations, too.
-        let contested = left_after(used.never_evicted + used.within_reservations);
-
+        let space = EvictingSpace::of(&self.pools, self.limit);
         self.pools.iter().map(move |pool| {
             let limit = match (pool.evicts, pool.reserved) {
                 (false, _) => u64::MAX,
-                // A pool with a budget gets its reservation, and the contested bytes that no other
-                // pool uses. It never gets more than its budget, or than all evicting pools share.
-                (true, Some(reserved)) => {
-                    let contested_in_use = used.unbudgeted + used.above_reservations;
-                    let above_reservation = pool.bytes.saturating_sub(reserved);
-                    let used_by_others = contested_in_use - above_reservation;
-                    let spare = contested.saturating_sub(used_by_others);
-                    (reserved + spare).min(pool.bytes_max).min(for_evicting)
-                }
-                // A pool without a budget gets the contested bytes that the other such pools do not
-                // use, and at least an equal share. It takes precedence over the pools with a
-                // budget, so what they use above their reservations is not subtracted.
-                (true, None) => {
-                    let used_by_other_unbudgeted = used.unbudgeted - pool.bytes;
-                    let equal_share = contested / used.unbudgeted_pools;
-                    contested.saturating_sub(used_by_other_unbudgeted).max(equal_share)
-                }
+                (true, Some(reserved)) => space.budgeted_limit(pool, reserved),
+                (true, None) => space.unbudgeted_limit(pool),
             };
             (pool, limit)
         })
@@ -282,29 +309,42 @@ impl Cache {
             bytes: self.bytes_grown(found, key.len() + value_bytes),
         };
 
-        // In a batch, the earlier writes to other pools leave less room for this pool.
-        let claimed_by_others = match &earlier {
-            Some(earlier) if registry.rules().joint_growth => self.claimed_beside(pool, earlier),
-            _ => 0,
+        let needed = match earlier {
+            Some(earlier) => self.add_to_batch(registry, earlier, pool, this_write),
+            None => RoomNeeded { total: this_write, claimed_by_others: 0 },
         };
 
-        // In a batch, record this write in `earlier`. The limits apply to the resulting total.
-        let total = match earlier {
-            Some(earlier) => earlier.count_write(pool, this_write),
-            None => this_write,
-        };
+        // A write is refused only for a kind of room that it needs itself.
+        let adds_bytes = this_write.bytes > 0;
+        (is_new_key && self.lacks_entries(&needed))
+            || (adds_bytes && self.lacks_bytes(registry, pool, &needed))
+    }
 
-        // A new key needs room in the table of entries.
-        if is_new_key && self.entries.len() + total.entries as usize > self.entries_max {
-            return true;
-        }
+    /// Records a write to `pool` in `earlier`, and returns the room that the batch needs so far.
+    #[inline]
+    fn add_to_batch(
+        &self,
+        registry: &SessionRegistry,
+        earlier: &mut Growth,
+        pool: usize,
+        write: Added,
+    ) -> RoomNeeded {
+        let claimed_by_others =
+            if registry.rules().joint_growth { self.claimed_beside(pool, earlier) } else { 0 };
+        let total = earlier.count_write(pool, write);
+        RoomNeeded { total, claimed_by_others }
+    }
 
-        // A write that itself adds no bytes fits, whatever the earlier ones add.
-        if this_write.bytes == 0 {
-            return false;
-        }
+    /// True if the needed entries do not fit in the table of entries.
+    #[inline]
+    fn lacks_entries(&self, needed: &RoomNeeded) -> bool {
+        self.entries.len() + needed.total.entries as usize > self.entries_max
+    }
 
-        // The added bytes need room on the shard's nodes and in the pool.
+    /// True if the shard's nodes are short of room for data, or `pool` refuses the needed bytes.
+    #[inline]
+    fn lacks_bytes(&self, registry: &SessionRegistry, pool: usize, needed: &RoomNeeded) -> bool {
+        let &RoomNeeded { total, claimed_by_others } = needed;
         registry.shortage.has(Shortage::DATA)
             || self.refuses(&self.pools[pool], total.bytes, claimed_by_others, registry.level())
     }

@@ -363,11 +363,7 @@ impl Cache {
         }
 
         let Some(slot) = self.entries.find_at(&probe, key) else {
-            self.count_read(key, |reads| &reads.misses);
-            // The miss counts for the pool that a new version of the key would go to.
-            let newest_version = u64::MAX;
-            let pool = &self.pools[self.pool_of(key, newest_version)];
-            pool.replacement.update_shadow(|shadow| shadow.on_read(&probe, None));
+            self.count_miss(&probe, key);
             return View::Refused(Code::KeyUnknown);
         };
 
@@ -391,6 +387,17 @@ impl Cache {
         pool.replacement.update_shadow(|shadow| shadow.on_read(&probe, Some(entry.cost())));
 
         View::Entry { version: entry.version, value: entry.value() }
+    }
+
+    /// Counts a read of an absent key, in the read statistics and in the shadow cache of the pool
+    /// that a new version of the key would go to.
+    #[inline(always)]
+    fn count_miss(&self, probe: &Probe, key: &[u8]) {
+        self.count_read(key, |reads| &reads.misses);
+
+        let newest_version = u64::MAX;
+        let pool = &self.pools[self.pool_of(key, newest_version)];
+        pool.replacement.update_shadow(|shadow| shadow.on_read(probe, None));
     }
 
     /// An entry's expiry time, if the entry exists.

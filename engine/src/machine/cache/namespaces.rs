@@ -77,6 +77,10 @@ impl Namespace {
         self.pool != COMMON
     }
 
+    fn has_budget(&self) -> bool {
+        self.policy.bytes_max > 0
+    }
+
     /// The factor by which the namespace's pool may outgrow its budget.
     ///
     /// Splits have divided the budget by `divisor`, but keys with one hash tag stay in one shard,
@@ -95,6 +99,44 @@ impl Namespace {
         let divisor = if self.policy.bytes_max == new_policy.bytes_max { self.divisor } else { 1 };
 
         Inherited { setter, divisor, reads: self.reads }
+    }
+}
+
+/// The division of a namespace's entries between two pools. Entries with versions
+/// above `pooled_above` are in `pool`, and older ones are in the common pool.
+struct PoolChoice {
+    pool: usize,
+    pooled_above: u64,
+}
+
+/// The figures from which the sizes of all of a shard's pools are derived.
+struct Sizing {
+    /// The limit on the sum of the namespaces' budgets.
+    total_max: u64,
+    /// The sum of the budgets in the namespaces' policies.
+    total_requested: u64,
+    /// 2 while the pools contain entries that a split has moved away, and otherwise 1.
+    doubling: u64,
+}
+
+impl Sizing {
+    /// The part of its budget that a namespace gets. That is the whole budget if all budgets fit,
+    /// and otherwise the same fraction for each namespace.
+    fn granted(&self, namespace: &Namespace) -> u64 {
+        let total_granted = self.total_max.min(self.total_requested);
+        scale(namespace.policy.bytes_max, total_granted, self.total_requested)
+    }
+
+    /// The bytes that are set aside for a namespace's pool. A pool without a budget has none.
+    fn reservation(&self, namespace: &Namespace, granted: u64) -> Option<u64> {
+        namespace.has_budget().then(|| granted * self.doubling)
+    }
+
+    /// The size to which a namespace's pool may grow. A pool without a budget may use as much as
+    /// all budgets together may.
+    fn growth_limit(&self, namespace: &Namespace, granted: u64) -> u64 {
+        let base = if namespace.has_budget() { granted } else { self.total_max };
+        base.saturating_mul(namespace.growth_factor(self.doubling))
     }
 }
 
@@ -191,29 +233,16 @@ impl Cache {
         let present_on_full = found.map_or(OnFull::Evict, |slot| self.namespaces[slot].on_full);
         let on_full = requested_on_full.unwrap_or(present_on_full);
 
-        // A namespace normally gets its own pool only with a budget. From `Level::LENDING` on, it
-        // also gets one if this request forbids eviction, or sets `OnFull` for a Redis database.
-        let forbids_eviction = requested_on_full.is_some_and(|it| !evicts(it));
-        let configures_database = requested_on_full.is_some() && redis::is_database(name);
-        let forces_pool = registry.rules().lending && (forbids_eviction || configures_database);
+        let forces_pool = forces_own_pool(registry, name, requested_on_full);
         if let Err(code) = self.validate_policy(name, policy, on_full, found, forces_pool) {
             return Outcome::refused(code);
         }
 
         // The namespace's row is replaced as a whole.
         let old_row = found.map(|slot| self.take_namespace(slot));
-
-        // Choose the namespace's pool. Existing entries do not move here, so also note where the
-        // pool starts: it has only the entries with versions above `pooled_above`.
         let needs_own_pool = policy.bytes_max > 0 || forces_pool;
-        let (pool, pooled_above) = match &old_row {
-            // A namespace never gives up its own pool.
-            Some(old) if old.has_own_pool() => (old.pool, old.pooled_above),
-            // A new pool, which `add_namespace` creates, takes the entries written from now on.
-            _ if needs_own_pool => (self.pools.len(), registry.issued()),
-            // The common pool takes the entries of every version.
-            _ => (COMMON, 0),
-        };
+        let PoolChoice { pool, pooled_above } =
+            self.choose_pool(registry, old_row.as_ref(), needs_own_pool);
 
         // A namespace with the default policy and no pool needs no row.
         if policy != Policy::DEFAULT || pool != COMMON {
@@ -226,7 +255,7 @@ impl Cache {
                 since: registry.clock(),
                 pool,
                 pooled_above,
-                // Move the older entries, if there can be any, out of the common pool later.
+                // If older entries can be in the common pool, move them to `pool` later.
                 adopts: registry.rules().eviction_control && pooled_above > 0,
                 divisor: inherited.divisor,
                 reads: inherited.reads,
@@ -238,6 +267,24 @@ impl Cache {
         self.on_budget_changed(registry, pool);
         assert!(self.namespaces.len() <= NAMESPACES_MAX, "namespaces are bounded");
         Outcome::Done { token: 0 }
+    }
+
+    /// Chooses the pool of a namespace whose policy is being set. No entry moves here.
+    fn choose_pool(
+        &self,
+        registry: &SessionRegistry,
+        old_row: Option<&Namespace>,
+        needs_own_pool: bool,
+    ) -> PoolChoice {
+        if let Some(old) = old_row.filter(|old| old.has_own_pool()) {
+            // A namespace never gives up its own pool.
+            PoolChoice { pool: old.pool, pooled_above: old.pooled_above }
+        } else if needs_own_pool {
+            // A new pool, which `add_namespace` creates, takes the entries written from now on.
+            PoolChoice { pool: self.pools.len(), pooled_above: registry.issued() }
+        } else {
+            PoolChoice { pool: COMMON, pooled_above: 0 }
+        }
     }
 
     /// Removes and returns a namespace's row, after saving it for a running snapshot.
@@ -389,35 +436,23 @@ impl Cache {
     /// Derives the pools' budgets from the shard's budget and the namespace policies. If the sum of
     /// the namespaces' budgets exceeds its limit, each is scaled down in proportion.
     fn size_pools(&mut self) {
-        let total_max = self.assignable();
-        let total_requested = self.assigned();
-        let total_granted = total_max.min(total_requested);
-
-        // Budgets are doubled while the pools contain entries that a split has moved away.
-        let doubling: u64 = if self.is_doubled { 2 } else { 1 };
+        let sizing = Sizing {
+            total_max: self.assignable(),
+            total_requested: self.assigned(),
+            doubling: if self.is_doubled { 2 } else { 1 },
+        };
 
         let mut left_for_common = self.bytes_max;
         for (_, namespace) in self.namespaces.iter().filter(|(_, it)| it.has_own_pool()) {
-            // This is `requested * total_granted / total_requested`: the whole budget, if all fit.
-            let requested = namespace.policy.bytes_max;
-            let granted = scale(requested, total_granted, total_requested);
+            let granted = sizing.granted(namespace);
             left_for_common = left_for_common.saturating_sub(granted);
 
-            // Set the bytes that are reserved for the pool, and the limit to which it may grow.
             let pool = &mut self.pools[namespace.pool];
-            let growth_factor = namespace.growth_factor(doubling);
-            if requested == 0 {
-                // A pool without a budget reserves nothing, and may use as much as all budgets
-                // together may.
-                pool.reserved = None;
-                pool.bytes_max = total_max.saturating_mul(growth_factor);
-            } else {
-                pool.reserved = Some(granted * doubling);
-                pool.bytes_max = granted.saturating_mul(growth_factor);
-            }
+            pool.reserved = sizing.reservation(namespace, granted);
+            pool.bytes_max = sizing.growth_limit(namespace, granted);
         }
 
-        self.pools[COMMON].bytes_max = left_for_common.saturating_mul(doubling);
+        self.pools[COMMON].bytes_max = left_for_common.saturating_mul(sizing.doubling);
     }
 
     /// Sets the shard's share. Nothing is evicted here: the leader evicts the excess later, except
@@ -465,6 +500,14 @@ impl Cache {
         CachePolicies { rows: &rows }.encode(&mut body);
         View::Answer { kind: CachePolicies::KIND, body }
     }
+}
+
+/// True if a request gives the namespace `name` its own pool even without a budget. From
+/// [`Level::LENDING`] on, a request does so if it forbids eviction, or if it sets `OnFull` for a
+/// Redis database.
+fn forces_own_pool(registry: &SessionRegistry, name: &[u8], requested: Option<OnFull>) -> bool {
+    registry.rules().lending
+        && requested.is_some_and(|on_full| !evicts(on_full) || redis::is_database(name))
 }
 
 /// True if a namespace with this setting allows eviction.

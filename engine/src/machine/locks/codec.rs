@@ -50,6 +50,33 @@ const PERMITS: u8 = 1;
 const VALUE: u8 = 2;
 const CLOSED: u8 = 4;
 
+/// The fields that [`Level::EXTENDED_LOCKS`] added to an encoded grant.
+struct GrantDetails<'a> {
+    since: Elapsed,
+    held_until: Elapsed,
+    weight: u32,
+    note: &'a [u8],
+}
+
+impl<'a> GrantDetails<'a> {
+    const ABSENT: Self =
+        GrantDetails { since: Elapsed::ZERO, held_until: Elapsed::ZERO, weight: 0, note: &[] };
+
+    /// Reads the details, or nothing if the snapshot's version does not have them.
+    #[inline]
+    fn read(from: &mut RowReader<'a>) -> Result<Self, Corrupt> {
+        if from.version < VERSION_LOCKS {
+            return Ok(GrantDetails::ABSENT);
+        }
+
+        let since = from.time()?;
+        let held_until = from.time()?;
+        let weight = from.u32()?;
+        let note = from.bytes()?;
+        Ok(GrantDetails { since, held_until, weight, note })
+    }
+}
+
 /// A lock that has been only partly written to the snapshot in progress.
 pub(super) struct PartialLock {
     lock: u32,
@@ -279,19 +306,18 @@ impl Locks {
         let count = from.u32()?;
         let deadline = from.time()?;
 
-        // A count of 0 marks a provisional grant, which older versions do not have. An owner has at
-        // most one grant of a lock.
-        let is_count_invalid = count == 0 && from.version < VERSION_CLAIMS;
-        if fence == 0 || is_count_invalid || self.grant_of(lock, owner).is_some() {
+        // Snapshots older than `VERSION_CLAIMS` have no provisional grants.
+        let is_provisional = count == 0;
+        if fence == 0 || (is_provisional && from.version < VERSION_CLAIMS) {
             return Err(Corrupt::Malformed);
         }
 
-        let has_details = from.version >= VERSION_LOCKS;
-        let since = if has_details { from.time()? } else { Elapsed::ZERO };
-        let held_until = if has_details { from.time()? } else { Elapsed::ZERO };
-        let weight = if has_details { from.u32()? } else { 0 };
-        let note = if has_details { from.bytes()? } else { &[] };
+        // An owner has at most one grant of a lock.
+        if self.grant_of(lock, owner).is_some() {
+            return Err(Corrupt::Malformed);
+        }
 
+        let GrantDetails { since, held_until, weight, note } = GrantDetails::read(from)?;
         let mut grant = Grant::new(lock, owner, fence, held_until, note);
         grant.count = count;
         grant.weight = weight;

@@ -35,10 +35,18 @@ pub struct Write<'a> {
 
 #[derive(Default)]
 pub struct Shares {
-    /// The table space reserved by writes that are admitted but not yet applied, as (log index,
-    /// table, amount), in log order.
-    reservations: VecDeque<(Index, SharedTable, u64)>,
+    /// The reservations of writes that are admitted but not yet applied, in log order.
+    reservations: VecDeque<Reservation>,
     tables: [Accounts; SharedTable::COUNT],
+}
+
+/// The space that an admitted write has reserved in one table.
+#[derive(Clone, Copy)]
+struct Reservation {
+    /// The log index that the write is expected to get. Applying it ends the reservation.
+    index: Index,
+    table: SharedTable,
+    amount: u64,
 }
 
 /// The share accounting for one table.
@@ -85,7 +93,7 @@ impl Shares {
 
         // A table has no room. The write is refused unless it adds nothing after all, and in either
         // case it needs none of the space that it reserved in other tables.
-        for (_, table, amount) in self.reservations.drain(earlier_reservations..) {
+        for Reservation { table, amount, .. } in self.reservations.drain(earlier_reservations..) {
             self.tables[table as usize].reserved -= amount;
         }
         if replica.state.machine().adds_nothing(write.command) { Ok(()) } else { Err(full_table) }
@@ -99,7 +107,7 @@ impl Shares {
         let is_all_applied = replica.applied == replica.raft.last_index();
         let release_up_to = if is_all_applied { Index(u64::MAX) } else { replica.applied };
 
-        while let Some(&(index, table, amount)) = self.reservations.front()
+        while let Some(&Reservation { index, table, amount }) = self.reservations.front()
             && index <= release_up_to
         {
             self.tables[table as usize].reserved -= amount;
@@ -118,28 +126,42 @@ impl Shares {
         fill_of: impl Fn(SharedTable) -> Fill,
     ) -> Result<(), SharedTable> {
         let machine = replica.state.machine();
-
-        // The write's reservations last until the next entry of the log is applied.
-        let next_index = Index(replica.raft.last_index().0 + 1);
+        let write_index = Index(replica.raft.last_index().0 + 1);
 
         // `growth` reports every table and cannot be stopped, so skip the tables after an error.
         let mut result = Ok(());
         machine.growth(write.holder.principal, write.command, &mut |table, amount| {
-            if amount == 0 || result.is_err() {
-                return;
-            }
-            let accounts = &mut self.tables[table as usize];
-            let demand =
-                Demand { table, amount, applied: fill_of(table), reserved: accounts.reserved };
-            let is_within_share = accounts.charge_tenant(now, machine, write, demand);
-            if is_within_share {
-                accounts.reserved += amount;
-                self.reservations.push_back((next_index, table, amount));
-            } else {
-                result = Err(table);
+            if amount > 0 && result.is_ok() {
+                let wanted = Reservation { index: write_index, table, amount };
+                result = self.reserve_if_within_share(now, machine, write, wanted, fill_of(table));
             }
         });
         result
+    }
+
+    /// Makes the `wanted` reservation, or returns its table as the error if the tenant has no room
+    /// there. `applied` is that table's usage in the applied state.
+    #[inline]
+    fn reserve_if_within_share(
+        &mut self,
+        now: Time,
+        machine: &Machine,
+        write: &Write<'_>,
+        wanted: Reservation,
+        applied: Fill,
+    ) -> Result<(), SharedTable> {
+        let Reservation { table, amount, .. } = wanted;
+        let accounts = &mut self.tables[table as usize];
+        let demand = Demand { table, amount, applied, reserved: accounts.reserved };
+
+        let is_within_share = accounts.charge_tenant(now, machine, write, demand);
+        if !is_within_share {
+            return Err(table);
+        }
+
+        accounts.reserved += amount;
+        self.reservations.push_back(wanted);
+        Ok(())
     }
 }
 
@@ -178,43 +200,20 @@ impl Accounts {
         write: &Write<'_>,
         demand: Demand,
     ) -> bool {
-        // No count is needed if the write would fit even if the tenant had all rows. Such a write
-        // is not charged to an account, so drop the accounts before they become outdated.
-        let fits_with_all_rows = demand.fits_with(demand.total_rows());
-        if fits_with_all_rows {
+        if demand.fits_with(demand.total_rows()) {
+            // The write would fit even if the tenant had all rows. Such a write is not charged to
+            // an account, so drop the accounts before they become outdated.
             self.tenants.clear();
-            return true;
+            true
+        } else if !demand.fits_with(0) {
+            // The write would not fit even if the tenant had no rows.
+            false
+        } else {
+            // The decision depends on how many rows the tenant has.
+            let tenant = write.holder.principal;
+            let account = self.tenants.entry(tenant).or_insert_with(|| Account::uncounted(demand));
+            account.charge(now, machine, write, demand)
         }
-
-        // Nor is a count needed if the write would not fit even if the tenant had no rows.
-        let fits_with_no_rows = demand.fits_with(0);
-        if !fits_with_no_rows {
-            return false;
-        }
-
-        let tenant = write.holder.principal;
-        let account = self.tenants.entry(tenant).or_insert_with(|| Account::uncounted(demand));
-
-        // If the estimate from the last count would refuse the write, count again.
-        if account.tally.is_complete && !account.has_room_for(demand) {
-            let is_too_soon_to_recount = account.refused_until.is_some_and(|until| now < until);
-            if is_too_soon_to_recount {
-                return false;
-            }
-            account.restart_count(demand);
-        }
-
-        if !account.tally.is_complete {
-            account.advance_count(now, machine, write, demand);
-        }
-
-        // An incomplete count may be too low. So until it completes, a tenant that the last count
-        // refused stays refused, and any other is judged by the rows found so far.
-        let is_admitted = account.has_room_for(demand) && !account.is_refused_during_count();
-        if is_admitted {
-            account.added += demand.amount;
-        }
-        is_admitted
     }
 }
 
@@ -227,6 +226,46 @@ impl Account {
             added: demand.reserved,
             refused_until: None,
         }
+    }
+
+    /// Adds the write to the account and returns true, if the write is within the tenant's share.
+    /// The last count is reused for as long as its estimate leaves room for the write.
+    fn charge(&mut self, now: Time, machine: &Machine, write: &Write<'_>, demand: Demand) -> bool {
+        let is_admitted = if !self.tally.is_complete {
+            self.count_and_decide(now, machine, write, demand)
+        } else if self.has_room_for(demand) {
+            true
+        } else if self.is_too_soon_to_recount(now) {
+            false
+        } else {
+            self.restart_count(demand);
+            self.count_and_decide(now, machine, write, demand)
+        };
+
+        if is_admitted {
+            self.added += demand.amount;
+        }
+        is_admitted
+    }
+
+    /// Advances the count by one step, and returns true if the write is admitted.
+    ///
+    /// An incomplete count may be too low. So until it completes, a tenant that the last count
+    /// refused stays refused, and any other is judged by the rows found so far.
+    fn count_and_decide(
+        &mut self,
+        now: Time,
+        machine: &Machine,
+        write: &Write<'_>,
+        demand: Demand,
+    ) -> bool {
+        self.advance_count(now, machine, write, demand);
+        self.has_room_for(demand) && !self.is_refused_during_count()
+    }
+
+    /// True during the pause that follows a count which led to a refusal.
+    fn is_too_soon_to_recount(&self, now: Time) -> bool {
+        self.refused_until.is_some_and(|until| now < until)
     }
 
     /// Begins a new count. Keeps `refused_until`, so that a refused tenant stays refused meanwhile.

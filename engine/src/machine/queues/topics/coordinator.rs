@@ -399,7 +399,7 @@ impl Queues {
         let partition = self.partition(queue);
         assert!(partition.place == 0, "only partition 0 announces");
 
-        // An unmanaged policy is one that a client set, below feature level 14.
+        // Below feature level 14, a client sets the policy, and the coordinator does not manage it.
         if !partition.is_managed {
             self.take_over_policy(registry, queue, &topic, context);
         }
@@ -407,11 +407,15 @@ impl Queues {
         // The coordinator is no longer due.
         self.set_due(queue, Elapsed::MAX);
 
-        // Announce the policy now, unless a pending change will do so when it ends.
-        if !self.will_announce(&topic) {
-            // No index is below 0, so no partition is released.
+        self.announce_unless_change_will(&topic, send);
+    }
+
+    /// Sends the policy to the topic's other partitions, and releases none. Sends nothing if a
+    /// pending change will announce the policy when it ends.
+    fn announce_unless_change_will(&self, topic: &[u8], send: &mut impl FnMut(Control<'_>)) {
+        if !self.will_announce(topic) {
             let release_below = 0;
-            self.announce(&topic, release_below, send);
+            self.announce(topic, release_below, send);
         }
     }
 

@@ -250,18 +250,8 @@ impl Queues {
             self.end_subscription(registry, queue);
         }
 
-        // An earlier subscription with this name may still be listed, at another position.
-        let same_name = self.queues.find(&self.name_beside(topic, definition.name));
-        if let Some(queue) = same_name
-            && self.topic_of(queue) == topic
-        {
-            self.end_subscription(registry, queue);
-        }
-
-        // The name must be free:
-        // - A subscription that was just ended still takes it, until a timer removes its partition.
-        // - A plain queue with only waiting consumers does not. It becomes the new partition.
-        if same_name.is_some_and(|queue| self.is_taken(queue)) {
+        let is_name_free = self.vacate_name(registry, topic, definition.name);
+        if !is_name_free {
             return false;
         }
 
@@ -269,5 +259,18 @@ impl Queues {
         let owner = None;
         self.create_subscription(registry, topic, definition, owner, context);
         true
+    }
+
+    /// Ends any subscription of `topic` that is still listed under `name`. Returns true if a new
+    /// subscription can have the name now.
+    ///
+    /// An ended subscription still takes its name, until a timer removes its partition. A plain
+    /// queue with only waiting consumers does not, because it becomes the new partition.
+    fn vacate_name(&mut self, registry: &mut SessionRegistry, topic: QueueId, name: &[u8]) -> bool {
+        let Some(queue) = self.queues.find(&self.name_beside(topic, name)) else { return true };
+        if self.topic_of(queue) == topic {
+            self.end_subscription(registry, queue);
+        }
+        !self.is_taken(queue)
     }
 }
