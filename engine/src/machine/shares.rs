@@ -57,40 +57,48 @@ impl Machine {
             add(WaitingCalls, 1);
         }
 
-        // An acquire or a receive creates its missing owner as a lease, if it gives a TTL for one.
-        let may_create_lease =
-            matches!(command.op, Op::Lock(LockOp::Acquire(_)) | Op::Queue(QueueOp::Receive(_)));
-        if let Some(owner) = command.owner()
-            && owner.lease_ms > 0
-            && may_create_lease
-        {
-            add(Leases, self.lacks_owner(owner.id).into());
+        if let Some(owner_id) = lease_to_create(command) {
+            add(Leases, self.lacks_owner(owner_id).into());
         }
 
-        // A write with an idempotency key stores its result in a record, where a retry finds it.
-        if let Some(idempotency_key) = command.key()
-            && is_recorded(command)
-        {
-            let is_new = self.lacks_record(principal, idempotency_key);
-            add(Records, is_new.into());
-
-            // A retry without an owner is answered from its record, so its operations add nothing.
-            // A retry with an owner may run again in spite of the record (`apply/proxied.rs`).
-            let is_answered_by_record = !is_new && command.owner().is_none();
-            if is_answered_by_record {
-                return;
+        match command.key() {
+            Some(idempotency_key) if is_recorded(command) => {
+                self.recorded_write_growth(principal, idempotency_key, command, add)
             }
+            _ => self.growth_of_each_op(command, add),
         }
+    }
 
-        // Count the command's operation, or each operation of a batch.
+    /// Calls `add` for a write that stores its result in a record, where a retry finds it. The
+    /// record counts if it is new, and the operations count if they may run.
+    fn recorded_write_growth(
+        &self,
+        principal: PrincipalId,
+        idempotency_key: [u8; 16],
+        command: &Command<'_>,
+        add: Add<'_>,
+    ) {
+        let is_first_attempt = self.lacks_record(principal, idempotency_key);
+        add(Records, is_first_attempt.into());
+
+        // A retry without an owner is answered from its record. A retry with an owner may run again
+        // in spite of the record (`apply/proxied.rs`).
+        let may_run = is_first_attempt || command.owner().is_some();
+        if may_run {
+            self.growth_of_each_op(command, add);
+        }
+    }
+
+    /// Calls `add` for the command's operation, or for each operation of a batch.
+    fn growth_of_each_op(&self, command: &Command<'_>, add: Add<'_>) {
         let Ok(()) = command.try_each_op(|op| {
             self.op_growth(command, op, add);
             Ok::<_, Infallible>(())
         });
     }
 
-    /// Calls `add` for one operation of `command`. A batch itself adds nothing, because `growth`
-    /// passes each of its operations separately.
+    /// Calls `add` for one operation of `command`. A batch itself adds nothing, because each of its
+    /// operations is counted separately.
     fn op_growth(&self, command: &Command<'_>, op: &Op<'_>, add: Add<'_>) {
         match op {
             // Only an `Open` that names a principal counts. Any other opens an anonymous session.
@@ -192,6 +200,15 @@ impl Machine {
         let had_budget = budget.is_some_and(|(bytes, _)| bytes > 0);
         change.policy.bytes_max == 0 && after == OnFull::Refuse && (had_budget || before != after)
     }
+}
+
+/// The id of the owner that a command creates as a lease, should that owner be missing. Only an
+/// acquire or a receive does so, and only if it gives a TTL for the lease.
+fn lease_to_create(command: &Command<'_>) -> Option<[u8; 16]> {
+    let is_acquire_or_receive =
+        matches!(command.op, Op::Lock(LockOp::Acquire(_)) | Op::Queue(QueueOp::Receive(_)));
+    let owner = command.owner()?;
+    (owner.lease_ms > 0 && is_acquire_or_receive).then_some(owner.id)
 }
 
 /// True if the idempotency key of a command may be stored in a record.

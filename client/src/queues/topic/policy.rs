@@ -507,46 +507,54 @@ impl Topic {
     /// version that needed no work. Returns the current version if it leaves this client no work,
     /// and otherwise `reconciled`, so that the next call checks again.
     async fn reconcile_topic(&self, reconciled: u64) -> Result<u64, Error> {
-        let KnownPolicy { version, policy } = self.read().await?;
-        let done = version;
-        let check_again = reconciled;
-
-        let is_plain_queue = version == 0;
-        if version == reconciled || is_plain_queue {
-            return Ok(done);
+        let known = self.read().await?;
+        let is_plain_queue = known.version == 0;
+        if known.version == reconciled || is_plain_queue {
+            return Ok(known.version);
         }
 
-        // First, all partitions must have the current policy.
+        match self.continue_policy_change(known).await? {
+            PolicyWork::Done => Ok(known.version),
+            PolicyWork::CheckAgain => Ok(reconciled),
+        }
+    }
+
+    /// Takes the next step that a policy change needs. First all partitions must have the policy,
+    /// and then a growth in their number must be completed.
+    async fn continue_policy_change(&self, known: KnownPolicy) -> Result<PolicyWork, Error> {
+        let KnownPolicy { version, policy } = known;
         let partition_states = self.partition_states(policy.partitions).await?;
-        if partition_states.iter().any(|it| it.version != version) {
-            self.propagate().await?;
-            return Ok(check_again);
-        }
 
         // `settled` is the partition count at the last completed growth.
         let is_growing = policy.settled != policy.partitions;
-        if !is_growing {
-            return Ok(done);
-        }
 
-        // The growth cannot be completed while a partition has keys that belong in another.
-        if partition_states.iter().any(|it| it.has_strays) {
-            return Ok(check_again);
+        if partition_states.iter().any(|it| it.version != version) {
+            self.propagate().await?;
+            Ok(PolicyWork::CheckAgain)
+        } else if !is_growing {
+            Ok(PolicyWork::Done)
+        } else if partition_states.iter().any(|it| it.has_strays) {
+            // The growth cannot be completed while a partition has keys that belong in another.
+            Ok(PolicyWork::CheckAgain)
+        } else {
+            self.mark_growth_complete(known).await
         }
+    }
 
-        // Mark the growth as complete. That creates a new policy version, for the next call to
-        // check.
-        let policy = Policy { settled: policy.partitions, ..policy };
-        match self.set(KnownPolicy { version, policy }).await {
+    /// Sets `settled` to the current partition count. That creates a new policy version, which
+    /// needs a check of its own.
+    async fn mark_growth_complete(&self, known: KnownPolicy) -> Result<PolicyWork, Error> {
+        let policy = Policy { settled: known.policy.partitions, ..known.policy };
+        match self.set(KnownPolicy { policy, ..known }).await {
             Ok(()) => {
                 self.propagate().await?;
-                Ok(check_again)
+                Ok(PolicyWork::CheckAgain)
             }
             // This client may not change the policy, so leave `settled` to a consumer that may. The
             // topic works correctly in the meantime.
-            Err(Error::Refused { code: Code::NotAllowed, .. }) => Ok(done),
+            Err(Error::Refused { code: Code::NotAllowed, .. }) => Ok(PolicyWork::Done),
             // Another client has changed the policy first.
-            Err(Error::Refused { code: Code::TopicChanged, .. }) => Ok(check_again),
+            Err(Error::Refused { code: Code::TopicChanged, .. }) => Ok(PolicyWork::CheckAgain),
             Err(error) => Err(error),
         }
     }
@@ -607,4 +615,12 @@ pub(super) fn is_outdated<T>(set: &Result<T, Error>) -> bool {
 
 fn is_denied(outcome: &Result<(), Error>) -> bool {
     matches!(outcome, Err(Error::Refused { code: Code::NotAllowed, .. }))
+}
+
+/// The state of the work that a policy change has left for this client.
+enum PolicyWork {
+    /// This client has nothing more to do for the policy version that it read.
+    Done,
+    /// Work may remain, so the next reconciliation must check the topic again.
+    CheckAgain,
 }

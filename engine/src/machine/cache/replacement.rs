@@ -449,15 +449,7 @@ impl Pool {
         let first_old =
             self.by_version.first().filter(|slot| entries[*slot].version <= state.last_old_version);
 
-        let young_bytes_max = match hand_mode {
-            // Young entries must supply all victims, so their share shrinks from a tenth of the
-            // budget to 1/32, the size of the free space at which eviction starts.
-            HandMode::Paused => self.limit / EVICT_START_DIVISOR,
-            // LRU keeps no entry young.
-            _ if state.is_lru => 0,
-            _ => self.limit / YOUNG,
-        };
-        if state.young_bytes > young_bytes_max || first_old.is_none() {
+        if state.young_bytes > self.young_bytes_max(hand_mode) || first_old.is_none() {
             return self.take_oldest_young(entries).map(Candidate::Young);
         }
 
@@ -472,6 +464,19 @@ impl Pool {
         let slot = self.replacement.hand?;
         self.replacement.hand = self.by_version.after(entries[slot].rank);
         Some(Candidate::Old(slot))
+    }
+
+    /// The young entries' share of the budget, above which they are evicted before old entries.
+    #[inline]
+    fn young_bytes_max(&self, hand_mode: HandMode) -> u64 {
+        match hand_mode {
+            // Young entries must supply all victims, so their share shrinks from a tenth of the
+            // budget to 1/32, the size of the free space at which eviction starts.
+            HandMode::Paused => self.limit / EVICT_START_DIVISOR,
+            // LRU keeps no entry young.
+            _ if self.replacement.is_lru => 0,
+            _ => self.limit / YOUNG,
+        }
     }
 
     /// Makes the oldest young entry old, and returns its slot. Returns `None` if no entry is young.

@@ -176,8 +176,8 @@ impl Queues {
         }
 
         let row = queue.map(|queue| &self.queues[queue]);
-        let count = pushed.count as u64;
         let policy = row.map_or(&Policy::PLAIN, |row| row.policy());
+        let target = PushTarget { name, queue, row, policy };
 
         // A queue accepts no message while a change of its topic is in progress.
         if row.is_some_and(|row| row.awaits_topic_change) {
@@ -189,55 +189,78 @@ impl Queues {
             return Err(Code::SubscriptionUnfit);
         }
 
-        // A policy may ask producers to wait for room instead of being refused.
-        let full = |code| Err(if policy.when_full == WhenFull::Wait { Code::Busy } else { code });
+        self.validate_namespace_room(target, pushed)?;
 
-        // The namespace's quota, if it has one.
-        if let Some(at) = row.map_or_else(|| self.quota_of(name), |row| row.quota) {
-            let namespace = &self.quotas[at];
-            let quota = &namespace.quota;
-
-            // If the quota forbids creating queues on first use, only a configured topic accepts
-            // messages. Any other queue has the policy version 0.
-            if !quota.creates && self.version(queue) == 0 {
-                return Err(Code::TopicUnknown);
-            }
-
-            if namespace.messages + count > quota.messages_max
-                || namespace.bytes + pushed.bytes > quota.bytes_max
-            {
-                return full(Code::NamespaceFull);
-            }
-        }
-
-        // The queue's own limits, or for a new queue the limit on the number of queues. The size
-        // includes dead letters and retained messages, because they use disk space too.
+        // The size includes dead letters and retained messages, because they use disk space too.
         let queue_bytes = self.sum_sub_queues(queue, |side| side.counts.bytes);
-        match row {
-            None => self.validate_queues(1)?,
-            Some(row) => {
-                let has_too_many = row.counts.messages() + count > policy.messages_max;
-                if has_too_many || queue_bytes + pushed.bytes > policy.bytes_max {
-                    return full(Code::QueueFull);
-                }
-            }
+        self.validate_queue_room(target, queue_bytes, pushed)?;
+        self.validate_shard_room(queue, queue_bytes, pushed).map_err(|code| target.when_full(code))
+    }
+
+    /// Checks the quota of the target's namespace, if it has one.
+    #[inline(always)]
+    fn validate_namespace_room(&self, target: PushTarget<'_>, pushed: &Pushed) -> Result<(), Code> {
+        let quota_slot = target.row.map_or_else(|| self.quota_of(target.name), |row| row.quota);
+        let Some(quota_slot) = quota_slot else { return Ok(()) };
+        let namespace = &self.quotas[quota_slot];
+        let quota = &namespace.quota;
+
+        // If the quota forbids creating queues on first use, only a configured topic accepts
+        // messages. Any other queue has the policy version 0.
+        if !quota.creates && self.version(target.queue) == 0 {
+            return Err(Code::TopicUnknown);
         }
 
+        let count = pushed.count as u64;
+        if namespace.messages + count > quota.messages_max
+            || namespace.bytes + pushed.bytes > quota.bytes_max
+        {
+            return Err(target.when_full(Code::NamespaceFull));
+        }
+        Ok(())
+    }
+
+    /// Checks the limits in the queue's own policy, or for a new queue the limit on the number of
+    /// queues.
+    #[inline(always)]
+    fn validate_queue_room(
+        &self,
+        target: PushTarget<'_>,
+        queue_bytes: u64,
+        pushed: &Pushed,
+    ) -> Result<(), Code> {
+        let Some(row) = target.row else { return self.validate_queues(1) };
+
+        let has_too_many = row.counts.messages() + pushed.count as u64 > target.policy.messages_max;
+        if has_too_many || queue_bytes + pushed.bytes > target.policy.bytes_max {
+            return Err(target.when_full(Code::QueueFull));
+        }
+        Ok(())
+    }
+
+    /// Checks that the shard has disk space and memory for a queue of `queue_bytes` to grow.
+    #[inline(always)]
+    fn validate_shard_room(
+        &self,
+        queue: Option<QueueId>,
+        queue_bytes: u64,
+        pushed: &Pushed,
+    ) -> Result<(), Code> {
         // The queue's share of the shard's disk: it must use less than `QUEUE_SHARE_OF_FREE` times
         // the space that would remain free.
         let free = self.room.bodies_bytes.saturating_sub(self.bodies_bytes() + pushed.bytes);
         if queue_bytes / QUEUE_SHARE_OF_FREE >= free {
-            return full(Code::QueueDisk);
+            return Err(Code::QueueDisk);
         }
 
         // A logged shortage of disk or memory stops all queues.
         if self.shortage.has(Shortage::DATA) {
             let is_disk = self.shortage.has(Shortage::DISK);
-            return full(if is_disk { Code::QueueDisk } else { Code::QueueMemory });
+            return Err(if is_disk { Code::QueueDisk } else { Code::QueueMemory });
         }
 
         // The queue's share of the shard's memory.
-        self.validate_memory(queue).or_else(full)
+        self.validate_memory(queue)
     }
 
     /// Checks that a queue is within its share of the shard's memory. Only current usage is
@@ -360,5 +383,23 @@ impl Queues {
             }
             self.queues.rows_mut()[queue].quota = quota;
         }
+    }
+}
+
+/// The queue to which messages are pushed. `queue` and `row` are `None` if it does not exist yet.
+#[derive(Clone, Copy)]
+struct PushTarget<'a> {
+    name: &'a [u8],
+    queue: Option<QueueId>,
+    row: Option<&'a Queue>,
+    policy: &'a Policy,
+}
+
+impl PushTarget<'_> {
+    /// The error for a push that finds no room: `refusal`, or `Busy` if the policy asks producers
+    /// to wait for room.
+    #[inline(always)]
+    fn when_full(self, refusal: Code) -> Code {
+        if self.policy.when_full == WhenFull::Wait { Code::Busy } else { refusal }
     }
 }

@@ -20,6 +20,9 @@ use wire::limits::{RECEIVE_MESSAGES_MAX, VALUE_BYTES_MAX};
 use wire::message::{QueueList, QueuePeek, QueueShow};
 use wire::queues::{Body, Draft, Label, QueueReport, QueueState, Row, SubQueue, Tally};
 
+/// The cursor that the last page of a report returns.
+const NO_NEXT_PAGE: u64 = 0;
+
 pub(super) const LIST_LIMITS: PageLimits = PageLimits { slots: 1024, rows: 256, bytes: 64 << 10 };
 const TALLY_LIMITS: PageLimits = PageLimits { slots: 2048, ..LIST_LIMITS };
 
@@ -200,55 +203,63 @@ impl Queues {
             |queue: &QueueId| self.queues[*queue].subscription().is_some_and(|it| it.has_ended());
         let found = self.queues.find(name).filter(|queue| !has_ended(queue));
 
-        // The next cursor stays 0 if no further page follows.
-        let mut next_cursor = 0;
-        let mut out = Vec::new();
         match (show.shown, found) {
-            (QueueReport::Quota, _) => self.quota(name).write(&mut out),
+            (QueueReport::Quota, _) => only_page(|out| self.quota(name).write(out)),
             (QueueReport::Standing, Some(queue)) => {
-                self.standing(registry, &self.queues[queue], now).write(&mut out)
+                only_page(|out| self.standing(registry, &self.queues[queue], now).write(out))
             }
             (QueueReport::Standing, None) => {
                 // An unused queue has no row, so a missing queue is shown as empty.
                 let empty = Queue::empty(self.queues.probe(name));
-                QueueState { name, ..self.standing(registry, &empty, now) }.write(&mut out);
+                let state = QueueState { name, ..self.standing(registry, &empty, now) };
+                only_page(|out| state.write(out))
             }
             // The other reports have no rows for a missing queue.
-            (_, None) => {}
+            (_, None) => (NO_NEXT_PAGE, Vec::new()),
             // This report has no pages. A cursor above 0 instead asks for only the deliverable
             // messages, up to that many per priority.
-            (QueueReport::Priorities, Some(queue)) if show.cursor > 0 => {
+            (QueueReport::Priorities, Some(queue)) if show.cursor > 0 => only_page(|out| {
                 let most = show.cursor.min(RECEIVE_MESSAGES_MAX.into());
                 for tally in self.deliverable(queue, most, now) {
-                    tally.write(&mut out);
+                    tally.write(out);
                 }
-            }
+            }),
             (QueueReport::Priorities, Some(queue)) => {
-                let depths = self.queues[queue].depths.iter().map(|it| (it.priority, it.ready));
-                // The map sorts the rows by priority.
-                for (priority, messages) in BTreeMap::from_iter(depths) {
-                    Tally { number: priority.into(), messages, ..Tally::NONE }.write(&mut out);
-                }
+                only_page(|out| self.put_ready_by_priority(queue, out))
             }
             (QueueReport::Consumers, Some(queue)) => {
-                (next_cursor, out) = tallied(self.consumers(registry, queue, show.cursor, at));
+                tallied(self.consumers(registry, queue, show.cursor, at))
             }
             (QueueReport::Groups, Some(queue)) => {
-                (next_cursor, out) = tallied(self.message_groups(queue, show.cursor, at));
+                tallied(self.message_groups(queue, show.cursor, at))
             }
-            (QueueReport::Schedules, Some(queue)) => {
-                let mut all = self.schedules.of(queue, show.cursor);
-                for schedule in all.by_ref().take(QUEUE_ROWS_SHOWN_MAX) {
-                    out.extend(&schedule.bytes);
-                }
-                next_cursor = all.next().map_or(0, |it| it.number);
-            }
+            (QueueReport::Schedules, Some(queue)) => self.page_of_schedules(queue, show.cursor),
             (QueueReport::Transitions, Some(queue)) => {
-                next_cursor = self.put_transitions(queue, show.cursor, now, &mut out)
+                let mut rows = Vec::new();
+                let next_cursor = self.put_transitions(queue, show.cursor, now, &mut rows);
+                (next_cursor, rows)
             }
         }
+    }
 
-        (next_cursor, out)
+    /// Encodes the number of a queue's ready messages for each priority, sorted by priority.
+    fn put_ready_by_priority(&self, queue: QueueId, out: &mut Vec<u8>) {
+        let depths = self.queues[queue].depths.iter().map(|it| (it.priority, it.ready));
+        for (priority, messages) in BTreeMap::from_iter(depths) {
+            Tally { number: priority.into(), messages, ..Tally::NONE }.write(out);
+        }
+    }
+
+    /// Encodes one page of a queue's schedules. Returns the cursor for the next page, and the rows.
+    fn page_of_schedules(&self, queue: QueueId, cursor: u64) -> (u64, Vec<u8>) {
+        let mut schedules = self.schedules.of(queue, cursor);
+        let mut rows = Vec::new();
+        for schedule in schedules.by_ref().take(QUEUE_ROWS_SHOWN_MAX) {
+            rows.extend(&schedule.bytes);
+        }
+
+        let next_cursor = schedules.next().map_or(NO_NEXT_PAGE, |it| it.number);
+        (next_cursor, rows)
     }
 
     /// One page of a report that counts a queue's messages in flight for each consumer. A page
@@ -374,4 +385,11 @@ fn tallied(page: ListPage) -> (u64, Vec<u8>) {
     assert!(page.rows.len() < VALUE_BYTES_MAX, "a page fits an answer");
     let restart_row = if page.restarted == 1 { Tally::NONE.to_bytes() } else { Vec::new() };
     (page.cursor, [restart_row, page.rows].concat())
+}
+
+/// The next cursor and the rows of a report that has a single page, which `put_rows` encodes.
+fn only_page(put_rows: impl FnOnce(&mut Vec<u8>)) -> (u64, Vec<u8>) {
+    let mut rows = Vec::new();
+    put_rows(&mut rows);
+    (NO_NEXT_PAGE, rows)
 }

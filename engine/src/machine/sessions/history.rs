@@ -407,9 +407,20 @@ impl SessionRegistry {
         let encoded_rows = history.report(report_kind, lock_hash, now);
         assert!(encoded_rows.len() <= LOCK_LIST_BYTES_MAX, "the reply is bounded");
 
-        // Find how far back the report reaches. A full ring buffer covers only the time since its
-        // oldest row.
-        let since = match report_kind {
+        let since = self.history_covered_since(report_kind, lock_hash);
+        let has_begun = !history.rows.is_empty();
+        let reaches_ms = if has_begun { millis_since(since, now) } else { 0 };
+
+        let mut body = Vec::new();
+        LockPast { told: report_kind, reaches_ms, rows: &encoded_rows }.encode(&mut body);
+        View::Answer { kind: LockPast::KIND, body }
+    }
+
+    /// The start of the period that a report covers. A full ring buffer covers only the time since
+    /// its oldest row.
+    fn history_covered_since(&self, report_kind: HistoryReport, lock_hash: u64) -> Elapsed {
+        let history = &self.history;
+        match report_kind {
             HistoryReport::Lock => history.complete_since(ring_of(lock_hash)),
             HistoryReport::Deadlocks if history.deadlocks.len() == LOCK_HISTORY_DEADLOCKS_MAX => {
                 let (oldest_at, _) = history.deadlocks[0];
@@ -422,14 +433,7 @@ impl SessionRegistry {
             HistoryReport::Deadlocks | HistoryReport::Taken => history.begun,
             // This report spans all rings, so each of its rows has its own reach, in `within_ms`.
             HistoryReport::Busiest => history.begun,
-        };
-
-        // Until the first row is written, the history has not begun.
-        let reaches_ms = if history.rows.is_empty() { 0 } else { millis_since(since, now) };
-
-        let mut body = Vec::new();
-        LockPast { told: report_kind, reaches_ms, rows: &encoded_rows }.encode(&mut body);
-        View::Answer { kind: LockPast::KIND, body }
+        }
     }
 }
 

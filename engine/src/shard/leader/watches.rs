@@ -347,6 +347,13 @@ impl Watches {
     /// watches.
     #[cold]
     fn evaluate(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        self.answer_marked(cx, step);
+        self.end_timed_out(step);
+    }
+
+    /// Answers the marked watches that have something to report, until the output budget is used
+    /// up. The remaining ones wait for the next loop iteration.
+    fn answer_marked(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let at = cx.replica.read_at(step.now);
         self.mark_cache_watches_if_changed(cx.replica.state.last_change());
 
@@ -355,20 +362,15 @@ impl Watches {
             let watch = &self.all[&number];
             let caller = watch.caller;
 
-            // Try to answer the watch. Timeouts are left to the second loop.
+            // Try to answer the watch. Timeouts are left to `end_timed_out`.
             let no_deadline = Time::MAX;
             let no_probe = None;
             match serve(&cx.replica.state, at, step, caller, no_probe, &watch.read(), no_deadline) {
                 // The watch has nothing to report yet, and keeps waiting.
                 Served::Quiet => self.advance_cursor(number),
-                // There is no room for the reply now, so the watch becomes a deferred read.
+                // The output budget has no room for the reply.
                 Served::Deferred => {
-                    let watch = self.end(number).expect("it was just looked at");
-                    let Watch { deadline, kind, body, .. } = watch;
-                    let item = Item::Read { caller, deadline, kind, body };
-                    cx.base.deferred.put(item, &mut step.shared.conns);
-                    // The output budget is used up, so the other watches wait for the next loop
-                    // iteration.
+                    self.turn_into_deferred_read(number, cx, step);
                     break;
                 }
                 // The watch is answered. `ExpiryPending` does not occur here, because neither a
@@ -376,7 +378,18 @@ impl Watches {
                 Served::Yes | Served::ExpiryPending => drop(self.end(number)),
             }
         }
+    }
 
+    /// Ends a watch without a reply, and queues its request as a read that is answered later.
+    fn turn_into_deferred_read(&mut self, number: u64, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        let watch = self.end(number).expect("it was just looked at");
+        let Watch { caller, deadline, kind, body, .. } = watch;
+        let item = Item::Read { caller, deadline, kind, body };
+        cx.base.deferred.put(item, &mut step.shared.conns);
+    }
+
+    /// Answers and ends the watches whose requested wait or deadline has passed.
+    fn end_timed_out(&mut self, step: &mut Step<'_>) {
         for _ in 0..WATCHES_TURN_MAX {
             let Some(watch) = self.take_timed_out(step.now) else { break };
 

@@ -83,24 +83,13 @@ impl Queues {
         }
 
         let results = self.gather(|queues, results| {
-            for Receipt { id, number } in Receipt::each(request.receipts).flatten() {
-                // The lookup need not check the caller, because `ack_or_nack_one` does that.
-                let by = None;
-                let in_flight = queues.find_delivery_or_fail_overdue(
-                    registry,
-                    by,
-                    request.name,
-                    id,
-                    number,
-                    context,
-                );
-                let result = in_flight.and_then(|message| {
-                    queues.ack_or_nack_one(registry, session, message, request)
-                });
+            for receipt in Receipt::each(request.receipts).flatten() {
+                let result =
+                    queues.ack_or_nack_receipt(registry, session, receipt, request, context);
 
                 // In the reply, `number` is the error code, or 0 for success.
                 let error_code = result.err().map_or(0, |code| code.number().into());
-                results.push(Receipt { id, number: error_code });
+                results.push(Receipt { id: receipt.id, number: error_code });
             }
         });
 
@@ -110,6 +99,24 @@ impl Queues {
             self.advance(registry, queue, context);
         }
         Ok(Outcome::Receipts(results))
+    }
+
+    /// Finds the delivery that `receipt` names, and ends or extends it for the caller's `session`.
+    #[inline(always)]
+    fn ack_or_nack_receipt(
+        &mut self,
+        registry: &mut SessionRegistry,
+        session: u32,
+        receipt: Receipt,
+        request: &QueueSettle<'_>,
+        context: &mut ApplyContext<'_>,
+    ) -> Result<(), Code> {
+        // The lookup need not check the caller, because `ack_or_nack_one` does that.
+        let by = None;
+        let Receipt { id, number } = receipt;
+        let message =
+            self.find_delivery_or_fail_overdue(registry, by, request.name, id, number, context)?;
+        self.ack_or_nack_one(registry, session, message, request)
     }
 
     /// Ends or extends one delivery, as `request.how` says. `by` is the caller's session, which
@@ -174,9 +181,7 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) -> Result<QueueMessage, Code> {
         let Some(slot) = self.message_rows.find(&id) else {
-            // Without a `MessageRow`, the message is not in flight. It may still be in the backlog.
-            let queued = self.queues.find(name).and_then(|it| self.queues[it].backlog.get(id));
-            return Err(if queued.is_some() { Code::StaleDelivery } else { Code::MessageUnknown });
+            return Err(self.refusal_without_row(name, id));
         };
 
         let message_row = &self.message_rows[slot];
@@ -186,37 +191,71 @@ impl Queues {
         }
 
         let MessageState::InFlight { session, deadline, .. } = message_row.state else {
-            // An acknowledged message counts as gone, even if it is retained in `SubQueue::Kept`.
-            // Feature levels below `TOPIC_INCARNATIONS` report a stale delivery for it instead.
-            let counts_as_gone = self.queues[message.queue].side == SubQueue::Kept
-                && registry.rules().topic_incarnations;
-            return Err(if counts_as_gone { Code::MessageUnknown } else { Code::StaleDelivery });
+            return Err(self.refusal_not_in_flight(registry, message.queue));
         };
 
-        // If the visibility timeout has passed, do the work of its late timer: fail the delivery,
-        // and then serve the waiters, one of which may now get the message.
         if deadline <= context.now {
-            self.fail(registry, message, Event::TimedOut, 0);
-            self.advance(registry, message.queue, context);
-            return Err(Code::StaleDelivery);
+            self.time_out_and_serve_waiters(registry, message, context);
+            Err(Code::StaleDelivery)
+        } else if registry.is_session_over(session, context.now) {
+            self.orphan_and_serve_waiters(registry, id, context);
+            Err(Code::StaleDelivery)
+        } else if delivery != message_row.delivery {
+            // The caller names another delivery of this message than the current one.
+            Err(Code::StaleDelivery)
+        } else if by.is_some_and(|by| by != session && is_foreign(registry, by, session)) {
+            Err(Code::NotConsumer)
+        } else {
+            Ok(message)
         }
+    }
 
-        // Do the same if the consumer's session is over, but its deliveries have not been failed.
-        if registry.is_session_over(session, context.now) {
-            assert!(registry.rules().bounded_work, "older levels have already ended the session");
-            self.orphan(registry, id);
-            self.advance(registry, message.queue, context);
-            return Err(Code::StaleDelivery);
-        }
+    /// The error for a receipt whose message has no `MessageRow`, and so is not in flight. The
+    /// receipt is stale if the message is in the queue's backlog. Otherwise the message is unknown.
+    #[inline]
+    fn refusal_without_row(&self, name: &[u8], id: u64) -> Code {
+        let queued = self.queues.find(name).and_then(|it| self.queues[it].backlog.get(id));
+        if queued.is_some() { Code::StaleDelivery } else { Code::MessageUnknown }
+    }
 
-        // The current delivery is still valid. Check that the caller means it, and may end it.
-        if delivery != message_row.delivery {
-            return Err(Code::StaleDelivery);
+    /// The error for a receipt whose message has a row in `queue`, but is not in flight. The
+    /// receipt is stale, unless the message was acknowledged and is only retained: such a message
+    /// counts as unknown from the feature level `TOPIC_INCARNATIONS` on.
+    #[inline]
+    fn refusal_not_in_flight(&self, registry: &SessionRegistry, queue: QueueId) -> Code {
+        let is_retained = self.queues[queue].side == SubQueue::Kept;
+        if is_retained && registry.rules().topic_incarnations {
+            Code::MessageUnknown
+        } else {
+            Code::StaleDelivery
         }
-        if by.is_some_and(|by| by != session && is_foreign(registry, by, session)) {
-            return Err(Code::NotConsumer);
-        }
-        Ok(message)
+    }
+
+    /// Fails a delivery whose visibility timeout has passed before its timer has fired. One of the
+    /// queue's waiters may then get the message.
+    #[inline]
+    fn time_out_and_serve_waiters(
+        &mut self,
+        registry: &mut SessionRegistry,
+        message: QueueMessage,
+        context: &mut ApplyContext<'_>,
+    ) {
+        self.fail(registry, message, Event::TimedOut, 0);
+        self.advance(registry, message.queue, context);
+    }
+
+    /// Fails a delivery that is still in flight although its consumer's session is over. One of the
+    /// queue's waiters may then get the message.
+    #[inline]
+    fn orphan_and_serve_waiters(
+        &mut self,
+        registry: &mut SessionRegistry,
+        id: u64,
+        context: &mut ApplyContext<'_>,
+    ) {
+        assert!(registry.rules().bounded_work, "older levels have already ended the session");
+        let queue = self.orphan(registry, id);
+        self.advance(registry, queue, context);
     }
 
     /// Fails a delivery whose consumer's session has ended. Returns the queue's slot. The caller
@@ -474,16 +513,10 @@ impl Queues {
             self.queues[message.queue].side(SubQueue::Dead).expect("a partition has dead letters");
         assert!(dead != message.queue, "a dead letter does not fail");
 
-        // The message leaves its group, but remembers the group's name for a redrive. Read the
-        // group first, because taking the message out of its queue may remove the group's row.
+        // The message leaves its group, but remembers it for a redrive. Read the group first,
+        // because taking the message out of its queue may remove the group's row.
         let group_name = self.group_name(message).into();
-
-        // In a managed partition, a dead letter pins its group: the group stays in this partition
-        // when the topic grows, so that a redrive can return the message to it. A detached group
-        // has moved already, and cannot be pinned.
-        let has_group_here = message.handle.group != NIL
-            && !self.groups[message.handle.group].group_state.is_detached;
-        let pins_group = has_group_here && self.partition(message.queue).is_managed;
+        let pins_group = self.pins_group_when_dead(message);
 
         // The message has extras, because they hold the history of its failures.
         let mut extras = self.take(message).expect("a dead letter has a history");
@@ -497,6 +530,15 @@ impl Queues {
         let handle = MessageHandle { group: NIL, ..message.handle };
         let id = self.append(registry, dead, handle, Some(extras));
         self.record_event(registry, message, Event::Buried, id);
+    }
+
+    /// True if the message, as a dead letter, keeps its group in this partition when the topic
+    /// grows, so that a redrive can return the message to the group. Only a managed partition pins
+    /// groups, and it cannot pin a detached group, which has moved already.
+    fn pins_group_when_dead(&self, message: &QueueMessage) -> bool {
+        let group = message.handle.group;
+        let has_group_here = group != NIL && !self.groups[group].group_state.is_detached;
+        has_group_here && self.partition(message.queue).is_managed
     }
 }
 

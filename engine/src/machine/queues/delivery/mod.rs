@@ -414,11 +414,9 @@ impl Queues {
                     break;
                 }
 
-                // The reply ends at the first message that cannot join it. No message is skipped.
-                let Some(next_id) = queues.next_in_reply(&first, options.fill) else { break };
-                message = queues.message(first.queue, next_id);
-                if !queues.can_join_reply(registry, &message) {
-                    break;
+                match queues.next_to_join_reply(registry, &first, options.fill) {
+                    Some(next) => message = next,
+                    None => break,
                 }
             }
         });
@@ -432,6 +430,20 @@ impl Queues {
                 MessageState::InFlight { session, deadline, is_sole: true };
         }
         Outcome::Deliveries(receipts)
+    }
+
+    /// The next message for the reply that `first` began. Returns `None` if there is no next
+    /// message, or if it cannot join the reply: no message is skipped.
+    #[inline(always)]
+    fn next_to_join_reply(
+        &self,
+        registry: &SessionRegistry,
+        first: &QueueMessage,
+        fill: Fill,
+    ) -> Option<QueueMessage> {
+        let next_id = self.next_in_reply(first, fill)?;
+        let message = self.message(first.queue, next_id);
+        self.can_join_reply(registry, &message).then_some(message)
     }
 
     /// Returns the maximum number of messages in a reply that starts with `first`. `credit` is the

@@ -70,6 +70,14 @@ impl Feeder {
         GroupId::of_shard(self.range.halves()[1].shard)
     }
 
+    /// True if the child's latest request, for `position`, repeats one that was just answered. If
+    /// the child still asks `ASK_EVERY / 2` after the answer, the answer was probably lost.
+    fn has_just_answered(&self, position: [u64; 3]) -> bool {
+        self.answered.is_some_and(|(answered_position, answered_at)| {
+            answered_position == position && self.heard_at < answered_at + ASK_EVERY / 2
+        })
+    }
+
     /// The log index after which the child shard still needs the parent's entries.
     fn needed_after(&self) -> Option<Index> {
         match (&self.seed, self.ask) {
@@ -272,14 +280,8 @@ impl Replica {
     fn send_answer(&mut self, step: &mut Step<'_>, ask: &FeedAsk, last_to_send: Index) {
         let Some(feeder) = &mut self.feeder else { return };
 
-        // Ignore a request for a position that was just answered. If the child still asks for it
-        // `ASK_EVERY / 2` after the answer, the answer was probably lost and is sent again.
         let position = [ask.last, ask.seed, ask.received];
-        let asked_at = feeder.heard_at;
-        if let Some((answered_position, answered_at)) = feeder.answered
-            && answered_position == position
-            && asked_at < answered_at + ASK_EVERY / 2
-        {
+        if feeder.has_just_answered(position) {
             return;
         }
 
@@ -302,18 +304,11 @@ impl Replica {
             let feed = FeedEntries { leads, entries };
             envelopes.put_local(child, FeedEntries::KIND, |b| feed.encode(b));
         } else if let Seed::Made(seed) = &mut feeder.seed {
-            // The child needs the seed. Send the next piece, and free those that it has received.
             assert!(
                 !child_follows_log && ask.accepts == ACCEPTS_ALL,
                 "the child needs and accepts a seed"
             );
-            let (Index(index), Term(term)) = seed.point();
-            let total = seed.total();
-            let offset = next_offset(seed, ask);
-            seed.free_before(offset);
-
-            let bytes = seed.piece_at(offset).expect("the offset lies in the seed");
-            let piece = FeedPiece { index, term, offset, total, leads, bytes };
+            let piece = advance_to_next_piece(seed, ask, leads);
             envelopes.put_local(child, FeedPiece::KIND, |b| piece.encode(b));
         } else {
             // The child has every entry so far, or no seed is ready for it.
@@ -353,35 +348,42 @@ impl Replica {
     /// Both are sent only before the cut, which is the `SPLIT` entry.
     fn report_to_leader(&mut self, step: &mut Step<'_>) {
         let Some(feeder) = &self.feeder else { return };
-        let range = feeder.range;
 
-        // This replica awaits the cut if its state has the range that is to be split (an earlier
-        // split may still have to narrow it), and it has not applied the cut yet.
-        let awaits_cut = self.covers_exactly(range) && self.cut_of(range).is_none();
-        let report = match &feeder.ask {
-            Some(ask) if awaits_cut => Some(self.report_of(feeder, ask, step)),
-            _ => None,
-        };
-
-        // Send a changed report at once. Repeat an unchanged one, or an offer, periodically.
-        let feeder = self.feeder.as_mut().expect("the feeder was found above");
-        if feeder.report == report && step.now < feeder.report_at {
-            return;
-        }
-        feeder.report = report;
-        feeder.report_at = step.now + REPORT_EVERY;
-
-        match report {
-            Some(report) => self.send_report(step, report),
-            // There is no report because the child has not asked yet.
-            None if awaits_cut => {
+        if !self.awaits_cut(feeder.range) {
+            // There is nothing to send, but an earlier report no longer applies.
+            self.renew_report_if_due(step.now, None);
+        } else if let Some(ask) = &feeder.ask {
+            let report = self.report_of(feeder, ask, step);
+            let is_due = self.renew_report_if_due(step.now, Some(report));
+            if is_due {
+                self.send_report(step, report);
+            }
+        } else {
+            let child = feeder.child();
+            let is_due = self.renew_report_if_due(step.now, None);
+            if is_due {
                 let offer = FeedOffer { parent: self.group.0 };
-                let child = feeder.child();
                 step.shared.envelopes.put_local(child, FeedOffer::KIND, |b| offer.encode(b));
             }
-            // It is too early for this split, or the cut has been applied.
-            None => {}
         }
+    }
+
+    /// True if this replica's state has exactly the `range` that is to be split, and the cut is not
+    /// applied yet. The state's range is wider while an earlier split still has to narrow it.
+    fn awaits_cut(&self, range: Range) -> bool {
+        self.covers_exactly(range) && self.cut_of(range).is_none()
+    }
+
+    /// Returns true if a report or an offer is due: at once if `report` differs from the last one,
+    /// and otherwise every `REPORT_EVERY`. If so, stores `report` and restarts that interval.
+    fn renew_report_if_due(&mut self, now: Time, report: Option<SplitReady>) -> bool {
+        let feeder = self.feeder.as_mut().expect("the caller has found the feeder");
+        let is_due = feeder.report != report || now >= feeder.report_at;
+        if is_due {
+            feeder.report = report;
+            feeder.report_at = now + REPORT_EVERY;
+        }
+        is_due
     }
 
     /// Sends a readiness report to the leader, if one is known. A leader sends itself nothing,
@@ -395,30 +397,36 @@ impl Replica {
         }
     }
 
-    /// Builds the report of whether the child is ready for the cut: it follows the log, and its
-    /// durable copy is close to the applied state.
+    /// Builds the report of whether the child is ready for the cut. If it is not, the report asks
+    /// the leader to throttle writes.
     fn report_of(&self, feeder: &Feeder, ask: &FeedAsk, step: &Step<'_>) -> SplitReady {
         assert!(self.cut_of(feeder.range).is_none(), "reports end with the cut");
         assert!(ask.child == feeder.child().0, "a report is about the child that is fed");
 
-        let has_durable_copy = ask.durable > 0;
-        let lag_bytes = self.raft.log().bytes_between(Index(ask.durable), self.applied);
-        let is_close = has_durable_copy && lag_bytes <= FEED_READY_BYTES_MAX as u64;
-        let is_ready = feeder.follows_since.is_some() && is_close;
-        let pressure = self.pressure(feeder, has_durable_copy, step);
+        let is_ready = self.is_child_ready(feeder, ask);
+        let pressure = if is_ready { 0 } else { self.pressure(feeder, ask, step) };
 
         SplitReady {
             replica: self.raft.incarnation().0,
             incarnation: ask.incarnation,
             child: ask.child,
             ready: u8::from(is_ready),
-            pressure: if is_ready { 0 } else { u8::try_from(pressure).unwrap_or(u8::MAX) },
+            pressure: u8::try_from(pressure).unwrap_or(u8::MAX),
         }
+    }
+
+    /// True if the child follows the log, and has a durable copy that is close to the applied
+    /// state.
+    fn is_child_ready(&self, feeder: &Feeder, ask: &FeedAsk) -> bool {
+        let has_durable_copy = ask.durable > 0;
+        let lag_bytes = self.raft.log().bytes_between(Index(ask.durable), self.applied);
+        let is_close = has_durable_copy && lag_bytes <= FEED_READY_BYTES_MAX as u64;
+        feeder.follows_since.is_some() && is_close
     }
 
     /// The level of write throttling to request from the leader while the child is not ready. It is
     /// the higher of two levels: one for the size of the child's backlog, and one for its duration.
-    fn pressure(&self, feeder: &Feeder, has_durable_copy: bool, step: &Step<'_>) -> u64 {
+    fn pressure(&self, feeder: &Feeder, ask: &FeedAsk, step: &Step<'_>) -> u64 {
         // One level for each `bytes_per_level` of log that is retained for the child. That log is
         // in memory, so a node with little memory throttles sooner.
         let memory_part = step.shared.rooms.own.host.memory.div_ceil(PRESSURE_MEMORY_PART);
@@ -426,6 +434,7 @@ impl Replica {
         let level_by_size = self.pinned_bytes(feeder) / bytes_per_level;
 
         // If the child has a durable copy, one level for each second that it has followed the log.
+        let has_durable_copy = ask.durable > 0;
         let level_by_time = match feeder.follows_since {
             Some(since) if has_durable_copy => step.now.since(since).as_secs(),
             _ => 0,
@@ -510,4 +519,19 @@ impl Replica {
         };
         step.shared.envelopes.put_local(feeder.child(), PageGive::KIND, |b| give.encode(b));
     }
+}
+
+/// Frees the pieces of the seed that the child has received, and returns the next one to send.
+fn advance_to_next_piece<'a>(
+    seed: &'a mut OutgoingSnapshot,
+    ask: &FeedAsk,
+    leads: u8,
+) -> FeedPiece<'a> {
+    let (Index(index), Term(term)) = seed.point();
+    let total = seed.total();
+    let offset = next_offset(seed, ask);
+    seed.free_before(offset);
+
+    let bytes = seed.piece_at(offset).expect("the offset lies in the seed");
+    FeedPiece { index, term, offset, total, leads, bytes }
 }
