@@ -129,25 +129,22 @@ fn search(
     let mut reached = BTreeMap::new();
     let mut queue = VecDeque::from([start]);
     while let Some(from) = queue.pop_front() {
-        for &shard in &led[from] {
-            for to in eligible[shard].iter().map(|node| loads.engine(*node, shard)) {
-                // Skip an engine through which no chain can improve the balance, and visit each of
-                // the others only once.
-                let is_hopeless = floors[to] >= saved;
-                if is_hopeless || to == start || reached.contains_key(&to) {
-                    continue;
-                }
-
-                // End the chain at `to` if that improves the balance. Otherwise `to` must pass
-                // another shard on, so search from there.
-                let transfer = Transfer { shard, from, to };
-                let added = loads.next_cost(to);
-                if added < saved {
-                    return Some(chain_ending_with(transfer, &reached));
-                }
-                reached.insert(to, transfer);
-                queue.push_back(to);
+        for transfer in transfers_from(from, &led[from], eligible, loads) {
+            let to = transfer.to;
+            let is_hopeless = floors[to] >= saved;
+            let is_visited = to == start || reached.contains_key(&to);
+            if is_hopeless || is_visited {
+                continue;
             }
+
+            // End the chain at `to` if that improves the balance. Otherwise `to` must pass another
+            // shard on, so search from there.
+            let added = loads.next_cost(to);
+            if added < saved {
+                return Some(chain_ending_with(transfer, &reached));
+            }
+            reached.insert(to, transfer);
+            queue.push_back(to);
         }
     }
 
@@ -156,6 +153,20 @@ fn search(
         floors[*engine] = saved;
     }
     None
+}
+
+/// Lists the transfers of each of `shards`, which the engine `from` leads, to its engine on each
+/// node that may lead it.
+fn transfers_from(
+    from: usize,
+    shards: &BTreeSet<usize>,
+    eligible: &[Vec<usize>],
+    loads: &Loads,
+) -> impl Iterator<Item = Transfer> {
+    shards.iter().flat_map(move |&shard| {
+        let engines = eligible[shard].iter().map(move |node| loads.engine(*node, shard));
+        engines.map(move |to| Transfer { shard, from, to })
+    })
 }
 
 /// Lists the transfers of a chain backwards, from `last` to the one that leaves the search's start.

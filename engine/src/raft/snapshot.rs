@@ -145,40 +145,50 @@ impl Raft {
             return;
         }
 
-        // No piece is accepted while a snapshot is being installed. A piece of that snapshot is
-        // answered with "all received", and any other one like a heartbeat.
         let index = Index(m.index);
-        let term = Term(m.index_term);
         if let Some(installing) = self.installing {
-            let follower = self.follower();
-            if installing == (index, term) {
-                follower.due.received = Some((index, m.total));
-            } else {
-                follower.due.acknowledge = true;
-            }
-            return;
+            self.answer_piece_while_installing(installing, m);
+        } else if index <= self.commit || self.log.term_at(index) == Some(Term(m.index_term)) {
+            self.skip_redundant_snapshot(index);
+        } else {
+            self.accept_piece_if_next(m, out);
         }
+    }
 
-        if index <= self.commit || self.log.term_at(index) == Some(term) {
-            // This replica already has every entry that the snapshot includes, so it keeps its log.
-            self.commit = self.commit.max(index);
-            let commit = self.commit;
-            let follower = self.follower();
-            follower.agreed = follower.agreed.max(commit);
-            follower.receiving = None;
+    /// Answers a piece without accepting it, because the snapshot with the index and term
+    /// `installing` is being installed. A piece of that snapshot is answered with "all received",
+    /// and any other one like a heartbeat.
+    fn answer_piece_while_installing(&mut self, installing: (Index, Term), m: &peer::Snapshot<'_>) {
+        let index = Index(m.index);
+        let follower = self.follower();
+        if installing == (index, Term(m.index_term)) {
+            follower.due.received = Some((index, m.total));
+        } else {
             follower.due.acknowledge = true;
-            return;
         }
+    }
 
-        // Accept only the next piece in order. The last one begins the installation.
+    /// Acknowledges the snapshot at `index` without receiving it. This replica already has every
+    /// entry that the snapshot includes, so it keeps its log.
+    fn skip_redundant_snapshot(&mut self, index: Index) {
+        self.commit = self.commit.max(index);
+        let commit = self.commit;
+        let follower = self.follower();
+        follower.agreed = follower.agreed.max(commit);
+        follower.receiving = None;
+        follower.due.acknowledge = true;
+    }
+
+    /// Passes a piece to the caller if it is the next in order. The last piece begins the
+    /// installation.
+    fn accept_piece_if_next(&mut self, m: &peer::Snapshot<'_>, out: &mut Output) {
         let now = self.now;
         let Some(piece) = self.follower().take_piece(now, m) else { return };
+
         let is_last_piece = piece.offset + m.bytes.len() as u64 == piece.total;
         if is_last_piece {
-            self.installing = Some((index, term));
+            self.installing = Some((Index(m.index), Term(m.index_term)));
         }
-
-        // Pass the piece to the caller.
         out.install = Some(piece);
     }
 

@@ -143,24 +143,34 @@ pub(super) fn seal_verified(batch: &mut [u8], header: &BatchHeader) {
     // `sum` covers `content[AT_MAGIC..summed_to]`. A batch's checksum begins at the magic number.
     let mut sum = 0;
     let mut summed_to = AT_MAGIC;
-    let mut record_start = BATCH_HEADER_BYTES;
-    while let Some((record, body, _)) = record::split(&content[record_start..]) {
-        let body_start = record_start + record::RECORD_HEADER_BYTES;
-        let body_end = body_start + body.len();
-        if record.kind == record::RecordKind::Entries {
-            // Catch up by reading the headers and the records of other kinds before this body.
-            // Then add the entries by way of their own checksums.
-            sum = wire::crc::append(sum, &content[summed_to..body_start]);
-            sum = crate::entry::append_sum(sum, body);
-            summed_to = body_end;
-        }
-        record_start = body_end;
+    for (body_start, entries) in entry_bodies(content) {
+        // Read the headers and the records of other kinds before this body. Then add the entries by
+        // way of their own checksums.
+        sum = wire::crc::append(sum, &content[summed_to..body_start]);
+        sum = crate::entry::append_sum(sum, entries);
+        summed_to = body_start + entries.len();
     }
 
     // Add whatever follows the last entries, and the padding, which is all zeros.
     sum = wire::crc::append(sum, &content[summed_to..]);
     sum = wire::crc::append_zeros(sum, padding);
     put_u32_at(batch, AT_CHECKSUM, sum);
+}
+
+/// Lists the offset and the bytes of the body of each `Entries` record in a batch's `content`.
+#[inline]
+fn entry_bodies(content: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+    let mut record_start = BATCH_HEADER_BYTES;
+    core::iter::from_fn(move || {
+        loop {
+            let (record, body, _) = record::split(&content[record_start..])?;
+            let body_start = record_start + record::RECORD_HEADER_BYTES;
+            record_start = body_start + body.len();
+            if record.kind == record::RecordKind::Entries {
+                return Some((body_start, body));
+            }
+        }
+    })
 }
 
 fn put_header(batch: &mut [u8], header: &BatchHeader) {

@@ -32,55 +32,23 @@ pub struct SecurityConfig {
 impl SecurityConfig {
     /// Collects the security settings, and checks that those which belong together are all set.
     pub(super) fn resolve(s: &Settings) -> Result<SecurityConfig, ConfigError> {
-        let default =
+        let names = names(s.tls_names.as_deref().unwrap_or_default())?;
+        let certificate = certificate_settings(s)?;
+        let jwt = jwt_settings(s)?;
+        check_node_secret(s)?;
+
+        let default_mode =
             if s.node_secret.is_some() { SecurityMode::Required } else { SecurityMode::Open };
-        let config = SecurityConfig {
-            mode: s.security.unwrap_or(default),
+        Ok(SecurityConfig {
+            mode: s.security.unwrap_or(default_mode),
             is_explicit: s.security.is_some(),
             node_secret: s.node_secret.clone(),
-            names: names(s.tls_names.as_deref().unwrap_or_default())?,
-            // An incomplete `certificate` or `jwt` is `None` here, and is refused below.
-            certificate: s.tls_cert.clone().zip(s.tls_key.clone()),
+            names,
+            certificate,
             client_ca: s.client_ca.clone(),
-            jwt: match (&s.jwt_keys, &s.jwt_issuer, &s.jwt_audience) {
-                (Some(keys), Some(issuer), Some(audience)) => {
-                    Some((keys.clone(), issuer.clone(), audience.clone()))
-                }
-                _ => None,
-            },
+            jwt,
             audit_log: s.audit_log.clone(),
-        };
-
-        let pair = [("tls-cert", s.tls_cert.is_some()), ("tls-key", s.tls_key.is_some())];
-        let jwt = [
-            ("jwt-keys", s.jwt_keys.is_some()),
-            ("jwt-issuer", s.jwt_issuer.is_some()),
-            ("jwt-audience", s.jwt_audience.is_some()),
-        ];
-        all_or_none(&pair)?;
-        all_or_none(&jwt)?;
-
-        // Every mode but `open` needs a node secret. So do the TLS and JWT settings, unless
-        // `--security open` is explicit. Otherwise a forgotten secret would silently switch TLS
-        // off.
-        let is_explicitly_open = s.security == Some(SecurityMode::Open);
-        let needs_secret = [
-            ("security", config.mode != SecurityMode::Open),
-            ("client-ca", s.client_ca.is_some()),
-            ("tls-cert", s.tls_cert.is_some()),
-            ("jwt-keys", s.jwt_keys.is_some()),
-        ];
-        if s.node_secret.is_none()
-            && !is_explicitly_open
-            && let Some((key, _)) = needs_secret.into_iter().find(|(_, is_set)| *is_set)
-        {
-            let why = format!(
-                "{key} needs a node secret, with which the nodes authenticate each other. Run `tercet init` once for the cluster, and pass --node-secret FILE"
-            );
-            return Err(invalid(key, why));
-        }
-
-        Ok(config)
+        })
     }
 
     /// Returns a warning if TLS settings are given but ignored because the security mode is open.
@@ -231,6 +199,49 @@ fn all_or_none(group: &[(&'static str, bool)]) -> Result<(), ConfigError> {
         }
         _ => Ok(()),
     }
+}
+
+/// Returns the operator's certificate chain and key, which must be set together or not at all.
+fn certificate_settings(s: &Settings) -> Result<Option<(PathBuf, PathBuf)>, ConfigError> {
+    all_or_none(&[("tls-cert", s.tls_cert.is_some()), ("tls-key", s.tls_key.is_some())])?;
+    Ok(s.tls_cert.clone().zip(s.tls_key.clone()))
+}
+
+/// Returns the JWKS file, the issuer and the audience, which must be set together or not at all.
+fn jwt_settings(s: &Settings) -> Result<Option<(PathBuf, String, String)>, ConfigError> {
+    all_or_none(&[
+        ("jwt-keys", s.jwt_keys.is_some()),
+        ("jwt-issuer", s.jwt_issuer.is_some()),
+        ("jwt-audience", s.jwt_audience.is_some()),
+    ])?;
+    Ok(match (&s.jwt_keys, &s.jwt_issuer, &s.jwt_audience) {
+        (Some(keys), Some(issuer), Some(audience)) => {
+            Some((keys.clone(), issuer.clone(), audience.clone()))
+        }
+        _ => None,
+    })
+}
+
+/// Refuses a secure mode, or a TLS or JWT setting, without a node secret. Otherwise a forgotten
+/// secret would silently switch TLS off. An explicit `--security open` needs no secret.
+fn check_node_secret(s: &Settings) -> Result<(), ConfigError> {
+    if s.node_secret.is_some() || s.security == Some(SecurityMode::Open) {
+        return Ok(());
+    }
+
+    let needs_secret = [
+        ("security", s.security.is_some()),
+        ("client-ca", s.client_ca.is_some()),
+        ("tls-cert", s.tls_cert.is_some()),
+        ("jwt-keys", s.jwt_keys.is_some()),
+    ];
+    let Some((key, _)) = needs_secret.into_iter().find(|(_, is_set)| *is_set) else {
+        return Ok(());
+    };
+    let why = format!(
+        "{key} needs a node secret, with which the nodes authenticate each other. Run `tercet init` once for the cluster, and pass --node-secret FILE"
+    );
+    Err(invalid(key, why))
 }
 
 /// Makes `path` absolute, and resolves symbolic links in the part of it that exists.

@@ -175,29 +175,43 @@ impl Engine {
             _ => return self.defer_review(frame.caller, effects),
         };
 
-        // To compute a change's cost, the review may need a survey of the nodes' free resources and
-        // the shards' sizes. The client is told to retry until the survey has its findings.
-        match (self.review(now, meta, request), request) {
+        let review = self.review(now, meta, request);
+        self.act_on_review(now, frame, request, review, effects);
+    }
+
+    /// Answers, proposes or refuses a request according to its review.
+    ///
+    /// To compute a change's cost, a review may need a *survey* of the nodes' free resources and
+    /// the shards' sizes. A finished review ends the survey, so that the next gets fresh findings.
+    fn act_on_review(
+        &mut self,
+        now: Time,
+        frame: &Frame<'_>,
+        request: AdminRequest<'_>,
+        review: Result<Cost, Objection>,
+        effects: &mut Effects,
+    ) {
+        match (review, request) {
+            // The client is told to retry until the survey has its findings.
             (Err(Objection::Unsurveyed), _) => {
                 self.ask_usage(now, effects);
                 self.defer_review(frame.caller, effects);
             }
-            (Ok(cost), AdminRequest::ClusterPreview(preview)) => {
-                // A finished review ends the survey, so that the next one gets fresh findings. But
-                // a preview for a joining node only borrows the survey of `survey_room_for_node`,
-                // which may still be waiting for it.
-                let is_for_joining_node = preview.joining != 0;
-                if !is_for_joining_node {
-                    self.survey.end();
-                }
+            (Err(Objection::Refused(refusal)), _) => {
+                self.propose_or_refuse(now, frame, request, Some(refusal), effects);
+            }
+            // A preview for a joining node only borrows the survey of `survey_room_for_node`, which
+            // may still be waiting for it. So that survey goes on.
+            (Ok(cost), AdminRequest::ClusterPreview(preview)) if preview.joining != 0 => {
+                self.answer_preview(frame.caller, &cost, effects);
+            }
+            (Ok(cost), AdminRequest::ClusterPreview(_)) => {
+                self.survey.end();
                 self.answer_preview(frame.caller, &cost, effects);
             }
             (Ok(cost), _) => {
                 let refusal = cost.refusal.map(|text| Refusal::new(Code::Unaffordable, text));
                 self.propose_or_refuse(now, frame, request, refusal, effects);
-            }
-            (Err(Objection::Refused(refusal)), _) => {
-                self.propose_or_refuse(now, frame, request, Some(refusal), effects);
             }
         }
     }

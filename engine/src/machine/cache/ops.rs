@@ -273,33 +273,45 @@ impl Cache {
         mut growth_so_far: Option<&mut Growth>,
     ) -> Result<(), Failure> {
         for draft in drafts.iter().filter(|it| it.entry.is_changed && it.entry.exists()) {
-            let key = draft.key;
-            let value_bytes = draft.entry.value_bytes();
-
-            // A Redis database gets its own pool before its first write, because the common
-            // pool evicts.
-            let needs_pool = self.pool_of(key, NEWEST_VERSION) == COMMON
-                && redis::is_database(name::namespace(key));
-            if needs_pool {
-                let is_reserved = self.reserve_database(registry, name::namespace(key));
-                if !is_reserved {
-                    return Err(Failure::Full);
-                }
-            }
-
-            // The entry alone may be too large, even for an empty pool.
-            if !self.fits_budget(key, value_bytes) {
-                return Err(Failure::Full);
-            }
-
-            // Or the room may be used up, by what is stored and by the earlier writes.
-            let earlier = growth_so_far.as_deref_mut();
-            let is_full = self.is_full_after(registry, draft.found, key, value_bytes, earlier);
-            if is_full {
-                return Err(Failure::Full);
-            }
+            self.ensure_pool(registry, draft.key)?;
+            self.check_room(registry, draft, growth_so_far.as_deref_mut())?;
         }
         Ok(())
+    }
+
+    /// Gives the Redis database of `key` its own pool before its first write, because the common
+    /// pool evicts. Any other key needs nothing.
+    #[inline(always)]
+    fn ensure_pool(&mut self, registry: &mut SessionRegistry, key: &[u8]) -> Result<(), Failure> {
+        let needs_pool =
+            self.pool_of(key, NEWEST_VERSION) == COMMON && redis::is_database(name::namespace(key));
+        if !needs_pool {
+            return Ok(());
+        }
+
+        let is_reserved = self.reserve_database(registry, name::namespace(key));
+        if is_reserved { Ok(()) } else { Err(Failure::Full) }
+    }
+
+    /// Checks that one write fits its budget, and adds its growth to `growth_so_far`.
+    #[inline(always)]
+    fn check_room(
+        &self,
+        registry: &SessionRegistry,
+        draft: &Draft<'_>,
+        growth_so_far: Option<&mut Growth>,
+    ) -> Result<(), Failure> {
+        let value_bytes = draft.entry.value_bytes();
+
+        // The entry alone may be too large, even for an empty pool.
+        if !self.fits_budget(draft.key, value_bytes) {
+            return Err(Failure::Full);
+        }
+
+        // Or the room may be used up, by what is stored and by the earlier writes.
+        let is_full =
+            self.is_full_after(registry, draft.found, draft.key, value_bytes, growth_so_far);
+        if is_full { Err(Failure::Full) } else { Ok(()) }
     }
 
     /// Stores a draft: writes or removes its entry, unless no operation has changed it.
@@ -308,12 +320,8 @@ impl Cache {
         assert!(entry.kept == 0 || found.is_some(), "only a stored value can be kept");
 
         if entry.is_changed && entry.exists() {
-            // The key was written. A stored entry keeps its deadline, unless it got a new TTL.
-            let deadline = match found {
-                Some(slot) if !entry.has_new_ttl => self.entries[slot].deadline,
-                _ if entry.left_ms == NO_EXPIRY => Elapsed::MAX,
-                _ => registry.expiry_clock() + Duration::from_millis(entry.left_ms),
-            };
+            // The key was written.
+            let deadline = self.deadline_after_write(registry, draft);
             let lookup = Lookup { key, probe, found };
             self.write(registry, lookup, entry.kept, &entry.tail, deadline);
         } else if entry.is_changed {
@@ -325,6 +333,16 @@ impl Cache {
         } else if is_deleted && !entry.exists() {
             // Deleting an absent key changes no entry, but still cancels a running fill.
             registry.fills.note_write(key);
+        }
+    }
+
+    /// The expiry time of a written key. A stored entry keeps its own, unless it got a new TTL.
+    #[inline(always)]
+    fn deadline_after_write(&self, registry: &SessionRegistry, draft: &Draft<'_>) -> Elapsed {
+        match draft.found {
+            Some(slot) if !draft.entry.has_new_ttl => self.entries[slot].deadline,
+            _ if draft.entry.left_ms == NO_EXPIRY => Elapsed::MAX,
+            _ => registry.expiry_clock() + Duration::from_millis(draft.entry.left_ms),
         }
     }
 

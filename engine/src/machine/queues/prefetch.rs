@@ -19,32 +19,42 @@ impl Queues {
     pub(in crate::machine) fn warm(&self, ids: &[u64]) {
         assert!(ids.len() <= PREFETCH_MAX, "the prefetch batch is bounded");
 
-        // Step 1: the hash buckets of the ids.
-        let probes = ids.iter().map(|id| self.message_rows.probe(id));
-        black_box(
-            probes.clone().map(|probe| self.message_rows.touch_bucket(&probe)).sum::<usize>(),
-        );
+        self.warm_buckets(ids);
+        let mut group_slots = [None; PREFETCH_MAX];
+        self.warm_messages(ids, &mut group_slots);
+        self.warm_groups(&group_slots[..ids.len()]);
+    }
 
-        // Step 2: the messages' slot numbers in those buckets. `guess` returns only a reference to
-        // each number, and the fold then loads them all together.
+    /// Loads the hash bucket of each id.
+    #[inline(always)]
+    fn warm_buckets(&self, ids: &[u64]) {
+        let probes = ids.iter().map(|id| self.message_rows.probe(id));
+        black_box(probes.map(|probe| self.message_rows.touch_bucket(&probe)).sum::<usize>());
+    }
+
+    /// Loads the messages' slot numbers from their buckets, and then their rows. Fills
+    /// `group_slots` with the slot numbers of their groups.
+    #[inline(always)]
+    fn warm_messages(&self, ids: &[u64], group_slots: &mut [Option<u32>; PREFETCH_MAX]) {
+        // `guess` returns only a reference to each slot number. The fold loads them all together.
         let mut slot_refs = [None; PREFETCH_MAX];
-        for (slot_ref, probe) in slot_refs.iter_mut().zip(probes) {
-            *slot_ref = self.message_rows.guess(&probe);
+        for (slot_ref, id) in slot_refs.iter_mut().zip(ids) {
+            *slot_ref = self.message_rows.guess(&self.message_rows.probe(id));
         }
         let message_slots = slot_refs[..ids.len()].iter().flatten().map(|slot_ref| **slot_ref);
         black_box(message_slots.clone().fold(0, |all, slot| all ^ slot));
 
-        // Step 3: the message rows, which have the slot numbers of their groups.
-        let mut group_slots = [None; PREFETCH_MAX];
         for (group_slot, message_slot) in group_slots.iter_mut().zip(message_slots) {
             *group_slot = self.message_rows.get(message_slot).map(|it| it.handle.group);
         }
+    }
 
-        // Steps 4 and 5: the groups' rows, and then their first pending ids.
-        let group_rows =
-            group_slots[..ids.len()].iter().flatten().filter_map(|slot| self.groups.get(*slot));
-        black_box(group_rows.clone().fold(0, |all, it| all ^ it.in_flight ^ it.group_state.turn));
-        black_box(group_rows.fold(0, |all, it| all ^ it.pending.first().unwrap_or(0)));
+    /// Loads the groups' rows, and then their first pending ids.
+    #[inline(always)]
+    fn warm_groups(&self, slots: &[Option<u32>]) {
+        let rows = slots.iter().flatten().filter_map(|slot| self.groups.get(*slot));
+        black_box(rows.clone().fold(0, |all, it| all ^ it.in_flight ^ it.group_state.turn));
+        black_box(rows.fold(0, |all, it| all ^ it.pending.first().unwrap_or(0)));
     }
 }
 

@@ -394,23 +394,29 @@ impl SessionRegistry {
             self.sessions.idle.push(session_slot);
         }
 
-        let window = session.window_of_mut(sequence);
         if state == SessionState::Ended {
-            // An ended session stores no outcomes.
-            window.forget(sequence);
-
-            // The call was in `Session::separate`, the only window that an ended session keeps.
-            self.sessions.separate_call_count -= 1;
-
-            // Remove the session's cleanup job, if this wait was the last object that it owned.
-            self.update_cleanup_job(session_slot);
-        } else if sequence >= window.answered_below {
-            // Store the outcome for retries. A call below `answered_below` is skipped, because it
-            // was cancelled and has already left the window.
-            window.set(sequence, CallState::Outcome(outcome.clone()));
+            self.forget_call_of_ended_session(session_slot, sequence);
+        } else {
+            // Store the outcome for retries, unless a cancellation has already taken the call out
+            // of its window.
+            let window = session.window_of_mut(sequence);
+            let is_in_window = sequence >= window.answered_below;
+            if is_in_window {
+                window.set(sequence, CallState::Outcome(outcome.clone()));
+            }
         }
 
         context.wakes.push(Wake { session: id, sequence, outcome });
+    }
+
+    /// Forgets an answered call of an ended session, which stores no outcomes. Such a session keeps
+    /// only the window `Session::separate`, so the call is one of the shard's separate calls.
+    fn forget_call_of_ended_session(&mut self, session_slot: u32, sequence: u64) {
+        self.sessions.table.row_mut(session_slot).window_of_mut(sequence).forget(sequence);
+        self.sessions.separate_call_count -= 1;
+
+        // Remove the session's cleanup job, if this wait was the last object that it owned.
+        self.update_cleanup_job(session_slot);
     }
 
     /// Returns the error code for a wait whose deadline has passed.

@@ -208,18 +208,9 @@ impl Services {
         let read = &ask.read();
         let replica = &*cx.replica;
 
-        if is_blocked_by_split(&replica.state, read) {
-            step.responder().error(caller, Code::Busy, Hint::retry(5));
+        let was_refused = self.refuse_if_blocked(replica, step, caller, read);
+        if was_refused {
             return Served::Yes;
-        }
-
-        // A key must not be reported as missing while a near cache may still serve it. With an idle
-        // directory, no near cache can.
-        if !self.near_caches.directory.is_idle() {
-            let has_sent_refusal = self.refuse_if_hidden(replica, step, caller, read);
-            if has_sent_refusal {
-                return Served::Yes;
-            }
         }
 
         match *read {
@@ -253,6 +244,27 @@ impl Services {
                 let at = replica.read_at(step.now);
                 serve(&replica.state, at, step, caller, probe, read, deadline)
             }
+        }
+    }
+
+    /// Refuses a read that a split blocks, or that would report a key as missing while a near cache
+    /// may still serve it. Returns true if it sent a refusal.
+    #[inline(always)]
+    fn refuse_if_blocked(
+        &mut self,
+        replica: &Replica,
+        step: &mut Step<'_>,
+        caller: Caller,
+        read: &Read<'_>,
+    ) -> bool {
+        if is_blocked_by_split(&replica.state, read) {
+            step.responder().error(caller, Code::Busy, Hint::retry(5));
+            true
+        } else if self.near_caches.directory.is_idle() {
+            // No near cache can serve any key.
+            false
+        } else {
+            self.refuse_if_hidden(replica, step, caller, read)
         }
     }
 

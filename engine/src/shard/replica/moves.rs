@@ -105,45 +105,61 @@ impl Moves {
         }
         self.not_before = now + STEP_EVERY;
 
-        // A replica that is lost is removed first.
+        if let Some(lost) = raft.progress().iter().find(|follower| follower.is_absent()) {
+            raft.configuration().member(lost.node).map(remove)
+        } else if let Some(learner) = self.unwanted_learner(raft) {
+            Some(remove(learner))
+        } else if let Some(learner) = self.temporary_learners(raft).next() {
+            // No learner is unwanted, so this one is wanted as a voter.
+            Some(self.promote_or_make_room(learner, raft, linked))
+        } else if let Some(voter) = self.replaced_voter(raft, linked) {
+            Some(remove(voter))
+        } else if may_add {
+            self.add_missing_node(raft, linked)
+        } else {
+            None
+        }
+    }
+
+    /// The learners that must be either promoted or removed: all except the observers.
+    fn temporary_learners<'a>(&self, raft: &'a Raft) -> impl Iterator<Item = &'a Member> {
+        let members = raft.configuration().members().iter();
+        members.filter(|member| member.suffrage == Suffrage::Learner && !self.stays_learner(member))
+    }
+
+    /// The first learner that the placement wants neither as a voter nor as an observer.
+    fn unwanted_learner<'a>(&self, raft: &'a Raft) -> Option<&'a Member> {
+        self.temporary_learners(raft).find(|learner| !self.wants(learner))
+    }
+
+    /// Returns the promotion of `learner`. A group with [`VOTERS_MAX`] voters has no room for that,
+    /// and removes an unwanted voter first.
+    fn promote_or_make_room(
+        &self,
+        learner: &Member,
+        raft: &Raft,
+        linked: &BTreeSet<NodeId>,
+    ) -> MemberChange {
+        match self.next_voter_to_remove(raft, linked) {
+            Some(voter) if raft.configuration().voters().count() >= VOTERS_MAX => remove(voter),
+            _ => MemberChange::Promote { node: learner.node, incarnation: learner.incarnation },
+        }
+    }
+
+    /// An unwanted voter that may be removed, because every wanted voter is a member.
+    fn replaced_voter<'a>(&self, raft: &'a Raft, linked: &BTreeSet<NodeId>) -> Option<&'a Member> {
+        let voter = self.next_voter_to_remove(raft, linked)?;
         let members = raft.configuration();
-        if let Some(gone) = raft.progress().iter().find(|follower| follower.is_absent()) {
-            return members.member(gone.node).map(remove);
-        }
+        let has_all_wanted = self.wanted.iter().all(|node| members.member(*node).is_some());
+        has_all_wanted.then_some(voter)
+    }
 
-        // Observers stay learners. Any other learner is removed, unless it is wanted as a voter.
-        let learners = members.members().iter().filter(|m| m.suffrage == Suffrage::Learner);
-        let mut non_observers = learners.filter(|learner| !self.stays_learner(learner));
-        let unwanted_learner = non_observers.clone().find(|learner| !self.wants(learner));
-        if let Some(learner) = unwanted_learner {
-            return Some(remove(learner));
-        }
-
-        // The remaining ones are all wanted, so promote the first. A group with `VOTERS_MAX` voters
-        // has no room for that, and removes an unwanted voter first.
-        let wanted_learner = non_observers.next();
-        let unwanted_voter = self.next_voter_to_remove(raft, linked);
-        if let Some(&Member { node, incarnation, .. }) = wanted_learner {
-            return Some(match unwanted_voter {
-                Some(voter) if members.voters().count() >= VOTERS_MAX => remove(voter),
-                _ => MemberChange::Promote { node, incarnation },
-            });
-        }
-
-        // With no learner to promote, remove an unwanted voter once every wanted voter is a member.
-        let is_member = |node: &NodeId| members.member(*node).is_some();
-        if let Some(voter) = unwanted_voter
-            && self.wanted.iter().all(is_member)
-        {
-            return Some(remove(voter));
-        }
-
-        // Add the first missing node that is reachable, voters before observers.
-        if !may_add {
-            return None;
-        }
-        let mut missing = self.wanted.iter().chain(&self.observers).filter(|node| !is_member(node));
-        let node = *missing.find(|node| linked.contains(node))?;
+    /// Returns the change that adds the first reachable node that lacks its replica, as a learner.
+    /// Future voters come before observers.
+    fn add_missing_node(&self, raft: &Raft, linked: &BTreeSet<NodeId>) -> Option<MemberChange> {
+        let placed = self.wanted.iter().chain(&self.observers).copied();
+        let mut missing = placed.filter(|node| raft.configuration().member(*node).is_none());
+        let node = missing.find(|node| linked.contains(node))?;
         Some(MemberChange::AddLearner { node, incarnation: incarnation(raft, node) })
     }
 

@@ -106,20 +106,30 @@ impl Shard {
             self.replica.raft.pin_log(None);
         }
 
-        // The cut ends its leader's term, so that clients see an ordinary change of leader.
+        self.end_term_after_cut(step);
+
+        // On the Raft leader, create `self.leader` if the shard may serve, and create or drop
+        // `self.driver`, which proposes the split's entries.
+        self.lead(step);
+
+        self.propose_next_split_entry(step);
+    }
+
+    /// Ends this leader's term if the cut was made in it, so that clients see an ordinary change of
+    /// leader.
+    fn end_term_after_cut(&mut self, step: &mut Step<'_>) {
         if self.raft().is_leader() && self.has_cut_in_this_term() {
             self.replica.raft.renew_term(step.now, &mut step.shared.out);
             let still_leads = self.raft().is_leader() && self.has_cut_in_this_term();
             assert!(!still_leads, "a cut ends the term of its leader");
             self.process_output(step);
         }
+    }
 
-        // On the Raft leader, create `self.leader` if the shard may serve, and create or drop
-        // `self.driver`, which proposes the split's entries.
-        self.lead(step);
-
-        // Propose the split's next entry, unless a new leader is still measuring how long the shard
-        // was down. A paused shard has no leader state to measure with, so it need not wait.
+    /// Lets the driver, if there is one, propose the split's next entry. It must wait while a new
+    /// leader is still measuring how long the shard was down.
+    fn propose_next_split_entry(&mut self, step: &mut Step<'_>) {
+        // A paused shard has no leader state to measure with, so it need not wait.
         let may_propose = self.leader.as_ref().is_none_or(|it| !it.base.outage.is_pending());
         if let Some(driver) = &mut self.driver {
             driver.drive(&mut self.replica, step, may_propose);

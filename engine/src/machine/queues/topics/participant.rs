@@ -150,24 +150,46 @@ impl Queues {
         // policy stays, and the coordinator will send it too.
         let has_newer_policy = before.is_some_and(|it| it.version > id.version);
         if !has_newer_policy {
-            // A topic inherits neither deduplication ids nor subscriptions from the plain queue or
-            // the deleted topic that had this name.
             let starts_new_topic = before.is_none_or(|it| it.is_replaced_by(id));
             if starts_new_topic {
-                self.void_memos(registry, queue);
-                self.end_subscribers(registry, queue);
+                self.drop_predecessor_state(registry, queue);
             }
-            self.set_policy(registry, queue, id, policy);
-
-            // With a policy, the partition stops asking whether it belongs to the topic.
-            self.stop_inquiring(queue);
-
-            // If it lacks changes of subscriptions, this schedules their fetch.
-            self.expect_subscriptions(registry, queue, subscriptions);
+            self.join_topic(registry, queue, id, policy, subscriptions);
         }
 
-        // The topic's change is decided, so end the hold of a `Reserve` or `Seal`, under which the
-        // queue accepted no messages.
+        self.resume_after_change(registry, queue, context);
+    }
+
+    /// Drops the deduplication ids and subscriptions of the plain queue or deleted topic that had
+    /// this partition's name. A new topic inherits neither.
+    fn drop_predecessor_state(&mut self, registry: &mut SessionRegistry, queue: QueueId) {
+        self.void_memos(registry, queue);
+        self.end_subscribers(registry, queue);
+    }
+
+    /// Gives a partition its topic's policy, so that it stops asking whether it belongs to the
+    /// topic. If it lacks changes of subscriptions, their fetch is scheduled.
+    fn join_topic(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: QueueId,
+        id: PolicyId,
+        policy: Policy,
+        subscriptions: u64,
+    ) {
+        self.set_policy(registry, queue, id, policy);
+        self.stop_inquiring(queue);
+        self.expect_subscriptions(registry, queue, subscriptions);
+    }
+
+    /// Lets a partition accept messages again once its topic's change is decided. A `Reserve` or
+    /// `Seal` may have held it until then.
+    fn resume_after_change(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: QueueId,
+        context: &mut ApplyContext<'_>,
+    ) {
         self.set_held(queue, false);
         self.advance(registry, queue, context);
     }

@@ -83,6 +83,17 @@ impl Backfill {
     pub(super) fn is_copying(&self) -> bool {
         self.source.is_some()
     }
+
+    /// Begins the phase that follows the copying of `finished`. The phases are: copy the live
+    /// messages, copy the retained ones, and sort the copies.
+    fn finish_source(&mut self, finished: SubQueue) {
+        self.source = if finished == SubQueue::Live { Some(SubQueue::Kept) } else { None };
+        self.from = 0;
+
+        // The live copies took the upper reserved ids, so the retained ones start at the lowest.
+        // Sorting takes no ids.
+        self.next = self.mark + 1;
+    }
 }
 
 impl Queues {
@@ -129,31 +140,19 @@ impl Queues {
             // it are copied, and the ids that are reserved for their copies follow it.
             let source_queue = self.side_of(topic, side);
             let next_message = self.queues[source_queue].backlog.from(from).next();
-            let Some(original) = next_message.filter(|it| it.id <= mark) else {
-                // This sub-queue is done.
-                let backfill = self.backfill_mut(queue);
-                backfill.source = if side == SubQueue::Live {
-                    Some(SubQueue::Kept)
-                } else {
-                    // Copying is over, so the next round returns. The leader filters the copies.
-                    None
-                };
-                backfill.from = 0;
-
-                // The live copies took the upper reserved ids, and left the lower ones for the
-                // retained messages. Once those are copied too, no further id is taken.
-                backfill.next = mark + 1;
-                continue;
-            };
-
-            // Without memory for another copy, try again later.
-            if self.validate_memory(Some(queue)).is_err() {
-                self.subscriber_mut(queue).work_due = registry.clock() + millis(NO_ROOM_RETRY_MS);
-                return;
+            match next_message.filter(|it| it.id <= mark) {
+                None => self.backfill_mut(queue).finish_source(side),
+                // Without memory for another copy, try again later.
+                Some(_) if self.validate_memory(Some(queue)).is_err() => {
+                    self.subscriber_mut(queue).work_due =
+                        registry.clock() + millis(NO_ROOM_RETRY_MS);
+                    return;
+                }
+                Some(original) => {
+                    self.copy(registry, &self.message_of(source_queue, original), queue);
+                    self.backfill_mut(queue).from = original.id + 1;
+                }
             }
-
-            self.copy(registry, &self.message_of(source_queue, original), queue);
-            self.backfill_mut(queue).from = original.id + 1;
         }
     }
 

@@ -554,12 +554,8 @@ impl Directory {
 
     /// Adds an empty record for a near cache whose lease expires at `until`.
     fn register(&mut self, id: SessionId, epoch: u64, until: Time, last_log_index: Index) {
-        // Writes may bypass the directory while it has no near cache. So the whole log is
-        // untracked, and no key is cached until all of it is applied. Later writes are tracked in
-        // `last_write_by_slot`.
         if self.near_caches.is_empty() {
-            self.untracked_up_to = last_log_index;
-            self.last_write_by_slot = alloc::vec![Index::ZERO; WRITTEN_SLOTS];
+            self.start_tracking_writes(last_log_index);
         }
 
         let near_cache = NearCacheState {
@@ -579,6 +575,13 @@ impl Directory {
         };
         self.near_caches.insert(id, near_cache);
         self.timers.insert((until, id));
+    }
+
+    /// Starts to track the writes that follow `last_log_index`, for the first near cache. Earlier
+    /// writes may have bypassed the directory, so no key is cached until all of them are applied.
+    fn start_tracking_writes(&mut self, last_log_index: Index) {
+        self.untracked_up_to = last_log_index;
+        self.last_write_by_slot = alloc::vec![Index::ZERO; WRITTEN_SLOTS];
     }
 
     /// Allows a near cache to cache a key's value (or its absence) from the applied state, and
