@@ -138,34 +138,13 @@ impl<A: ShardRequest> Core<A> {
             session.inherit(now, parent, child.shard);
         }
 
-        // Assign each open call to its half, which frees its sequence number in the other half's
-        // window. Then leave the call queued only in its own half.
         let calls = self.calls_that(|call| call.shard == parent);
-        for &id in &calls {
-            self.assign(id, parent, child);
-        }
-        for session in &mut self.sessions {
-            let has_moved = |id: &CallId| self.calls.get(id.0).is_some_and(|it| it.shard != parent);
-            session.divide_queues(parent, child.shard, has_moved);
-        }
+        self.divide_calls(&calls, parent, child);
 
-        // Two kinds of call must be repeated in the child. Send them only now, once the windows of
-        // both halves are consistent.
+        // Send only after the division, which frees sequence numbers in the windows of both halves.
         for id in calls {
-            let Some(call) = self.calls.get(id.0) else { continue };
-            if call.shard == child.shard && call.anchor.is_some() {
-                // The call has moved by its anchor: the hash of a name that the request itself does
-                // not contain. The parent cannot tell that, so it would not redirect the call.
-                self.resend(now, id);
-            } else if call.ask.kind() == SessionClose::KIND && call.caller == Caller::Nobody {
-                // The core is closing a session in the background. The child has inherited that
-                // session, so it must be closed there too.
-                let close = background(call.ask.clone(), call.session, call.deadline.since(now));
-                self.register(now, child.shard, close);
-            }
+            self.repeat_in_child_if_needed(now, id, child.shard);
         }
-
-        // The freed sequence numbers make room for queued calls in both windows.
         for key in (0..).map(SessionKey).take(self.sessions.len()) {
             self.fill_window(now, key, parent);
             self.fill_window(now, key, child.shard);
@@ -173,6 +152,35 @@ impl<A: ShardRequest> Core<A> {
 
         // Schedule a check of the sessions, because `inherit` may have made heartbeats due.
         self.schedule_session_check(now);
+    }
+
+    /// Divides the parent's open `calls` between the halves of a split. Afterwards, each call has a
+    /// sequence number or a place in a session's queue only in its own half.
+    fn divide_calls(&mut self, calls: &[CallId], parent: u32, child: Range) {
+        for &id in calls {
+            self.assign(id, parent, child);
+        }
+        for session in &mut self.sessions {
+            let has_moved = |id: &CallId| self.calls.get(id.0).is_some_and(|it| it.shard != parent);
+            session.divide_queues(parent, child.shard, has_moved);
+        }
+    }
+
+    /// Sends one of the parent's calls to `child` if the child needs it, and the parent would not
+    /// redirect it there.
+    fn repeat_in_child_if_needed(&mut self, now: Moment, id: CallId, child: u32) {
+        let Some(call) = self.calls.get(id.0) else { return };
+
+        if call.shard == child && call.anchor.is_some() {
+            // The call has moved by its anchor: the hash of a name that the request itself does not
+            // contain. The parent cannot tell that it has moved.
+            self.resend(now, id);
+        } else if call.ask.kind() == SessionClose::KIND && call.caller == Caller::Nobody {
+            // The core is closing a session in the background. The child has inherited that
+            // session, so it must be closed there too.
+            let close = background(call.ask.clone(), call.session, call.deadline.since(now));
+            self.register(now, child, close);
+        }
     }
 
     /// After `parent` has split, assigns one of its open calls to the half that now has the call's

@@ -47,6 +47,17 @@ struct Pop {
     last_error: Option<Error>,
 }
 
+/// The concurrent calls of a waiting pop: a long poll in each partition, and one call that rereads
+/// the policy.
+#[derive(Default)]
+struct OpenCalls {
+    calls: Vec<Operation<Wake>>,
+    /// The number of partitions that have a long poll.
+    partitions: u32,
+    /// The last policy version that left no work to reconcile, and so is not checked again.
+    reconciled: u64,
+}
+
 /// The result of one of the concurrent calls that a waiting pop has open.
 enum Wake {
     /// A partition's long poll has ended, either because a message is ready or with an error.
@@ -341,38 +352,47 @@ impl Pop {
         }
 
         let mut timeout = self.timeout(self.demand.until);
-        let mut calls = Vec::new();
-        let mut watched_partitions = 0;
-        // The last policy version that left no work to reconcile, and so is not checked again.
-        let mut reconciled = 0;
+        let mut open = OpenCalls::default();
         while self.is_empty() && Moment::now() < self.demand.until {
-            // Keep a long poll open in each partition, and one call that rereads and reconciles the
-            // policy. Start them in the first iteration, and again if the partition count changes.
-            let partitions = self.cached_policy().partitions;
-            if watched_partitions != partitions {
-                watched_partitions = partitions;
-                calls = self.watch_all(partitions);
-                calls.push(self.reconcile_later(reconciled));
-            }
+            self.cover_all_partitions(&mut open);
 
-            let next = poll_fn(|context| poll_any(&mut calls, context));
-            let Some(wake) = timeout.race(next).await else { break };
-
-            // `take_and_poll_again` backs off if `last_error` is set, so forget earlier errors.
-            self.last_error = None;
-
-            // Handle the call that has ended, and start another in its place.
-            let next_call = match wake? {
-                Wake::Partition(partition, ready) => {
-                    self.take_and_poll_again(partition, ready).await?
-                }
-                Wake::Policy(done) => {
-                    reconciled = self.tolerate(done)?.unwrap_or(reconciled);
-                    self.reconcile_later(reconciled)
-                }
-            };
-            calls.push(next_call);
+            let first_to_end = poll_fn(|context| poll_any(&mut open.calls, context));
+            let Some(wake) = timeout.race(first_to_end).await else { break };
+            self.take_if_ready_and_renew(wake, &mut open).await?;
         }
+        Ok(())
+    }
+
+    /// Starts all calls afresh, unless they already match the cached policy's partition count.
+    fn cover_all_partitions(&self, open: &mut OpenCalls) {
+        let partitions = self.cached_policy().partitions;
+        if open.partitions != partitions {
+            open.partitions = partitions;
+            open.calls = self.watch_all(partitions);
+            open.calls.push(self.reconcile_later(open.reconciled));
+        }
+    }
+
+    /// Handles a call that has ended, and starts another in its place. Fills the batch if the call
+    /// has reported a ready message.
+    async fn take_if_ready_and_renew(
+        &mut self,
+        wake: Result<Wake, Error>,
+        open: &mut OpenCalls,
+    ) -> Result<(), Error> {
+        // An error of an earlier call must not make the next long poll back off.
+        self.last_error = None;
+
+        let next_call = match wake? {
+            Wake::Partition(partition, ready) => self.take_and_poll_again(partition, ready).await?,
+            Wake::Policy(result) => {
+                if let Some(version) = self.tolerate(result)? {
+                    open.reconciled = version;
+                }
+                self.reconcile_later(open.reconciled)
+            }
+        };
+        open.calls.push(next_call);
         Ok(())
     }
 

@@ -99,17 +99,7 @@ impl ShardRequest for CallRequest {
 
     /// Returns the request that gives back the lock or the messages that `reply` granted, if any.
     fn undo(&self, reply: &Reply<'_>) -> Option<CallRequest> {
-        if !self.op.facts().grants {
-            return None;
-        }
-
-        // There is nothing to undo for a lock conversion that keeps its fencing token. The caller's
-        // `LockGuard` still has that token, and will release the lock.
-        if let Request::Lock(LockRequest::LockConvert(LockConvert { fence, .. })) =
-            self.op.request()
-            && let Reply::Done { token, .. } = reply
-            && fence == *token
-        {
+        if !self.op.facts().grants || is_conversion_with_same_token(&self.op, reply) {
             return None;
         }
 
@@ -132,14 +122,7 @@ impl ShardRequest for CallRequest {
             (
                 Request::Queue(QueueRequest::QueueReceive(QueueReceive { name, .. })),
                 Reply::Queue(QueueRows { rows, .. }),
-            ) if !rows.is_empty() => {
-                let how = Settlement::GiveBack;
-                let mut receipts = Vec::new();
-                for Envelope { label, .. } in Envelope::each(rows).flatten() {
-                    Receipt { id: label.id, number: label.delivery }.write(&mut receipts);
-                }
-                Op::new(QueueSettle { call, time_ms: 0, how, name, receipts: &receipts })
-            }
+            ) if !rows.is_empty() => give_back_messages(name, rows),
             // Any other grant was requested by a gateway for one of its callers.
             (request, reply) => {
                 let mut scratch = Vec::new();
@@ -162,4 +145,27 @@ impl ShardRequest for CallRequest {
     fn close_session(session: SessionId) -> CallRequest {
         Op::new(SessionClose { session }).into()
     }
+}
+
+/// True for a lock conversion that has kept its fencing token. It needs no undoing, because the
+/// caller's `LockGuard` still has that token, and will release the lock.
+fn is_conversion_with_same_token(op: &Op, reply: &Reply<'_>) -> bool {
+    match (op.request(), reply) {
+        (
+            Request::Lock(LockRequest::LockConvert(LockConvert { fence, .. })),
+            Reply::Done { token, .. },
+        ) => fence == *token,
+        _ => false,
+    }
+}
+
+/// Returns the request that gives the messages in `rows` back to the queue `name`.
+fn give_back_messages(name: &[u8], rows: &[u8]) -> Op {
+    let mut receipts = Vec::new();
+    for Envelope { label, .. } in Envelope::each(rows).flatten() {
+        Receipt { id: label.id, number: label.delivery }.write(&mut receipts);
+    }
+
+    let how = Settlement::GiveBack;
+    Op::new(QueueSettle { call: Call::NONE, time_ms: 0, how, name, receipts: &receipts })
 }

@@ -110,18 +110,8 @@ impl Machine {
         // The session is about to change, so a snapshot in progress must save it first.
         self.registry.save_session(slot);
 
-        // Calls that may wait for long are numbered separately, in a range called the wait window.
-        let is_separate = Call::is_in_wait_window(call.sequence);
-
-        // Forget the calls whose replies the client has, in the series that this call belongs to.
-        if is_separate {
-            self.forget_answered_separate(slot, call.answered_below, context);
-        } else {
-            let has_newly_answered = self.registry.on_answered(slot, call.answered_below);
-            if has_newly_answered {
-                self.forget_answered(slot, context);
-            }
-        }
+        let is_separate = is_separately_numbered(call);
+        self.forget_answered_in_series(slot, call, context);
 
         // Only a new call that has room goes on. A repeated one is answered from its record.
         match self.registry.recall(slot, call.sequence) {
@@ -147,6 +137,19 @@ impl Machine {
         };
         self.registry.remember(slot, call.sequence, state);
         applied
+    }
+
+    /// Forgets the calls whose replies the client has, in the series that `call` belongs to.
+    #[inline(always)]
+    fn forget_answered_in_series(&mut self, slot: u32, call: Call, context: &mut ApplyContext<'_>) {
+        if is_separately_numbered(call) {
+            self.forget_answered_separate(slot, call.answered_below, context);
+        } else {
+            let has_newly_answered = self.registry.on_answered(slot, call.answered_below);
+            if has_newly_answered {
+                self.forget_answered(slot, context);
+            }
+        }
     }
 
     /// Cancels a session's call if it is still waiting.
@@ -243,15 +246,7 @@ impl Machine {
 
             match owned {
                 Owned::Waiter(waiter) => {
-                    let outcome = Outcome::refused(Code::SessionUnknown);
-                    let is_own_wait = self.registry.waiter(waiter).wait.session == slot;
-                    let resource = if is_own_wait {
-                        self.end_wait(waiter, outcome, context)
-                    } else {
-                        // The ended session is a gateway that made this call for another owner. The
-                        // call ends, but that owner's wait may keep its place.
-                        self.end_call(waiter, outcome, context)
-                    };
+                    let resource = self.release_waiter(slot, waiter, context);
                     affected.push(resource);
                 }
                 Owned::Grant(grant) => {
@@ -270,6 +265,25 @@ impl Machine {
         // Whatever the session still owns is left to a deferred job.
         self.registry.update_cleanup_job(slot);
         self.advance(&affected, context);
+    }
+
+    /// Refuses a waiting call of the ended session in `slot`, and returns what it waited for.
+    #[inline]
+    fn release_waiter(
+        &mut self,
+        slot: u32,
+        waiter: u32,
+        context: &mut ApplyContext<'_>,
+    ) -> Resource {
+        let outcome = Outcome::refused(Code::SessionUnknown);
+        let is_own_wait = self.registry.waiter(waiter).wait.session == slot;
+        if is_own_wait {
+            self.end_wait(waiter, outcome, context)
+        } else {
+            // The ended session is a gateway that made this call for another owner. The call ends,
+            // but that owner's wait may keep its place.
+            self.end_call(waiter, outcome, context)
+        }
     }
 
     /// Ends every session, oldest first. All waits end before anything is released, so that no
@@ -369,4 +383,11 @@ impl Machine {
             Resource::Queue(queue) => self.queues.advance(&mut self.registry, queue, context),
         }
     }
+}
+
+/// True for a call that may wait for long. Such calls are numbered separately, in a range called
+/// the wait window.
+#[inline(always)]
+fn is_separately_numbered(call: Call) -> bool {
+    Call::is_in_wait_window(call.sequence)
 }

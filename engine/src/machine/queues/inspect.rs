@@ -48,27 +48,49 @@ impl Queues {
                 || queue.awaits_topic_change;
             assert!(is_used, "an unused queue has no row");
 
-            // If the next waiter could be served now, the ordinary waitlist records its ticket.
-            // That holds for an overflow consumer too, so the overflow waitlist never records one.
-            let resource = Resource::Queue(slot);
-            let servable_ticket = self.servable(registry, queue).map_or(NO_TICKET, |it| it.ticket);
-            registry.verify_waitlist(&queue.waitlist, resource, servable_ticket, census);
-            registry.verify_waitlist(&queue.overflow, resource, NO_TICKET, census);
-
-            if let Some(partition) = &queue.partition {
-                assert!(
-                    partition.armed == self.partition_deadline(queue),
-                    "a partition's timer matches its deadline"
-                );
-                census.timers += usize::from(partition.armed != Elapsed::MAX);
-            }
-
+            self.verify_waitlists(registry, slot, census);
+            self.verify_partition_timer(queue, census);
             self.verify_queue(slot, queue);
         }
 
-        self.verify_topics();
+        self.verify_memo_counts();
+        self.verify_partitions();
         self.verify_subscriptions(registry);
 
+        self.verify_message_rows(registry, census);
+        self.verify_groups(census);
+
+        // Each memo has one timer, at which it is forgotten.
+        census.timers += self.memos.len();
+
+        self.verify_usage();
+    }
+
+    /// Checks a queue's two waitlists. If the next waiter could be served now, the ordinary
+    /// waitlist records its ticket, even for an overflow consumer. The overflow waitlist never
+    /// records one.
+    fn verify_waitlists(&self, registry: &SessionRegistry, slot: QueueId, census: &mut Census) {
+        let queue = &self.queues[slot];
+        let resource = Resource::Queue(slot);
+        let servable_ticket = self.servable(registry, queue).map_or(NO_TICKET, |it| it.ticket);
+        registry.verify_waitlist(&queue.waitlist, resource, servable_ticket, census);
+        registry.verify_waitlist(&queue.overflow, resource, NO_TICKET, census);
+    }
+
+    /// If `queue` is a partition, checks that its timer is set to its deadline.
+    fn verify_partition_timer(&self, queue: &Queue, census: &mut Census) {
+        if let Some(partition) = &queue.partition {
+            assert!(
+                partition.armed == self.partition_deadline(queue),
+                "a partition's timer matches its deadline"
+            );
+            census.timers += usize::from(partition.armed != Elapsed::MAX);
+        }
+    }
+
+    /// Checks each message's row against its queue's backlog, and against the session that has the
+    /// message in flight.
+    fn verify_message_rows(&self, registry: &SessionRegistry, census: &mut Census) {
         for (_, row) in self.message_rows.iter() {
             // A message's row and its queue's backlog have the same handle.
             assert_eq!(self.queues[row.queue].backlog.get(row.handle.id), Some(row.handle));
@@ -82,7 +104,10 @@ impl Queues {
                 );
             }
         }
+    }
 
+    /// Checks that each message group is in use, and has a turn exactly if it can deliver.
+    fn verify_groups(&self, census: &mut Census) {
         for (slot, group) in self.groups.iter() {
             let is_paused = group.group_state.paused_until != Elapsed::MAX;
             assert!(group.messages > 0 || is_paused, "an unused group has no row");
@@ -92,11 +117,6 @@ impl Queues {
             assert!(group.listed.is_none_or(|at| self.queues[group.queue].turns[&at] == slot));
             census.timers += usize::from(is_paused);
         }
-
-        // Each memo has one timer, at which it is forgotten.
-        census.timers += self.memos.len();
-
-        self.verify_usage();
     }
 
     /// Checks the totals of bodies, messages and memory against the rows.
@@ -127,9 +147,8 @@ impl Queues {
         );
     }
 
-    /// Recomputes the derived state of topics, and compares it with the stored one: the counts of
-    /// memos, dead letters and managed partitions, and the index of due partitions.
-    fn verify_topics(&self) {
+    /// Checks each queue's count of memos against the memos' rows.
+    fn verify_memo_counts(&self) {
         // The memos of a deleted topic are void, and do not count.
         let mut memos = BTreeMap::new();
         for (_, memo) in self.memos.iter() {
@@ -138,12 +157,18 @@ impl Queues {
             }
         }
 
+        for (slot, row) in self.queues.iter() {
+            assert_eq!(row.memos, memos.get(&slot).copied().unwrap_or(0), "memos are counted");
+        }
+    }
+
+    /// Recomputes the derived state of partitions, and compares it with the stored one: the counts
+    /// of dead letters and managed partitions, and the index of due partitions.
+    fn verify_partitions(&self) {
         let mut due_partitions = BTreeMap::new();
         let mut managed = 0;
         for (slot, row) in self.queues.iter() {
-            assert_eq!(row.memos, memos.get(&slot).copied().unwrap_or(0), "memos are counted");
-
-            // The rest applies only to partitions, each of which has a dead-letter sub-queue.
+            // Skip the rows that are not partitions. Each partition has a dead-letter sub-queue.
             let Some(partition) = &row.partition else { continue };
             let Some(dead_queue) = row.side(SubQueue::Dead) else { continue };
 

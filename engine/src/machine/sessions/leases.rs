@@ -53,20 +53,10 @@ impl SessionRegistry {
         lease: Lease,
         principal: PrincipalId,
     ) -> Result<u32, Code> {
-        // Refuse an id that still has a row or an idempotency record. The caller of a keyed lease
-        // is told that its key was used, and any other that the owner it named is gone.
-        let has_record = self.recorded(principal, id.0).is_some();
-        if has_record || self.sessions.table.find(&id).is_some() {
-            return Err(if lease == Lease::Keyed { Code::KeyUsed } else { Code::OwnerUnknown });
-        }
+        self.validate_new_lease(id, lease, principal)?;
 
-        let is_full = self.sessions.leases >= LEASES_MAX;
-        if is_full || (lease == Lease::Keyed && self.are_records_full_or_short()) {
-            return Err(Code::StateFull);
-        }
-
-        // A keyed lease leaves a record under its id. While that record lasts, the check above
-        // refuses a late retry that would recreate a lease that has ended.
+        // A keyed lease leaves a record under its id. While that record lasts, a late retry cannot
+        // recreate a lease that has ended.
         if lease == Lease::Keyed {
             self.record(principal, id.0, &Outcome::refused(Code::KeyUsed));
         }
@@ -84,6 +74,29 @@ impl SessionRegistry {
         // the call left unused. A keyed lease stays until it ends.
         self.sessions.idle.push(slot);
         Ok(slot)
+    }
+
+    /// Checks that `id` has neither a row nor an idempotency record, and that there is room for
+    /// another lease.
+    #[inline]
+    fn validate_new_lease(
+        &self,
+        id: SessionId,
+        lease: Lease,
+        principal: PrincipalId,
+    ) -> Result<(), Code> {
+        let has_record = self.recorded(principal, id.0).is_some();
+        if has_record || self.sessions.table.find(&id).is_some() {
+            // The caller of a keyed lease is told that its key was used, and any other that the
+            // owner it named is gone.
+            return Err(if lease == Lease::Keyed { Code::KeyUsed } else { Code::OwnerUnknown });
+        }
+
+        let is_full = self.sessions.leases >= LEASES_MAX;
+        if is_full || (lease == Lease::Keyed && self.are_records_full_or_short()) {
+            return Err(Code::StateFull);
+        }
+        Ok(())
     }
 
     /// If `owner` is a lease, extends its deadline to a full TTL beyond `until`, the time at which

@@ -73,6 +73,13 @@ pub struct Snapshots {
     replaced: Vec<State>,
 }
 
+/// The source of a snapshot for followers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SentFrom {
+    File,
+    Memory,
+}
+
 /// The purpose of the snapshot that is being made.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Goal {
@@ -81,6 +88,13 @@ enum Goal {
     Backup,
     /// The snapshot seeds the child shard of a split.
     Seed,
+}
+
+/// The properties of a new snapshot that depend on its goal.
+struct Plan {
+    point: Point,
+    /// True if another replica will start from the snapshot.
+    initializes_replica: bool,
 }
 
 struct Making {
@@ -125,6 +139,41 @@ struct IncomingSnapshot {
     /// The checksum of the bytes that follow the Raft configuration.
     sum: Checksum,
     pieces: Vec<Vec<u8>>,
+}
+
+impl IncomingSnapshot {
+    /// Creates the snapshot that `install` belongs to, as yet without pieces.
+    fn new(install: &Install) -> IncomingSnapshot {
+        IncomingSnapshot {
+            point: (install.index, install.term),
+            total: install.total,
+            received: 0,
+            configuration: None,
+            sum: Checksum::default(),
+            pieces: Vec::new(),
+        }
+    }
+
+    /// Stores the next piece, and adds it to the checksum.
+    fn append(&mut self, install: &Install, piece: &[u8]) {
+        let point = (install.index, install.term);
+        assert_eq!(self.point, point, "consensus accepts the pieces of one snapshot in order");
+        assert_eq!(self.received, install.offset, "pieces follow each other");
+
+        // The first piece starts with the Raft configuration, which the checksum does not cover.
+        if install.offset == 0
+            && let Some((configuration, state_bytes)) = Configuration::split(piece)
+        {
+            self.configuration = Some(configuration);
+            self.sum.add(state_bytes);
+        } else {
+            self.sum.add(piece);
+        }
+
+        self.pieces.push(piece.to_vec());
+        self.received += piece.len() as u64;
+        assert!(self.received <= install.total, "pieces end where the whole does");
+    }
 }
 
 /// A complete snapshot from the leader, while it is decoded into a second state machine.
@@ -455,32 +504,7 @@ impl Replica {
     /// term, or if the snapshot was for a split's child that no longer needs it.
     fn begin_making(&mut self, making: &mut Making) -> Option<(Point, SliceProgress)> {
         let applied_point = (self.applied, self.raft.log().term_at(self.applied)?);
-
-        // Prepare what the goal needs, and note whether another replica will start from the
-        // snapshot.
-        let mut point = applied_point;
-        let mut initializes_replica = false;
-        match making.goal {
-            Goal::Followers => {
-                // Followers need the entries after the snapshot too, so Raft must keep those.
-                self.raft.on_snapshot_begun(self.applied);
-                initializes_replica = true;
-            }
-            Goal::Disk => {
-                // If followers wait for a snapshot file, this one serves them too.
-                if self.is_snapshot_awaited() {
-                    self.raft.on_snapshot_begun(self.applied);
-                    initializes_replica = true;
-                }
-                self.request_page_files(making);
-            }
-            Goal::Backup => self.request_page_files(making),
-            Goal::Seed => {
-                // If the split has already frozen the shard, the point is its `SPLIT` entry.
-                point = self.begin_seed(applied_point)?;
-                initializes_replica = true;
-            }
-        }
+        let Plan { point, initializes_replica } = self.prepare_for_goal(making, applied_point)?;
         making.point = Some(point);
 
         // A snapshot consists of the Raft configuration followed by the state. One that initializes
@@ -494,6 +518,42 @@ impl Replica {
             state => state.snapshot_begin(&mut making.piece),
         };
         Some((point, progress))
+    }
+
+    /// Prepares what the goal of a new snapshot needs. Returns `None` if the snapshot was for a
+    /// split's child that no longer needs it.
+    fn prepare_for_goal(&mut self, making: &mut Making, applied_point: Point) -> Option<Plan> {
+        let plan = match making.goal {
+            Goal::Followers => {
+                self.keep_later_entries_for_followers();
+                Plan { point: applied_point, initializes_replica: true }
+            }
+            Goal::Disk => {
+                // If followers wait for a snapshot file, this one serves them too.
+                let serves_followers = self.is_snapshot_awaited();
+                if serves_followers {
+                    self.keep_later_entries_for_followers();
+                }
+                self.request_page_files(making);
+                Plan { point: applied_point, initializes_replica: serves_followers }
+            }
+            Goal::Backup => {
+                self.request_page_files(making);
+                Plan { point: applied_point, initializes_replica: false }
+            }
+            Goal::Seed => {
+                // If the split has already frozen the shard, the point is its `SPLIT` entry.
+                let seed_point = self.begin_seed(applied_point)?;
+                Plan { point: seed_point, initializes_replica: true }
+            }
+        };
+        Some(plan)
+    }
+
+    /// Has Raft keep the entries after the snapshot that begins now, because followers need those
+    /// too.
+    fn keep_later_entries_for_followers(&mut self) {
+        self.raft.on_snapshot_begun(self.applied);
     }
 
     /// Has all sealed pages written to their files, because the snapshot refers to them. A backup
@@ -641,16 +701,7 @@ impl Replica {
                 // that Raft appends later.
                 let out = &mut step.shared.out;
                 self.raft.on_snapshot_installed(step.now, index, term, configuration, out);
-
-                // Later entries must not have an earlier time than the new state.
-                self.raft.raise_time(state.clock());
-
-                // Switch to the new state, and have the stored pages checked against it.
-                self.replace(state);
-                if let Some(bodies) = self.state.bodies() {
-                    self.pages.reconcile(bodies, step.now);
-                }
-                self.applied = index;
+                self.switch_to_installed(step, state, index);
 
                 // This appends the record that Raft emitted above.
                 self.process_output(step);
@@ -663,6 +714,19 @@ impl Replica {
         }
 
         self.snapshots.recording = Some((saving.point, step.shared.wal.appended()));
+    }
+
+    /// Continues from `state`, which includes the entries up to `index`, and has the stored pages
+    /// checked against it.
+    fn switch_to_installed(&mut self, step: &Step<'_>, state: State, index: Index) {
+        // Later entries must not have an earlier time than the new state.
+        self.raft.raise_time(state.clock());
+
+        self.replace(state);
+        if let Some(bodies) = self.state.bodies() {
+            self.pages.reconcile(bodies, step.now);
+        }
+        self.applied = index;
     }
 
     /// Handles a WAL sync up to `position`. If that covers a pending snapshot's record, the
@@ -686,26 +750,21 @@ impl Replica {
         assert!(previous_index <= index, "a newer snapshot replaces an older one");
         self.snapshots.is_damaged = false;
 
-        // Delete the previous snapshot's file, if there is one. If the indexes are equal, a damaged
-        // snapshot was written again under the same name, so that file is the new one and stays.
-        let has_older_file = previous_index > Index::ZERO && previous_index < index;
-        if has_older_file {
-            step.effects.drops.push((self.group, previous_index));
-        }
-
+        self.delete_older_file(step, previous_index);
         self.raft.snapshot_made(index, term);
-
-        // If this replica still leads, offer the new file to the followers that wait for it.
-        if self.is_snapshot_awaited() {
-            self.offer_file(step);
-        }
-
-        // Stop waiting in any case, even if `offer_file` asked for another file because the log
-        // lacks entries after this one. Raft asks again if a follower still needs a snapshot.
-        self.stream.is_awaited = false;
+        self.end_wait_for_file(step);
 
         // A complete snapshot from the leader may have waited for this one.
         self.install_if_complete();
+    }
+
+    /// Deletes the file of the snapshot that was durable before the current one, if there is one.
+    /// If their indexes are equal, a damaged snapshot was written again under the same name, so
+    /// that file is the new one and stays.
+    fn delete_older_file(&self, step: &mut Step<'_>, previous_index: Index) {
+        if previous_index > Index::ZERO && previous_index < self.snapshots.durable() {
+            step.effects.drops.push((self.group, previous_index));
+        }
     }
 
     /// Replaces the state with that of an installed snapshot.
@@ -746,8 +805,8 @@ impl Replica {
             return;
         }
 
-        let uses_file = self.offer_file(step);
-        if uses_file {
+        let source = self.offer_file(step);
+        if source == SentFrom::File {
             return;
         }
 
@@ -761,41 +820,17 @@ impl Replica {
     /// Stores the next piece of the leader's snapshot. After the last piece, tries to begin the
     /// installation.
     pub(in crate::shard) fn on_piece(&mut self, install: &Install, piece: &[u8]) {
-        let point = (install.index, install.term);
-
         // A first piece starts a new snapshot, which replaces any incomplete one.
         if install.offset == 0 {
-            let begun = IncomingSnapshot {
-                point,
-                total: install.total,
-                received: 0,
-                configuration: None,
-                sum: Checksum::default(),
-                pieces: Vec::new(),
-            };
-            if let Some(old) = self.snapshots.incoming.replace(begun) {
-                self.snapshots.discarded.extend(old.pieces);
+            let incomplete = self.snapshots.incoming.replace(IncomingSnapshot::new(install));
+            if let Some(incomplete) = incomplete {
+                self.snapshots.discarded.extend(incomplete.pieces);
             }
         }
 
         // A piece is useless if the earlier ones have been discarded.
         let Some(incoming) = &mut self.snapshots.incoming else { return };
-        assert_eq!(incoming.point, point, "consensus accepts the pieces of one snapshot in order");
-        assert_eq!(incoming.received, install.offset, "pieces follow each other");
-
-        // The first piece starts with the Raft configuration, which the checksum does not cover.
-        let mut state_bytes = piece;
-        if install.offset == 0
-            && let Some((configuration, rest)) = Configuration::split(piece)
-        {
-            incoming.configuration = Some(configuration);
-            state_bytes = rest;
-        }
-        incoming.sum.add(state_bytes);
-
-        incoming.pieces.push(piece.to_vec());
-        incoming.received += piece.len() as u64;
-        assert!(incoming.received <= install.total, "pieces end where the whole does");
+        incoming.append(install, piece);
         self.install_if_complete();
     }
 

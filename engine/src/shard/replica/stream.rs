@@ -6,7 +6,7 @@
 //! another snapshot.
 
 use super::Replica;
-use super::snapshots::Point;
+use super::snapshots::{Point, SentFrom};
 use super::state::State;
 use crate::effects::PieceRead;
 use crate::raft::Body;
@@ -33,47 +33,59 @@ impl Stream {
 }
 
 impl Replica {
-    /// Chooses the source of a snapshot for followers. Returns true for a file, which this either
-    /// offers now or requests from the engine. Returns false for a snapshot in memory, which is
-    /// left to the caller.
-    pub(super) fn offer_file(&mut self, step: &mut Step<'_>) -> bool {
+    /// Chooses the source of a snapshot for followers. A file is either offered now, or requested
+    /// from the engine. A snapshot in memory is left to the caller.
+    pub(super) fn offer_file(&mut self, step: &mut Step<'_>) -> SentFrom {
         // The meta shard's state is always sent from memory.
-        let State::Data(machine) = &self.state else { return false };
+        let State::Data(machine) = &self.state else { return SentFrom::Memory };
         self.stream.is_awaited = false;
 
-        // So is a small shard's, if the free memory is over twice the state of the whole node.
-        let room = &step.shared.rooms.own;
-        let shard_bytes = machine.footprint().state();
-        let node_bytes = room.used.state();
-        let is_small = !room.is_large(shard_bytes);
-        let has_spare_memory = room.host.memory_free > 2 * node_bytes;
-        if is_small && has_spare_memory {
-            return false;
+        if can_afford_copy(step, machine.footprint().state()) {
+            SentFrom::Memory
+        } else if let Some((point, bytes)) = self.sendable_file() {
+            self.offer_existing_file(step, point, bytes);
+            SentFrom::File
+        } else if self.applied > self.snapshots.durable() {
+            self.request_new_file(step);
+            SentFrom::File
+        } else {
+            // A new file would be no newer than the durable snapshot.
+            SentFrom::Memory
         }
+    }
 
-        // Offer the last file if it is the durable snapshot, and the log has all later entries.
+    /// Returns the point and size of the last file written, if it is the durable snapshot and the
+    /// log has all later entries.
+    fn sendable_file(&self) -> Option<(Point, u64)> {
         let durable = self.snapshots.durable();
-        let log_continues_file = durable.next() >= self.raft.log().first_index();
-        if let Some(((index, term), bytes)) = self.stream.file
-            && index == durable
-            && log_continues_file
-        {
-            // The file replaces any earlier offer, so free all the snapshots in memory.
-            self.raft.withdraw_offer();
-            self.snapshots.retain_only(None, None);
-            self.raft.on_snapshot_ready(step.now, index, term, bytes);
-            return true;
-        }
+        let has_later_entries = durable.next() >= self.raft.log().first_index();
+        self.stream.file.filter(|((index, _), _)| *index == durable && has_later_entries)
+    }
 
-        // Use memory if a new file would be no newer than the durable snapshot.
-        if self.applied <= durable {
-            return false;
-        }
+    /// Offers a file in place of any earlier offer, and frees all the snapshots in memory.
+    fn offer_existing_file(&mut self, step: &Step<'_>, point: Point, bytes: u64) {
+        let (index, term) = point;
+        self.raft.withdraw_offer();
+        self.snapshots.retain_only(None, None);
+        self.raft.on_snapshot_ready(step.now, index, term, bytes);
+    }
 
-        // Ask the engine for a new file.
+    /// Asks the engine for a new snapshot file, and notes that followers wait for it.
+    fn request_new_file(&mut self, step: &mut Step<'_>) {
         self.stream.is_awaited = true;
         step.shared.is_snapshot_awaited = true;
-        true
+    }
+
+    /// Ends the followers' wait for a file, now that a new one is durable. Offers that file if this
+    /// replica still leads.
+    pub(super) fn end_wait_for_file(&mut self, step: &mut Step<'_>) {
+        if self.is_snapshot_awaited() {
+            self.offer_file(step);
+        }
+
+        // Stop waiting in any case, even if `offer_file` asked for another file because the log
+        // lacks entries after this one. Raft asks again if a follower still needs a snapshot.
+        self.stream.is_awaited = false;
     }
 
     /// Reports that the file of the durable snapshot is damaged. It is no longer sent, and the next
@@ -116,4 +128,12 @@ impl Replica {
             }
         }
     }
+}
+
+/// True if a state of `shard_bytes` may be copied in memory: the shard is small, and the free
+/// memory is over twice the state of the whole node.
+fn can_afford_copy(step: &Step<'_>, shard_bytes: u64) -> bool {
+    let room = &step.shared.rooms.own;
+    let node_bytes = room.used.state();
+    !room.is_large(shard_bytes) && room.host.memory_free > 2 * node_bytes
 }

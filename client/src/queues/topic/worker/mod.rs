@@ -168,18 +168,24 @@ impl Worker {
             None => Some(signals::Caught::setting(&stop)?),
         };
 
-        let mut pool = Pool::new(&self, move |job| handler(job).map_err(|it| it.to_string()))?;
-        let mut consumer = self.topic.consumer(self.consumer);
-        let received = self.receive(&mut consumer, &mut pool, &stop);
+        let pool = Pool::new(&self, move |job| handler(job).map_err(|it| it.to_string()))?;
+        self.receive_and_wind_down(pool, &stop)
+    }
 
-        // Give back the prefetched messages. If that fails, their visibility timeout returns them.
+    /// Runs jobs until `stop` is set, receiving fails or the idle limit is reached. Then gives back
+    /// the prefetched messages, and waits for the running jobs.
+    fn receive_and_wind_down(&self, mut pool: Pool, stop: &AtomicBool) -> Result<(), Error> {
+        let mut consumer = self.topic.consumer(self.consumer);
+        let received = self.receive(&mut consumer, &mut pool, stop);
+
+        // If the messages cannot be given back, their visibility timeout returns them.
         let mut draining = consumer.drain();
         let _ = wait_timeout(&mut draining, LAST_CALLS_WAIT);
 
-        // Wait for the running jobs. Once the worker must stop, they get only the grace period.
-        // Reaching the idle limit does not start that period.
+        // After a stop or an error, the jobs get only the grace period. After the idle limit, they
+        // may run to their end.
         let must_stop = || received.is_err() || stop.load(SeqCst);
-        pool.finish(&self, must_stop);
+        pool.finish(self, must_stop);
         received
     }
 

@@ -26,6 +26,14 @@ use wire::queues::{Envelope, Row};
 /// for their pages.
 const COLD_CHECKED_MAX: usize = 64;
 
+/// The result of encoding the messages of a reply.
+enum Encoded {
+    /// All messages are encoded. `cursor` is where a peek continues, or 0 for any other request.
+    All { cursor: u64 },
+    /// A message's body is not in memory.
+    BodyMissing,
+}
+
 /// A reply that waits for the pages with its message bodies to be loaded.
 struct ColdAnswer {
     caller: Caller,
@@ -123,32 +131,45 @@ impl Deliveries {
         let mut rows = core::mem::take(&mut step.shared.scratch);
         rows.clear();
 
-        // Fill `rows` and `pages`. There is no cursor if a body is not in memory.
         let mut pages = Vec::new();
-        let cursor = write_messages(cx.replica, step.now, wanted, &mut rows, &mut pages);
+        let encoded = write_messages(cx.replica, step.now, wanted, &mut rows, &mut pages);
         assert!(pages.len() <= ANSWER_PAGES_MAX, "an answer has few pages");
 
-        let must_load_page =
-            cursor.is_none() && pages.iter().any(|page| cx.replica.pages.get(*page).is_none());
-        if must_load_page {
-            step.shared.scratch = rows;
-            self.await_pages(cx, step, caller, wanted, pages);
-            return Served::Yes;
-        }
-
-        let served = if let Some(cursor) = cursor {
-            send_messages(step, caller, wanted, &QueueRows { cursor, rows: &rows })
-        } else {
-            // All pages are loaded, yet one lacks a body that the state refers to. The body must
-            // have been removed by log entries that this replica has not applied. A newer leader
-            // must have committed those entries. Tell the client to retry.
-            step.responder().error(caller, Code::Unavailable, Hint::retry(20));
-            Served::Yes
+        let served = match encoded {
+            Encoded::All { cursor } => {
+                let reply = QueueRows { cursor, rows: &rows };
+                let served = send_messages(step, caller, wanted, &reply);
+                mark_used_and_read_ahead(cx.replica, step, &pages);
+                served
+            }
+            Encoded::BodyMissing => {
+                self.await_pages_or_refuse(cx, step, caller, wanted, pages);
+                Served::Yes
+            }
         };
         step.shared.scratch = rows;
-
-        mark_used_and_read_ahead(cx.replica, step, &pages);
         served
+    }
+
+    /// Handles a reply that lacks a message's body. The reply waits if one of its `pages` is not
+    /// loaded. Otherwise the client is told to retry.
+    fn await_pages_or_refuse(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        caller: Caller,
+        wanted: &Wanted,
+        pages: Vec<u64>,
+    ) {
+        let must_load_page = pages.iter().any(|page| cx.replica.pages.get(*page).is_none());
+        if must_load_page {
+            self.await_pages(cx, step, caller, wanted, pages);
+        } else {
+            // A loaded page lacks a body that the state refers to. The body must have been removed
+            // by log entries that a newer leader committed, and this replica has not applied.
+            step.responder().error(caller, Code::Unavailable, Hint::retry(20));
+            mark_used_and_read_ahead(cx.replica, step, &pages);
+        }
     }
 
     /// Delays a reply until `pages` are in memory. `serve_cold` loads them, and sends the reply.
@@ -239,16 +260,13 @@ fn mark_used_and_read_ahead(replica: &mut Replica, step: &mut Step<'_>, pages: &
 
 /// Encodes the wanted messages into `rows`, and adds the sealed pages that contain their bodies to
 /// `pages`.
-///
-/// Returns `None` if a body is not in memory. Otherwise returns the cursor at which a peek
-/// continues, or 0 for any other request.
 fn write_messages(
     replica: &Replica,
     now: Time,
     wanted: &Wanted,
     rows: &mut Vec<u8>,
     pages: &mut Vec<u64>,
-) -> Option<u64> {
+) -> Encoded {
     let machine = replica.state.machine();
     let mut writer = RowWriter { replica, rows, pages, has_all_bodies: true };
 
@@ -275,7 +293,7 @@ fn write_messages(
         }
     };
 
-    writer.has_all_bodies.then_some(cursor)
+    if writer.has_all_bodies { Encoded::All { cursor } } else { Encoded::BodyMissing }
 }
 
 /// Encodes messages as the rows of a reply, and lists the sealed pages that contain their bodies.

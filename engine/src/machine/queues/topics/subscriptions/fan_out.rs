@@ -50,6 +50,13 @@ impl Queue {
         self.subscription().map_or_else(|| self.has_default(), |it| headers.satisfy(&it.filter))
     }
 
+    /// True if this partition has fetched its subscriptions at least once, and no change of its
+    /// topic is in progress.
+    #[inline]
+    fn has_settled_subscriptions(&self) -> bool {
+        self.subscriptions_version() > 0 && !self.awaits_topic_change
+    }
+
     /// True for the partition of a topic without a default subscription that retains its messages
     /// as they are sent.
     fn retains_sends(&self) -> bool {
@@ -84,29 +91,25 @@ impl Queues {
         if total.copies > FAN_OUT_MAX {
             return Err(Code::SendTooWide.into());
         }
-
-        // The producer must retry during a change of the topic, and until this partition has
-        // fetched its subscriptions for the first time.
-        let has_fetched = row.subscriptions_version() > 0;
-        if row.awaits_topic_change || !has_fetched {
+        if !row.has_settled_subscriptions() {
             return Err(Code::Busy.into());
         }
-
-        // A subscription's *load* is the number and size of the messages that it would get. First
-        // assume that every subscription gets all messages. Only if that does not fit, evaluate the
-        // filters to find each one's real load.
-        let unfiltered_load = |_subscription| *total;
-        let fits_unfiltered = self.validate_loads(topic, unfiltered_load).is_ok();
-        if !fits_unfiltered {
+        if !self.fits_without_filters(topic, total) {
             let loads = self.filtered_loads(topic, earlier_writes, drafts);
             self.validate_loads(topic, |subscription| loads[subscription])?;
         }
-
         self.validate_share(topic, total.bytes)
     }
 
-    /// Returns the load of each of [`Queues::with_subscriptions`], in that order: `earlier_writes`,
-    /// plus those of `drafts` that it would store.
+    /// True if there is room even if every subscription gets all of `total`. No filter then needs
+    /// to be evaluated.
+    #[inline]
+    fn fits_without_filters(&self, topic: QueueId, total: &Pushed) -> bool {
+        self.validate_loads(topic, |_subscription| *total).is_ok()
+    }
+
+    /// Returns the number and size of the messages for each of [`Queues::with_subscriptions`], in
+    /// that order: `earlier_writes`, plus those of `drafts` that it would store.
     fn filtered_loads(
         &self,
         topic: QueueId,
