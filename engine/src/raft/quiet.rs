@@ -174,8 +174,15 @@ impl QuietLeader {
             return true;
         }
 
-        // Find the newest timestamp that a majority has echoed. With the leader's own vote, that
-        // takes `needed` followers.
+        self.confirmed = self.newest_stamp_echoed_by_majority();
+        self.lost_at = self.lost_at.max(quorum_lost_at(self.confirmed, self.quorum_timeout));
+        true
+    }
+
+    /// Returns the newest timestamp that a majority has echoed. With the leader's own vote, that
+    /// takes `needed` followers.
+    #[inline]
+    fn newest_stamp_echoed_by_majority(&self) -> Time {
         let mut echoes = [0; VOTERS_MAX];
         let voters = self.followers.iter().filter(|it| it.is_voter);
         for (echo, voter) in echoes.iter_mut().zip(voters) {
@@ -185,9 +192,7 @@ impl QuietLeader {
         assert!(self.needed > 0, "a sole voter gets no voter's reply");
         assert!(self.needed <= self.followers.len(), "there are enough followers");
 
-        self.confirmed = Time(echoes[self.needed - 1]);
-        self.lost_at = self.lost_at.max(quorum_lost_at(self.confirmed, self.quorum_timeout));
-        true
+        Time(echoes[self.needed - 1])
     }
 }
 

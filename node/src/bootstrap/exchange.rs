@@ -451,9 +451,21 @@ impl Exchange {
         }
     }
 
-    /// Answers a frame that is not part of bootstrap, normally with `NotReady`. Its sender is a
-    /// client, or a running member that expects a peer link. `hello` is that frame, or `None` if it
-    /// is not a valid client `Hello`.
+    /// Answers a frame that is neither part of bootstrap nor a valid client `Hello`.
+    ///
+    /// A running member sends such frames right after its `PeerHello`, because it expects a peer
+    /// link. Its node certificate is its credential. Any other sender is treated as a client.
+    fn answer_unexpected_frame(&mut self, driver: &Arc<Driver>, request: u64) -> io::Result<()> {
+        let is_from_member = matches!(self.channel.remote(), Some(Remote::Node(_)));
+        if is_from_member {
+            self.refuse_as_not_ready(driver, request, PeerList::Shown)
+        } else {
+            self.answer_client(driver, request, None)
+        }
+    }
+
+    /// Answers a client's first frame, normally with `NotReady`. `hello` is that frame, or `None`
+    /// if it is not a valid `Hello`.
     fn answer_client(
         &mut self,
         driver: &Arc<Driver>,
@@ -465,27 +477,22 @@ impl Exchange {
             return self.refuse_as_not_ready(driver, request, PeerList::Shown);
         };
 
-        // A member sends its link's messages right after its `PeerHello`, without a client's
-        // `Hello`. Its node certificate is its credential.
+        // The client's credential decides whether the answer may name this node's peers.
         let remote = self.channel.remote().unwrap_or(&Remote::Unknown);
-        let is_from_member = hello.is_none() && matches!(remote, Remote::Node(_));
-        if is_from_member {
-            return self.refuse_as_not_ready(driver, request, PeerList::Shown);
-        }
-
-        // A client's credential decides whether the refusal may name this node's peers.
         let presented = hello.as_ref().map_or(&[][..], |hello| hello.credentials);
         let peer_list = match security.credential(remote, presented, clock::unix_ms()) {
             Ok(credential) => PeerList::for_client(security, &credential),
             Err((code, text)) => return self.deny(Cause::Identity, &Refusal { code, text }),
         };
 
-        // A client that asks which node listens at an address, as `tercet cluster add-node` does,
-        // sends a hello with this name only to authenticate. Its question is in the next frame.
-        if hello.is_some_and(|hello| hello.name == gate::QUESTION_NAME) {
-            return self.answer_question(driver, peer_list);
+        // `tercet cluster add-node` asks which node listens at an address. Its hello only
+        // authenticates it, and the question is in the next frame.
+        let question_follows = hello.is_some_and(|hello| hello.name == gate::QUESTION_NAME);
+        if question_follows {
+            self.answer_question(driver, peer_list)
+        } else {
+            self.refuse_as_not_ready(driver, request, peer_list)
         }
-        self.refuse_as_not_ready(driver, request, peer_list)
     }
 
     /// Receives and answers the request that follows a hello named [`gate::QUESTION_NAME`].
@@ -551,8 +558,11 @@ impl Exchange {
         // A roll call or a client gets one reply, which ends the exchange.
         match kind {
             RollCall::KIND => self.answer_roll_call(driver, &body)?,
-            Hello::KIND => self.answer_client(driver, request, Hello::view(&body).ok())?,
-            _ => self.answer_client(driver, request, None)?,
+            Hello::KIND => match Hello::view(&body) {
+                Ok(hello) => self.answer_client(driver, request, Some(hello))?,
+                Err(_) => self.answer_unexpected_frame(driver, request)?,
+            },
+            _ => self.answer_unexpected_frame(driver, request)?,
         }
         Ok(false)
     }

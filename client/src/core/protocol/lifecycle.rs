@@ -149,16 +149,8 @@ impl<A: ShardRequest> Core<A> {
             Opening::Due { since } => since.unwrap_or(now),
             Opening::Sent { since, .. } => since,
         };
-
         in_shard.opening = Opening::Sent { since: first_sent_at, on: link };
-
-        // If this `SessionOpen` is lost, the call's retry resends it. But with `outlast_outages`,
-        // the call may time out during an outage that the session survives. So schedule a heartbeat
-        // too, which resends `SessionOpen` if the shard still does not know the session.
-        let outlasts_outages = !self.patience.is_zero();
-        if outlasts_outages {
-            in_shard.beat_at = now + self.lease;
-        }
+        self.schedule_open_retry(now, key, shard);
 
         let header = Header { shard, ..Header::new(SessionOpen::KIND, 0) };
         let ttl_ms = millis(self.ttl_of(key));
@@ -169,6 +161,18 @@ impl<A: ShardRequest> Core<A> {
 
         // Check the session when its lease ends, in case the shard has not replied by then.
         self.schedule_session_check(first_sent_at + self.lease_of(key));
+    }
+
+    /// Schedules a heartbeat that resends a lost `SessionOpen`, if sessions outlast outages.
+    ///
+    /// Normally the call's retry resends the request. But with `outlast_outages`, the call may time
+    /// out during an outage that the session survives, and then no retry follows.
+    fn schedule_open_retry(&mut self, now: Moment, key: SessionKey, shard: u32) {
+        let outlasts_outages = !self.patience.is_zero();
+        if outlasts_outages {
+            let in_shard = self.sessions[key.0 as usize].in_shard_or_insert(shard, now);
+            in_shard.beat_at = now + self.lease;
+        }
     }
 
     /// Schedules a check for due heartbeats and expired sessions no later than `at`.

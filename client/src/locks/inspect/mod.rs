@@ -189,23 +189,17 @@ impl Locks {
         list.pages.anchor = Some(wire::name::hash(&name));
 
         let locks = self.clone();
-        let mut rest = Some(list);
         Operation::new(async move {
-            while let Some(list) = rest {
-                let page = list.page().await?;
-                let is_closed = |lock: &&Listed| lock.name == name && lock.closed().is_some();
-                if let Some(lock) = page.locks.iter().find(is_closed) {
-                    // Revoking the last grant by its token reopens the lock, and cannot affect a
-                    // later grant. `NotHolder` means that there is nothing left to reopen.
-                    let last_fence = lock.party.number;
-                    return match locks.revoke(&name, Some(last_fence), reason).await {
-                        Err(Error::Refused { code: Code::NotHolder, .. }) => Ok(None),
-                        revoked => revoked.map(Some),
-                    };
-                }
-                rest = page.rest;
+            let Some(last_fence) = last_fence_if_closed(list, &name).await? else {
+                return Ok(None);
+            };
+
+            // Revoking the last grant by its token reopens the lock, and cannot affect a later
+            // grant. `NotHolder` means that there is nothing left to reopen.
+            match locks.revoke(&name, Some(last_fence), reason).await {
+                Err(Error::Refused { code: Code::NotHolder, .. }) => Ok(None),
+                revoked => revoked.map(Some),
             }
-            Ok(None)
         })
     }
 
@@ -391,4 +385,19 @@ impl Listed {
             party: Party::of(&row.party),
         }
     }
+}
+
+/// Searches the pages of `list` for the lock `name`. If that lock is closed, returns the fencing
+/// token of its last grant.
+async fn last_fence_if_closed(list: List, name: &[u8]) -> Result<Option<u64>, Error> {
+    let mut rest = Some(list);
+    while let Some(list) = rest {
+        let page = list.page().await?;
+        let is_closed = |lock: &&Listed| lock.name == name && lock.closed().is_some();
+        if let Some(lock) = page.locks.iter().find(is_closed) {
+            return Ok(Some(lock.party.number));
+        }
+        rest = page.rest;
+    }
+    Ok(None)
 }

@@ -52,6 +52,12 @@ impl<'a> Adoption<'a> {
         let namespace = from.take(length.into()).ok()?;
         Some(Adoption { above, namespace, entries: from.rest() })
     }
+
+    fn encode(&self, payload: &mut Vec<u8>) {
+        payload.put_u64(self.above);
+        put_key(payload, self.namespace);
+        payload.put(self.entries);
+    }
 }
 
 /// The position at which the leader's walk over the common pool continues. Not replicated.
@@ -66,7 +72,7 @@ pub(super) struct AdoptionCursor {
     /// restarts.
     slot: u32,
     /// The version that the entry in `slot` had when the scan stopped.
-    version: u64,
+    entry_version: u64,
 }
 
 /// The result of one step of the leader's scan.
@@ -96,15 +102,14 @@ impl Cache {
         let Scanned { found, next } = self.scan_common_pool(namespace);
 
         // The version that the scan has reached. It is 0 at the end of the common pool.
-        let next_version = next.map_or(0, |slot| self.entries[slot].version);
+        let reached_version = next.map_or(0, |slot| self.entries[slot].version);
 
-        let has_adoption = !found.is_empty() || next.is_none();
-        let expected_pooled_above = if has_adoption {
-            // Applying this payload lowers `pooled_above` to `next_version`.
-            payload.put_u64(next_version);
-            put_key(payload, &namespace.name);
-            payload.put(&found);
-            next_version
+        let is_worth_proposing = !found.is_empty() || next.is_none();
+        let expected_pooled_above = if is_worth_proposing {
+            // Applying this adoption lowers `pooled_above` to `reached_version`.
+            Adoption { above: reached_version, namespace: &namespace.name, entries: &found }
+                .encode(payload);
+            reached_version
         } else {
             // Nothing is proposed, so `pooled_above` keeps its value.
             namespace.pooled_above
@@ -115,7 +120,7 @@ impl Cache {
             pool,
             expected_pooled_above,
             slot,
-            version: next_version,
+            entry_version: reached_version,
         });
         true
     }
@@ -155,7 +160,7 @@ impl Cache {
         let is_same_scan =
             cursor.pool == namespace.pool && cursor.expected_pooled_above == namespace.pooled_above;
         is_same_scan
-            && self.entries.get(cursor.slot).is_some_and(|it| is_unmoved(it, cursor.version))
+            && self.entries.get(cursor.slot).is_some_and(|it| is_unmoved(it, cursor.entry_version))
     }
 
     /// Moves the entries that the leader named into their namespace's pool, unless they were

@@ -207,29 +207,44 @@ impl Queues {
 
         // Remove the dead letter. `take` does not release its body, which the new message reuses.
         self.unlink(registry, message);
-        let old_extras = *self.take(message).unwrap_or_default();
+        let mut old_extras = *self.take(message).unwrap_or_default();
 
-        // The message rejoins its former group, unless that has moved to another partition. Then it
-        // joins a detached group of the same name, or none.
-        let choice = self.choose_redrive_group(live, &old_extras);
-        let MessageExtras { tag, group: group_name, inline, .. } = old_extras;
-        let group = self.find_or_create_redrive_group(registry, live, &group_name, choice);
+        let group_choice = self.choose_redrive_group(live, &old_extras);
+        let group_name = core::mem::take(&mut old_extras.group);
+        let group = self.find_or_create_redrive_group(registry, live, &group_name, group_choice);
 
-        // The message starts afresh, with no failures and the policy's time to live. It keeps its
-        // tag and any inline payload.
-        let expires = expires(registry.expiry_clock(), self.queues[live].policy().ttl_ms);
-        let is_inline = message.handle.body == BodyAt::INLINE;
-        let has_extras = expires.is_some() || !tag.is_empty() || is_inline;
-        let extras = has_extras
-            .then(|| Box::new(MessageExtras { expires, tag, inline, ..MessageExtras::default() }));
+        let extras = self.extras_after_redrive(registry, live, message, old_extras);
         let id = self.append(registry, live, MessageHandle { group, ..message.handle }, extras);
 
-        // Rejoining the former group adds a message with its routing key (the group's name), which
-        // may still have to migrate. With the other choices, the key has moved or there is none.
-        if choice == RedriveGroup::Former {
-            self.note_key_if_unmigrated(registry, self.topic_of(live), &group_name);
+        match group_choice {
+            // This partition has accepted another message with the group's name as its routing
+            // key, and that key may still have to migrate.
+            RedriveGroup::Former => {
+                self.note_key_if_unmigrated(registry, self.topic_of(live), &group_name);
+            }
+            // The key has already migrated, or the message has none.
+            RedriveGroup::Detached | RedriveGroup::Ungrouped => {}
         }
         self.record_event(registry, message, Event::Redriven, id);
+    }
+
+    /// Returns the extras that a dead letter gets in the queue `live`, if it needs any. It starts
+    /// afresh, with no failures and the policy's time to live, but keeps its tag and any inline
+    /// payload.
+    fn extras_after_redrive(
+        &self,
+        registry: &SessionRegistry,
+        live: QueueId,
+        dead_letter: &QueueMessage,
+        old_extras: MessageExtras,
+    ) -> Option<Box<MessageExtras>> {
+        let MessageExtras { tag, inline, .. } = old_extras;
+        let expires = expires(registry.expiry_clock(), self.queues[live].policy().ttl_ms);
+        let is_inline = dead_letter.handle.body == BodyAt::INLINE;
+
+        let has_extras = expires.is_some() || !tag.is_empty() || is_inline;
+        has_extras
+            .then(|| Box::new(MessageExtras { expires, tag, inline, ..MessageExtras::default() }))
     }
 
     /// Returns the slot of the group `name` in the queue `live`, and marks the group as detached or

@@ -33,6 +33,25 @@ pub(super) struct BatchKey<'a> {
     is_retry: bool,
 }
 
+/// A send, and the existing queue that it is addressed to.
+#[derive(Clone, Copy)]
+struct SendToQueue<'a> {
+    send: &'a QueueSend<'a>,
+    batch_key: Option<&'a BatchKey<'a>>,
+    queue: QueueId,
+}
+
+/// The resources that a send needs, apart from those of its messages that would not be queued.
+enum Need {
+    /// Some messages would be queued. `total` sums them and those of a batch's earlier writes.
+    Room {
+        total: Pushed,
+    },
+    /// No message would be queued, but the deduplication id of a coalesced one would be recorded.
+    MemoryForDedupId,
+    Nothing,
+}
+
 impl Queues {
     /// Appends a message with the given priority and default options. Returns its id.
     pub(super) fn push(
@@ -151,13 +170,7 @@ impl Queues {
         let earlier_writes = *pushed;
         let count = validate_drafts(send, pushed)?;
 
-        // `send.version` is the version of the policy by which the producer routed the send.
-        let partition = queue.and_then(|queue| self.queues[queue].partition.as_ref());
-        let lacks_policy = send.version > partition.map_or(0, |it| it.version);
-        let is_for_deleted_topic = || partition.is_some_and(|it| it.is_newer_than(send.version));
-        if lacks_policy || is_for_deleted_topic() {
-            return Err(Code::TopicBehind.into());
-        }
+        self.validate_policy_version(queue, send.version)?;
 
         // First check the capacity as if every message were queued.
         let drafts = || Draft::each(send.drafts).flatten();
@@ -173,10 +186,24 @@ impl Queues {
             // producer that retries then learns that its messages were accepted, even if the queue
             // is full.
             (Err(_), Some(queue)) => {
-                self.validate_capacity_for_new(registry, send, batch_key, queue, earlier_writes)?;
+                let to_queue = SendToQueue { send, batch_key, queue };
+                self.validate_capacity_for_new(registry, to_queue, earlier_writes)?;
                 Ok(count)
             }
         }
+    }
+
+    /// Checks the `version` of the policy by which a producer routed a send. This partition must
+    /// have that policy or a later one, and the policy must not belong to a deleted topic.
+    #[inline(always)]
+    fn validate_policy_version(&self, queue: Option<QueueId>, version: u64) -> Result<(), Refusal> {
+        let partition = queue.and_then(|queue| self.queues[queue].partition.as_ref());
+        let lacks_policy = version > partition.map_or(0, |it| it.version);
+        let is_for_deleted_topic = || partition.is_some_and(|it| it.is_newer_than(version));
+        if lacks_policy || is_for_deleted_topic() {
+            return Err(Code::TopicBehind.into());
+        }
+        Ok(())
     }
 
     /// Checks the capacity for only those messages of a send that would be queued. In a batch of
@@ -184,37 +211,61 @@ impl Queues {
     fn validate_capacity_for_new(
         &self,
         registry: &SessionRegistry,
-        send: &QueueSend<'_>,
-        batch_key: Option<&BatchKey<'_>>,
-        queue: QueueId,
+        to_queue: SendToQueue<'_>,
         earlier_writes: Pushed,
     ) -> Result<(), Refusal> {
-        let drafts = || Draft::each(send.drafts).flatten();
-        let status_of = |draft: &Draft<'_>| {
-            let (status, _) = self.send_status(registry, queue, draft, batch_key);
-            status
-        };
+        let SendToQueue { send, queue, .. } = to_queue;
+        match self.need_of(registry, to_queue, earlier_writes) {
+            Need::Room { mut total } => {
+                // The total is not enough for a topic, whose subscriptions filter each message.
+                let drafts = || self.drafts_to_be_queued(registry, to_queue);
+                self.validate_capacity(send.name, Some(queue), (earlier_writes, &mut total), drafts)
+            }
+            // A batch of writes was validated as a whole before its first write.
+            Need::MemoryForDedupId if self.is_in_write_batch => Ok(()),
+            Need::MemoryForDedupId => Ok(self.validate_memory(Some(queue))?),
+            Need::Nothing => Ok(()),
+        }
+    }
 
-        let mut needed = earlier_writes;
+    /// Returns what a send needs, given the status that each of its messages would get.
+    fn need_of(
+        &self,
+        registry: &SessionRegistry,
+        SendToQueue { send, batch_key, queue }: SendToQueue<'_>,
+        earlier_writes: Pushed,
+    ) -> Need {
+        let mut total = earlier_writes;
         let mut records_dedup_id = false;
-        for draft in drafts() {
-            match status_of(&draft) {
-                SendStatus::Queued => needed.add(&draft),
+        for draft in Draft::each(send.drafts).flatten() {
+            let (status, _) = self.send_status(registry, queue, &draft, batch_key);
+            match status {
+                SendStatus::Queued => total.add(&draft),
                 SendStatus::Coalesced => records_dedup_id |= remembers_coalesced(registry, &draft),
                 SendStatus::Duplicate | SendStatus::Moved | SendStatus::Refused => {}
             }
         }
 
-        let queues_any = needed.count > earlier_writes.count;
+        let queues_any = total.count > earlier_writes.count;
         if queues_any {
-            let queued = || drafts().filter(|draft| status_of(draft) == SendStatus::Queued);
-            self.validate_capacity(send.name, Some(queue), (earlier_writes, &mut needed), queued)?;
-        } else if records_dedup_id && !self.is_in_write_batch {
-            // Nothing is queued, but recording a deduplication id takes memory. A batch of writes
-            // skips this check, because it was validated as a whole before its first write.
-            self.validate_memory(Some(queue))?;
+            Need::Room { total }
+        } else if records_dedup_id {
+            Need::MemoryForDedupId
+        } else {
+            Need::Nothing
         }
-        Ok(())
+    }
+
+    /// Returns the messages of a send that would get the status `Queued`.
+    fn drafts_to_be_queued<'a>(
+        &self,
+        registry: &SessionRegistry,
+        SendToQueue { send, batch_key, queue }: SendToQueue<'a>,
+    ) -> impl Iterator<Item = Draft<'a>> {
+        Draft::each(send.drafts).flatten().filter(move |draft| {
+            let (status, _) = self.send_status(registry, queue, draft, batch_key);
+            status == SendStatus::Queued
+        })
     }
 
     /// Validates a send within a batch of writes. A batch has no per-message receipts, so the whole
@@ -260,20 +311,7 @@ impl Queues {
             return (SendStatus::Duplicate, id);
         }
 
-        // If a keyed send is retried, the earlier attempt may have put this message in another
-        // partition (see `BatchKey::is_retry`).
-        if batch_key.is_some_and(|it| it.is_retry && draft.follows_batch_key(it.prefix)) {
-            return (SendStatus::Moved, 0);
-        }
-
-        // A key that the policy assigns to another partition goes there, unless its message group
-        // must stay here. A batch of writes has already passed this check, in
-        // `validate_send_in_batch`.
-        let key = routing_key(draft, batch_key);
-        if !self.is_in_write_batch
-            && self.is_assigned_elsewhere(queue, key)
-            && !self.must_keep_group(queue, draft.group)
-        {
+        if self.belongs_to_other_partition(queue, draft, batch_key) {
             return (SendStatus::Moved, 0);
         }
 
@@ -291,6 +329,29 @@ impl Queues {
             // The message is queued, and replaces the conflicting one if there is any.
             (_, replaced_id) => (SendStatus::Queued, replaced_id.unwrap_or(0)),
         }
+    }
+
+    /// True if `draft`, which is not a duplicate, must be sent to another partition.
+    #[inline(always)]
+    fn belongs_to_other_partition(
+        &self,
+        queue: QueueId,
+        draft: &Draft<'_>,
+        batch_key: Option<&BatchKey<'_>>,
+    ) -> bool {
+        // If a keyed send is retried, the earlier attempt may have put this message in another
+        // partition (see `BatchKey::is_retry`).
+        if batch_key.is_some_and(|it| it.is_retry && draft.follows_batch_key(it.prefix)) {
+            return true;
+        }
+
+        // A key that the policy assigns to another partition goes there, unless its message group
+        // must stay here. A batch of writes has already passed this check, in
+        // `validate_send_in_batch`.
+        let key = routing_key(draft, batch_key);
+        !self.is_in_write_batch
+            && self.is_assigned_elsewhere(queue, key)
+            && !self.must_keep_group(queue, draft.group)
     }
 
     /// True if a message group must stay in this partition, because a subscription still has

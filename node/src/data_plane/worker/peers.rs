@@ -287,24 +287,10 @@ impl Worker {
             return Ok(());
         }
 
-        // Tell this thread's other engines, and start the next loop iteration without sleeping, so
-        // that their effects are not delayed.
-        for (at, hosted) in self.engines.iter_mut().enumerate() {
-            if Some(at) != from {
-                hosted.on(now, Input::Nodes { nodes });
-            }
-        }
-        self.again = true;
-
-        // Only the thread whose engine reported the list passes it on: to the control thread now,
-        // and to the other data threads when `broadcast_members` runs.
-        if from.is_some() {
-            self.control.send(ToControl::Nodes { nodes: Arc::clone(nodes) });
-            for (thread, unsent) in self.unsent_members.iter_mut().enumerate() {
-                if thread != self.thread {
-                    *unsent = Some(Arc::clone(nodes));
-                }
-            }
+        self.give_members_to_engines(now, from, nodes);
+        let is_reported_by_this_thread = from.is_some();
+        if is_reported_by_this_thread {
+            self.pass_members_to_other_threads(nodes);
         }
 
         // Every thread notices a removal, but only the first one logs it.
@@ -318,6 +304,28 @@ impl Worker {
         self.common.addresses.follow(self.identity.addresses());
         let gone = self.links.follow(self.identity.peers());
         self.close_links(now, gone, "the peer was removed from the cluster or replaced")
+    }
+
+    /// Gives a member list to this thread's engines, except the one at local index `from`. The next
+    /// loop iteration then starts without sleeping, so that their effects are not delayed.
+    fn give_members_to_engines(&mut self, now: Time, from: Option<usize>, nodes: &Arc<[u8]>) {
+        for (at, hosted) in self.engines.iter_mut().enumerate() {
+            if Some(at) != from {
+                hosted.on(now, Input::Nodes { nodes });
+            }
+        }
+        self.again = true;
+    }
+
+    /// Sends a member list to the control thread, and queues it for `broadcast_members` to send to
+    /// the other data threads.
+    fn pass_members_to_other_threads(&mut self, nodes: &Arc<[u8]>) {
+        self.control.send(ToControl::Nodes { nodes: Arc::clone(nodes) });
+        for (thread, unsent) in self.unsent_members.iter_mut().enumerate() {
+            if thread != self.thread {
+                *unsent = Some(Arc::clone(nodes));
+            }
+        }
     }
 
     /// Ends the connections of links that no longer exist.

@@ -78,20 +78,8 @@ async fn held(cx: &Sources<'_>, listing: &Listing) -> Card {
         |client: &client::Client, shard| client.locks().list().prefix(prefix).shard(shard);
     let mut found = cx.list(NAMES_LISTED_MAX, list_of_shard, fetch_page).await;
 
-    // Sort by name, and then by the chosen column, which is "Waiters" by default. The second sort
-    // is stable, so names break its ties.
-    found.rows.sort_by(|a, b| a.name.cmp(&b.name));
-    match &listing.sort[..] {
-        "Lock" => {} // Already sorted by name.
-        "Held for" => found.rows.sort_by_key(|it| Reverse(it.party.since)),
-        _ => found.rows.sort_by_key(|it| Reverse(it.waiters)),
-    }
+    sort_held(&mut found.rows, listing);
 
-    // `show::argument` puts `-- ` before a leading dash, which is not needed after `=`.
-    let command = match prefix {
-        [] => String::from("lock ls"),
-        _ => format!("lock ls --prefix={}", show::argument(prefix).trim_start_matches("-- ")),
-    };
     let rows = listing.rows(&found.rows).iter().map(held_row).collect();
     listing
         .table(&HELD, rows, found.rows.len())
@@ -100,7 +88,26 @@ async fn held(cx: &Sources<'_>, listing: &Listing) -> Card {
             [] => "No lock is held. Try tercet lock run nightly -- sleep 60",
             _ => "No held lock matches.",
         })
-        .command(command)
+        .command(list_command(prefix))
+}
+
+/// Sorts locks by the listing's chosen column, which is "Waiters" by default. Names break ties.
+fn sort_held(locks: &mut [Listed], listing: &Listing) {
+    locks.sort_by(|a, b| a.name.cmp(&b.name));
+    match &listing.sort[..] {
+        "Lock" => {} // Already sorted by name.
+        "Held for" => locks.sort_by_key(|it| Reverse(it.party.since)),
+        _ => locks.sort_by_key(|it| Reverse(it.waiters)),
+    }
+}
+
+/// Returns the command that lists the held locks whose names start with `prefix`.
+fn list_command(prefix: &[u8]) -> String {
+    match prefix {
+        [] => String::from("lock ls"),
+        // `show::argument` puts `-- ` before a leading dash, which is not needed after `=`.
+        _ => format!("lock ls --prefix={}", show::argument(prefix).trim_start_matches("-- ")),
+    }
 }
 
 fn held_row(lock: &Listed) -> Vec<Cell> {
@@ -186,17 +193,10 @@ fn waits(graph: &Graph) -> Vec<Card> {
 /// merges each client's transactions into one party. A wait is marked as a deadlock if it is in a
 /// cycle of `graph`, and as "in a cycle" if only `client_graph` has the cycle.
 fn waits_table(graph: &Graph, client_graph: &Graph) -> Card {
-    // `client_graph` identifies a client as its party with transaction 0.
-    let as_client = |party: &Party| Party { transaction: 0, ..party.clone() };
-
     let row = |(waiter, holder, lock): (&Party, &Party, &[u8])| {
-        // A wait between two transactions of one client is not an edge of `client_graph`.
-        let is_between_clients = waiter.owner != holder.owner;
-        let is_in_client_cycle =
-            is_between_clients && client_graph.is_in_cycle(&as_client(waiter), &as_client(holder));
         let state = if graph.is_in_cycle(waiter, holder) {
             Cell::badge("deadlock", Tone::Bad)
-        } else if is_in_client_cycle {
+        } else if is_in_cycle_of_clients(client_graph, waiter, holder) {
             Cell::badge("in a cycle", Tone::Bad)
         } else {
             Cell::badge("waiting", Tone::Plain)
@@ -213,6 +213,16 @@ fn waits_table(graph: &Graph, client_graph: &Graph) -> Card {
     .missing(graph.is_cut.then(|| format!("Only {WAITS_MAX} waits are included.")))
     .or_empty("No client is waiting for a held lock.")
     .command("lock graph")
+}
+
+/// True if the wait of the transaction `waiter` for the transaction `holder` is part of a cycle
+/// between their clients. A wait within one client never is.
+fn is_in_cycle_of_clients(client_graph: &Graph, waiter: &Party, holder: &Party) -> bool {
+    // `client_graph` identifies a client as its party with transaction 0.
+    let as_client = |party: &Party| Party { transaction: 0, ..party.clone() };
+
+    let is_between_clients = waiter.owner != holder.owner;
+    is_between_clients && client_graph.is_in_cycle(&as_client(waiter), &as_client(holder))
 }
 
 /// Renders the diagram of which client waits for which. Returns `None` if the graph is empty.

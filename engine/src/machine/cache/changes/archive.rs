@@ -117,18 +117,13 @@ impl Archive {
         assert!(self.ranges.len() <= RANGES_MAX, "ranges are bounded");
     }
 
-    /// Merges the range at index `at` with the previous range if the two are busy siblings. A range
-    /// is busy if it has already discarded changes. Two ranges are siblings if each one's key
-    /// prefix is at most one byte longer than the prefix that they share.
+    /// Merges the range at index `at` with the previous range if the two are busy siblings.
     #[cold]
     fn join_if_siblings(&mut self, at: usize) {
         let Some(previous) = at.checked_sub(1) else { return };
         let Some([left, right]) = self.ranges.get(previous..=at) else { return };
 
-        let shared_length = common_prefix_length(left.low, right.high);
-        let is_busy_sibling =
-            |range: &KeyRange| range.is_busy() && range.prefix_length() <= shared_length + 1;
-        if !is_busy_sibling(left) || !is_busy_sibling(right) {
+        if !are_busy_siblings(left, right) {
             return;
         }
 
@@ -136,6 +131,7 @@ impl Archive {
         // (`log/17`, `log/18`), cover the whole prefix, because `log/19` is likely to follow. If it
         // ends at a separator (`log/1`, `log/2`), cover only the two ranges, to leave out unrelated
         // keys such as `log/level`.
+        let shared_length = common_prefix_length(left.low, right.high);
         let prefix = &bytes_of(left.low)[..shared_length];
         let ends_in_identifier = prefix.last().is_some_and(u8::is_ascii_alphanumeric);
         if ends_in_identifier {
@@ -225,6 +221,14 @@ fn common_prefix_length(one: SortKey, other: SortKey) -> usize {
         differs => differs.leading_zeros(),
     };
     bits as usize / 8
+}
+
+/// True if two adjacent ranges are both busy, and are siblings. A range is busy if it has already
+/// discarded changes. Two ranges are siblings if each one's key prefix is at most one byte longer
+/// than the prefix that they share.
+fn are_busy_siblings(left: &KeyRange, right: &KeyRange) -> bool {
+    let prefix_length_max = common_prefix_length(left.low, right.high) + 1;
+    [left, right].iter().all(|range| range.is_busy() && range.prefix_length() <= prefix_length_max)
 }
 
 #[cfg(test)]

@@ -187,37 +187,49 @@ impl Queues {
         request: &QueueConfigure<'_>,
         found: Option<QueueId>,
     ) -> Result<Policy, Code> {
-        let current_version = self.version(found);
         let mut policy = if request.how == PolicyAction::Open {
             self.default_policy(request.name)?
         } else {
             // `Set` brings its own policy, and must name the version that it replaces.
-            if request.version != current_version {
+            if request.version != self.version(found) {
                 return Err(Code::TopicChanged);
             }
             decode_policy(request.policy)?
         };
 
-        // Only partition 0 takes a policy from a request, and a topic never loses partitions.
-        if let Some(partition) = found.and_then(|queue| self.queues[queue].partition.as_ref()) {
-            let is_partition_0 = partition.place == 0;
-            let removes_partitions = policy.partitions < partition.policy.partitions;
-            if !is_partition_0 || removes_partitions {
-                return Err(Code::PolicyUnfit);
-            }
+        if let Some(queue) = found {
+            self.validate_policy_fits(queue, &policy)?;
         }
-
-        // `settled` is the number of partitions over which all keys have already been spread. If
-        // keys may exist, it cannot include the partitions that this policy adds, because no key
-        // has moved there yet. A plain queue counts as 1 partition.
-        let is_topic = current_version > 0;
-        let queue_with_keys = found.filter(|queue| is_topic || self.has_rows(*queue));
-        let settled_max = match queue_with_keys {
-            Some(queue) => self.queues[queue].policy().partitions.min(policy.partitions),
-            None => policy.partitions,
-        };
-        policy.settled = policy.settled.min(settled_max);
+        policy.settled = policy.settled.min(self.settled_max(found, &policy));
         Ok(policy)
+    }
+
+    /// Checks that a request may give `policy` to an existing queue. Of a topic's partitions, only
+    /// partition 0 takes a policy from a request, and a topic never loses partitions.
+    fn validate_policy_fits(&self, queue: QueueId, policy: &Policy) -> Result<(), Code> {
+        let Some(partition) = &self.queues[queue].partition else { return Ok(()) };
+
+        let is_partition_0 = partition.place == 0;
+        let removes_partitions = policy.partitions < partition.policy.partitions;
+        if !is_partition_0 || removes_partitions {
+            return Err(Code::PolicyUnfit);
+        }
+        Ok(())
+    }
+
+    /// Returns the upper bound for the `settled` field of `new_policy`, which is the number of
+    /// partitions over which all keys have already been spread.
+    fn settled_max(&self, found: Option<QueueId>, new_policy: &Policy) -> u32 {
+        let is_topic = self.version(found) > 0;
+        match found {
+            // Keys may exist, and none has moved yet to the partitions that the new policy adds. A
+            // plain queue counts as 1 partition.
+            Some(queue) if is_topic || self.has_rows(queue) => {
+                self.queues[queue].policy().partitions.min(new_policy.partitions)
+            }
+            // There are no keys to spread.
+            _ => new_policy.partitions,
+        }
     }
 
     /// Returns the policy that the namespace of `name` gives to a topic that `Open` creates.

@@ -260,45 +260,48 @@ impl Replica {
     /// carries.
     fn take_page(&mut self, step: &mut Step<'_>, group: GroupId, give: PageGive<'_>) {
         let PageGive { page, file } = give;
-        let pages = &mut self.pages;
 
         // The page may have arrived before. A late answer still adjusts the timeouts.
-        if !pages.lacks(page) {
-            pages.fetches.on_arrival(page, step.now);
+        if !self.pages.lacks(page) {
+            self.pages.fetches.on_arrival(page, step.now);
             return;
         }
 
         if file.is_empty() {
             // The sender knows that the page is no longer in use, so there is nothing to store.
-            pages.fetches.on_arrival(page, step.now);
+            self.pages.fetches.on_arrival(page, step.now);
         } else {
-            // The pages of an arriving snapshot must not fill the disk, which may have less room
-            // than when this page was requested. If the page is ignored, its request times out.
-            let unwritten_bytes =
-                pages.unsaved_bytes + file.len() as u64 + step.shared.wal.bytes_due();
-            let is_disk_full = self.snapshots.arriving().is_some()
-                && !step.shared.rooms.fits_on_disk(unwritten_bytes);
-            if is_disk_full {
+            // A file that does not fit or is damaged is ignored, and its request times out.
+            if self.would_snapshot_fill_disk(step, file) {
                 return;
             }
-
-            // A damaged file is ignored too.
             let Ok(bodies) = BodyPage::from_file_of((group, page), file) else { return };
 
-            pages.fetches.on_arrival(page, step.now);
-
-            // Keep the page in memory, and request that the pages up to this one be written.
-            pages.hold(page, bodies, super::NEVER_NEEDED);
-            pages.save_below(page + 1);
-
-            // Write the page even if it already has a file. It was fetched because that file is
-            // unusable.
-            pages.note_unsaved(page);
+            self.pages.fetches.on_arrival(page, step.now);
+            self.store_fetched_page(page, bodies);
         }
 
         // Abort any backup. The sender's state may be newer than the backup's snapshot, so its
         // answer, whether a page or empty, may lack bodies that the backup needs.
         self.end_backup(step);
+    }
+
+    /// True if a snapshot is arriving, and the disk has no room for `file` after the writes that
+    /// are due. The disk may have less room now than when the page was requested.
+    fn would_snapshot_fill_disk(&self, step: &Step<'_>, file: &[u8]) -> bool {
+        let unwritten_bytes =
+            self.pages.unsaved_bytes + file.len() as u64 + step.shared.wal.bytes_due();
+        self.snapshots.arriving().is_some() && !step.shared.rooms.fits_on_disk(unwritten_bytes)
+    }
+
+    /// Keeps a fetched page in memory, and requests that the pages up to this one be written.
+    fn store_fetched_page(&mut self, page: u64, bodies: BodyPage) {
+        self.pages.hold(page, bodies, super::NEVER_NEEDED);
+        self.pages.save_below(page + 1);
+
+        // Write the page even if it already has a file. It was fetched because that file is
+        // unusable.
+        self.pages.note_unsaved(page);
     }
 }
 
