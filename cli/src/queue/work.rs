@@ -49,10 +49,13 @@ impl StopSignals {
         self.count
     }
 
-    /// Collects the signals that have arrived, and raises their number to `count_min` if it is
-    /// lower. A signal that reached both a supervisor and this process therefore counts once.
-    fn poll_at_least(&mut self, count_min: usize) {
-        self.count = self.poll_count().max(count_min);
+    /// Collects the signals that have arrived, and counts one that a job's supervisor has received
+    /// as a request to stop this worker. A signal that reached both processes counts once.
+    fn poll_with_supervisor(&mut self, supervised: &Outcome) {
+        self.poll_count();
+        if supervised.signalled {
+            self.count = self.count.max(1);
+        }
     }
 
     /// True after a second signal, or once the grace period after the first has ended.
@@ -73,10 +76,13 @@ struct Job {
     is_overdue: bool,
 }
 
+/// A command's exit status, or else the text that is reported in its place.
+type JobStatus = Result<ExitStatus, &'static str>;
+
 /// A job whose command has exited, and whose ack or nack is in flight.
 struct PendingAck {
     message: Received,
-    status: Result<ExitStatus, &'static str>,
+    status: JobStatus,
     /// The name of the ack or nack in the output.
     label: &'static str,
     call: Pending<()>,
@@ -89,6 +95,23 @@ struct Intake {
     /// The consumer's last permanent error since a job was started. It means that a delivery was
     /// refused, so that an idle worker's queue is not empty.
     refusal: Option<Error>,
+}
+
+impl Intake {
+    /// Counts a job. Its delivery succeeded, so an earlier refusal is out of date.
+    fn on_job_started(&mut self) {
+        self.jobs_left -= 1;
+        self.refusal = None;
+    }
+
+    /// Ends the loop of a worker that has reached its idle limit. After a refused delivery the
+    /// queue only seems empty, so the worker then fails with the refusal.
+    fn stop_as_idle(&mut self) -> Result<ControlFlow<()>, Failure> {
+        match self.refusal.take() {
+            Some(refusal) => Err(refusal.into()),
+            None => Ok(ControlFlow::Break(())),
+        }
+    }
 }
 
 struct Worker<'a> {
@@ -210,24 +233,10 @@ impl Worker<'_> {
         received: Result<Option<Received>, Error>,
         intake: &mut Intake,
     ) -> Result<ControlFlow<()>, Failure> {
-        let is_idle_limit_reached =
-            self.busy_slots() == 0 && self.work.idle.is_some_and(|it| self.busy_at.elapsed() >= it);
+        let is_idle_limit_reached = self.is_idle_limit_reached();
         match received {
-            // A termination signal arrived during the wait.
-            Ok(Some(message)) if self.stop_signals.poll_count() > 0 => {
-                message.give_back().wait()?
-            }
-            Ok(Some(message)) => {
-                self.jobs.push(Job::start(self.work, message, self.output)?);
-                intake.jobs_left -= 1;
-                // This delivery succeeded, so an earlier refusal is out of date.
-                intake.refusal = None;
-            }
-            // After a refused delivery the queue only seems empty, so report the refusal.
-            Ok(None) if is_idle_limit_reached => match intake.refusal.take() {
-                Some(refusal) => return Err(refusal.into()),
-                None => return Ok(ControlFlow::Break(())),
-            },
+            Ok(Some(message)) => self.start_job_or_give_back(message, intake)?,
+            Ok(None) if is_idle_limit_reached => return intake.stop_as_idle(),
             Ok(None) => {}
             // Wait out a transient error, but only until the idle limit. The worker then fails,
             // because the queue may not be empty.
@@ -237,6 +246,27 @@ impl Worker<'_> {
             Err(error) => return Err(error.into()),
         }
         Ok(ControlFlow::Continue(()))
+    }
+
+    /// True if the worker has had no job for the time that `--idle` allows.
+    fn is_idle_limit_reached(&self) -> bool {
+        self.busy_slots() == 0 && self.work.idle.is_some_and(|it| self.busy_at.elapsed() >= it)
+    }
+
+    /// Starts a job for a message, or gives the message back if a termination signal has arrived.
+    fn start_job_or_give_back(
+        &mut self,
+        message: Received,
+        intake: &mut Intake,
+    ) -> Result<(), Failure> {
+        let is_stopping = self.stop_signals.poll_count() > 0;
+        if is_stopping {
+            message.give_back().wait()?;
+        } else {
+            self.jobs.push(Job::start(self.work, message, self.output)?);
+            intake.on_job_started();
+        }
+        Ok(())
     }
 
     /// The time until the jobs must be checked again. It is short for a new job, so that a short
@@ -324,39 +354,43 @@ impl Worker<'_> {
         // other jobs.
         let report = supervisor.finish(&self.running_supervisor_ids())?;
 
-        // Treat a termination signal that the supervisor received as a request to stop this worker.
-        if let Some(Report::Ran(Outcome { signalled, .. })) = report {
-            let supervisor_signal_count = usize::from(signalled);
-            self.stop_signals.poll_at_least(supervisor_signal_count);
+        if let Some(Report::Ran(outcome)) = &report {
+            self.stop_signals.poll_with_supervisor(outcome);
         }
 
-        // `status` is the command's exit status, or else the text that is reported in its place.
-        let status = match report {
+        let status: JobStatus = match report {
+            Some(Report::CannotRun(error)) => {
+                return Err(cannot_run(self.work, &message, &io::Error::from_raw_os_error(error)));
+            }
             Some(Report::Ran(Outcome { how: Ended::Signal(_), .. })) if is_overdue => {
                 Err("the command exceeded --time-limit")
             }
             Some(Report::Ran(Outcome { how, .. })) => Ok(exit_status(how)),
-            Some(Report::CannotRun(error)) => {
-                return Err(cannot_run(self.work, &message, &io::Error::from_raw_os_error(error)));
-            }
             Some(Report::NotStarted) => Err("the command was not started in time"),
             None => Err("the command's supervisor was killed"),
         };
 
-        let has_succeeded = status.is_ok_and(|status| status.success());
-        let (ack_kind, label) = if has_succeeded {
-            (AckKind::Ack, "acknowledged")
-        } else if self.stop_signals.poll_count() > 0 && !is_overdue {
-            // Ctrl-C also kills the command, so return the message without counting a failed
-            // delivery. A command that exceeded `--time-limit` has failed regardless of the signal.
-            (AckKind::GiveBack, "given-back")
-        } else {
-            (AckKind::Backoff, "nacked")
-        };
-
+        let (ack_kind, label) = self.choose_ack(status, is_overdue);
         let call = message.ack_with(ack_kind);
         self.pending_acks.push(PendingAck { message, status, label, call });
         Ok(())
+    }
+
+    /// Chooses the ack or nack for a job that has ended, and returns it with its name in the
+    /// output. `is_overdue` is true if the command exceeded `--time-limit`.
+    fn choose_ack(&mut self, status: JobStatus, is_overdue: bool) -> (AckKind, &'static str) {
+        if status.is_ok_and(|status| status.success()) {
+            return (AckKind::Ack, "acknowledged");
+        }
+
+        // Ctrl-C also kills the command, so return the message without counting a failed delivery.
+        // An overdue command has failed regardless of the signal.
+        let was_interrupted = self.stop_signals.poll_count() > 0 && !is_overdue;
+        if was_interrupted {
+            (AckKind::GiveBack, "given-back")
+        } else {
+            (AckKind::Backoff, "nacked")
+        }
     }
 
     fn report(

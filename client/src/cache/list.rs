@@ -75,7 +75,7 @@ impl List {
     }
 
     /// Fetches the next page.
-    pub fn page(mut self) -> Pending<Page> {
+    pub fn page(self) -> Pending<Page> {
         let (shard, cursor) = self.pages.next();
         let list = CacheList { cursor, rows_max: CACHE_ROWS_MAX, prefix: &self.pages.prefix };
         let op = Op::new(list);
@@ -84,29 +84,7 @@ impl List {
         let handle = Arc::clone(&self.pages.handle);
         let needs_layout_check = self.pages.needs_layout_check();
 
-        let finish = move |_, outcome: Outcome| {
-            let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
-                unreachable!("a list is answered with rows")
-            };
-
-            let mut entries = Vec::new();
-            for row in read_rows(&rows).expect(VALIDATED) {
-                // After a split, a key can appear in both the parent and the child. `is_new`
-                // records the key, so that the listing returns it only once.
-                let is_new = self.pages.is_new(row.key);
-                if is_new {
-                    entries.push(Listed {
-                        key: row.key.to_vec(),
-                        version: row.version,
-                        left: (row.left_ms > 0).then(|| Duration::from_millis(row.left_ms)),
-                        value_bytes: row.value_bytes,
-                    });
-                }
-            }
-
-            let continues = self.pages.advance(shard, cursor);
-            Ok(Page { lines: entries, rest: continues.then_some(self) })
-        };
+        let finish = move |_, outcome: Outcome| self.into_page(shard, outcome);
 
         // A listing that was resumed from a saved position must check for splits that this client
         // has missed, or it could end before the last shard.
@@ -114,6 +92,31 @@ impl List {
             true => paging::ask_resumed(handle, op, shard, finish),
             false => handle.call_shard(op, shard, Duration::ZERO, finish),
         }
+    }
+
+    /// Turns a shard's answer into a page, which contains this listing if more pages follow.
+    fn into_page(mut self, shard: u32, outcome: Outcome) -> Result<Page, Error> {
+        let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
+            unreachable!("a list is answered with rows")
+        };
+
+        let mut entries = Vec::new();
+        for row in read_rows(&rows).expect(VALIDATED) {
+            // After a split, a key can appear in both the parent and the child. `is_new`
+            // records the key, so that the listing returns it only once.
+            let is_new = self.pages.is_new(row.key);
+            if is_new {
+                entries.push(Listed {
+                    key: row.key.to_vec(),
+                    version: row.version,
+                    left: (row.left_ms > 0).then(|| Duration::from_millis(row.left_ms)),
+                    value_bytes: row.value_bytes,
+                });
+            }
+        }
+
+        let continues = self.pages.advance(shard, cursor);
+        Ok(Page { lines: entries, rest: continues.then_some(self) })
     }
 
     /// Returns an iterator over all entries, which blocks to fetch each page.

@@ -20,14 +20,8 @@ impl Raft {
             return;
         }
 
-        let prev = Index(m.prev_index);
-        let prev_term = Term(m.prev_term);
-        let continues_log = prev == self.log.last_index() && prev_term == self.log.last_term();
-
         // A leader that lacks committed entries of this replica is ignored (see `conflict.rs`).
-        // Screen the append in two cases: it does not start at the end of this log, so it may
-        // contradict an entry; or such a conflict is already known.
-        if !continues_log || self.conflict.is_some() {
+        if self.needs_screening(m) {
             // This also records the beginning or the end of a conflict.
             let is_ignored = self.screen_append(from, m, out);
             if is_ignored {
@@ -44,15 +38,27 @@ impl Raft {
         if self.installing.is_some() {
             // A snapshot is about to replace the log, so treat the message as a heartbeat.
             self.follower().due.acknowledge = true;
-            return;
-        }
-
-        // If the logs differ at `prev`, reject the append, and say where the leader should retry.
-        if let Some(hint) = self.rejection_hint(prev, prev_term) {
+        } else if let Some(hint) = self.rejection_hint(Index(m.prev_index), Term(m.prev_term)) {
+            // The logs differ before the message's entries, so the leader must retry at `hint`.
             self.follower().due.reject = Some(hint);
-            return;
+        } else {
+            self.accept_append(m, out);
         }
+    }
 
+    /// True if an append must be checked for a conflict with this replica's committed entries: it
+    /// does not start at the end of this log, so it may contradict an entry; or such a conflict is
+    /// already known.
+    #[inline]
+    fn needs_screening(&self, m: &peer::Append<'_>) -> bool {
+        let continues_log = Index(m.prev_index) == self.log.last_index()
+            && Term(m.prev_term) == self.log.last_term();
+        !continues_log || self.conflict.is_some()
+    }
+
+    /// Takes the entries and the commit index of an append whose previous entry matches this log.
+    #[inline]
+    fn accept_append(&mut self, m: &peer::Append<'_>, out: &mut Output) {
         // Once it has the entries, this log matches the leader's up to the end of the message.
         let appended = self.take_entries(m.entries, out);
         let last_in_message = Index(m.prev_index + u64::from(m.count));

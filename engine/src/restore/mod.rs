@@ -177,16 +177,7 @@ impl Restoration {
             return Ok(RestoredGroup { snapshot, ..RestoredGroup::default() });
         };
 
-        let Source { bootstrap_shards, bootstrap_cache_bytes, .. } = self.source;
-        let old_config = machine_config(self.from, bootstrap_cache_bytes, self.secret);
-        let mut machine = Machine::from_backup(old_config, self.machine(), self.times, state)?;
-        check_level(machine.level())?;
-
-        // Narrow the old shard's state to the names of the new shard. If that state records no
-        // range, the old shard still had its `initial_range`, from the bootstrap.
-        let initial_range = Range { shard: shard % bootstrap_shards, modulus: bootstrap_shards };
-        let new_range = Range { shard, modulus: self.shards };
-        machine.become_shard(initial_range, new_range)?;
+        let mut machine = self.machine_of_shard(shard, state)?;
 
         // A message whose body is not in the backup is removed, and reported as lost.
         let is_in_backup =
@@ -198,6 +189,21 @@ impl Restoration {
         let with_usage = |page| Some((page, machine.bodies().usage(page)?.clone()));
         let pages = machine.pages().filter_map(with_usage).collect();
         Ok(RestoredGroup { snapshot, level: machine.level(), pages, lost })
+    }
+
+    /// Loads `state`, the snapshot of an old shard's state machine, and narrows it to the names of
+    /// the new `shard`.
+    fn machine_of_shard(&self, shard: u32, state: &[u8]) -> Result<Machine, Corrupt> {
+        let Source { bootstrap_shards, bootstrap_cache_bytes, .. } = self.source;
+        let old_config = machine_config(self.from, bootstrap_cache_bytes, self.secret);
+        let mut machine = Machine::from_backup(old_config, self.machine(), self.times, state)?;
+        check_level(machine.level())?;
+
+        // If the state records no range, the old shard still had its range from the bootstrap.
+        let initial_range = Range { shard: shard % bootstrap_shards, modulus: bootstrap_shards };
+        let new_range = Range { shard, modulus: self.shards };
+        machine.become_shard(initial_range, new_range)?;
+        Ok(machine)
     }
 
     /// The configuration of the new cluster's state machines.

@@ -137,45 +137,73 @@ impl Graph {
     /// Assigns rows in depth-first order. Each connected part gets rows of its own, and the waiters
     /// of one holder stay together, so the edges of a tree never cross.
     fn rows(&self, depths: &BTreeMap<PartyId, usize>) -> BTreeMap<PartyId, usize> {
+        let neighbours = self.neighbours();
+        let mut shallowest_first: Vec<PartyId> = depths.keys().copied().collect();
+        shallowest_first.sort_by_key(|party| depths[party]);
+
+        let mut grid = Grid { depths, rows: BTreeMap::new(), first_free_by_depth: BTreeMap::new() };
+        for party in shallowest_first {
+            if !grid.is_placed(party) {
+                grid.place_connected_part(party, &neighbours);
+            }
+        }
+        grid.rows
+    }
+
+    /// Maps each party to those that it waits for or that wait for it.
+    fn neighbours(&self) -> BTreeMap<PartyId, BTreeSet<PartyId>> {
         let mut neighbours: BTreeMap<PartyId, BTreeSet<PartyId>> = BTreeMap::new();
         for (waiter, holder, _) in self.waits() {
             neighbours.entry(waiter.id()).or_default().insert(holder.id());
             neighbours.entry(holder.id()).or_default().insert(waiter.id());
         }
+        neighbours
+    }
+}
 
-        let mut shallowest_first: Vec<PartyId> = depths.keys().copied().collect();
-        shallowest_first.sort_by_key(|node| depths[node]);
+/// A layout in progress. It has one column for each depth, which is filled from the top.
+struct Grid<'a> {
+    depths: &'a BTreeMap<PartyId, usize>,
+    /// The row of each party that is placed so far.
+    rows: BTreeMap<PartyId, usize>,
+    /// The first free row in each depth's column.
+    first_free_by_depth: BTreeMap<usize, usize>,
+}
 
-        let mut rows = BTreeMap::new();
-        // The first free row at each depth.
-        let mut free_rows = BTreeMap::new();
-        for root in shallowest_first {
-            // Each walk places a whole connected part, so a party without a row starts a new one.
-            if rows.contains_key(&root) {
+impl Grid<'_> {
+    fn is_placed(&self, party: PartyId) -> bool {
+        self.rows.contains_key(&party)
+    }
+
+    /// Places `root` and all parties connected to it, depth first, below the parties that are
+    /// placed so far. No party is placed above the neighbour from which it was reached.
+    fn place_connected_part(
+        &mut self,
+        root: PartyId,
+        neighbours: &BTreeMap<PartyId, BTreeSet<PartyId>>,
+    ) {
+        let first_empty_row = self.first_free_by_depth.values().copied().max().unwrap_or(0);
+        let mut pending = vec![(root, first_empty_row)];
+        while let Some((party, row_min)) = pending.pop() {
+            if self.is_placed(party) {
                 continue;
             }
+            let row = self.place(party, row_min);
 
-            // The new part begins below all parties that are placed so far.
-            let below_all = free_rows.values().copied().max().unwrap_or(0);
-            let mut pending = vec![(root, below_all)];
-            while let Some((node, row_min)) = pending.pop() {
-                if rows.contains_key(&node) {
-                    continue;
-                }
-
-                // Place the party in the first free row of its depth, but not above the neighbour
-                // from which it was reached.
-                let free_row = free_rows.entry(depths[&node]).or_insert(0);
-                let row = row_min.max(*free_row);
-                rows.insert(node, row);
-                *free_row = row + 1;
-
-                // Push the neighbours in reverse, so that they are popped in order.
-                let adjacent = neighbours.get(&node).into_iter().flatten();
-                pending.extend(adjacent.rev().map(|neighbour| (*neighbour, row)));
-            }
+            // Push the neighbours in reverse, so that they are popped in order.
+            let adjacent = neighbours.get(&party).into_iter().flatten();
+            pending.extend(adjacent.rev().map(|neighbour| (*neighbour, row)));
         }
-        rows
+    }
+
+    /// Places a party in the first free row of its column, but not above `row_min`. Returns the
+    /// row.
+    fn place(&mut self, party: PartyId, row_min: usize) -> usize {
+        let first_free = self.first_free_by_depth.entry(self.depths[&party]).or_insert(0);
+        let row = row_min.max(*first_free);
+        *first_free = row + 1;
+        self.rows.insert(party, row);
+        row
     }
 }
 

@@ -13,6 +13,7 @@ use crate::machine::{ApplyContext, Machine};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::bytes::Reader;
+use wire::layout::Range;
 
 /// A cross-shard message that the state machine accepted, recorded for the simulator's checks.
 #[cfg(any(test, feature = "simulator"))]
@@ -121,32 +122,46 @@ impl Machine {
         payload: &[u8],
         context: &mut ApplyContext<'_>,
     ) {
-        // Addressing a message needs the cluster's shard count at bootstrap. The payload is that
-        // count, and is used until this shard has recorded it. A payload of 0 is malformed.
-        let Ok(shards_in_entry @ 1..) = Reader::new(payload).u32() else { return };
-        let shards = self.bootstrap_shards().unwrap_or(shards_in_entry);
-        let range = self.registry.range();
+        let Some(shards) = self.shard_count_for_addressing(payload) else { return };
+        let own_range = self.registry.range();
 
-        // In each iteration, `drive_next` does one piece of due work for one topic. It calls `send`
-        // at most once for each of that topic's partitions.
         for _ in 0..TOPICS_PER_ENTRY_MAX {
             if !self.outbox.is_half_free() {
                 return;
             }
 
-            let send = &mut |message: Control<'_>| {
-                // Send nothing for a partition that a split has moved to another shard.
-                if range.is_some_and(|range| !range.contains(&message.sender())) {
-                    return;
-                }
-                let to = GroupId::of_shard(message.shard(shards));
-                self.outbox.write(to, &message.encode()).expect("half an outbox fits any topic");
-            };
-            let was_due = self.queues.drive_next(&mut self.registry, send, context);
+            let was_due = self.drive_next_topic(shards, own_range, context);
             if !was_due {
                 return;
             }
         }
+    }
+
+    /// Returns the cluster's shard count at bootstrap, by which messages are addressed. The
+    /// `payload` of a `TOPICS` entry contains that count, and is used until this shard has recorded
+    /// the count itself. Returns `None` if the payload is malformed.
+    fn shard_count_for_addressing(&self, payload: &[u8]) -> Option<u32> {
+        let shards_in_entry = Reader::new(payload).u32().ok().filter(|count| *count > 0)?;
+        Some(self.bootstrap_shards().unwrap_or(shards_in_entry))
+    }
+
+    /// Does one piece of due work for one topic, which sends at most one message to each of the
+    /// topic's partitions. Half of the outbox must be free. Returns false if no work was due.
+    fn drive_next_topic(
+        &mut self,
+        shards: u32,
+        own_range: Option<Range>,
+        context: &mut ApplyContext<'_>,
+    ) -> bool {
+        let send = &mut |message: Control<'_>| {
+            // Send nothing for a partition that a split has moved to another shard.
+            if own_range.is_some_and(|range| !range.contains(&message.sender())) {
+                return;
+            }
+            let to = GroupId::of_shard(message.shard(shards));
+            self.outbox.write(to, &message.encode()).expect("half an outbox fits any topic");
+        };
+        self.queues.drive_next(&mut self.registry, send, context)
     }
 
     /// The time at which the leader should propose a [`TOPICS`](crate::entry::kind::TOPICS) entry.

@@ -90,29 +90,36 @@ impl Locks {
         registry: &mut SessionRegistry,
         outage: Duration,
     ) {
-        let now = registry.clock();
-        let shortened = |until: Elapsed| until.saturating_sub(outage).max(now);
+        self.shorten_holds_of_grants(registry, outage);
+        self.shorten_holds_of_closed_locks(registry, outage);
+    }
 
-        // Shorten the holds of the present grants.
+    /// Takes an outage off the running holds of the present grants.
+    fn shorten_holds_of_grants(&mut self, registry: &mut SessionRegistry, outage: Duration) {
+        let now = registry.clock();
         let held = self.grants.iter().filter(|(_, grant)| grant.held_until() > now);
         for slot in Vec::from_iter(held.map(|(slot, _)| slot)) {
             // A snapshot in progress needs the lock as it was before this change.
             self.save_lock_for_snapshot(registry, self.grants[slot].lock);
             let grant = &mut self.grants[slot];
-            let until = shortened(grant.held_until());
+            let until = grant.held_until().saturating_sub(outage).max(now);
 
             // `hold_until` can only extend a hold, so cancel the old hold first.
             grant.forget_hold();
             grant.hold_until(until);
         }
+    }
 
-        // Shorten the holds that ended grants have left. Reopening and closing moves the timer.
+    /// Takes an outage off the running holds that ended grants have left, which keep locks closed.
+    fn shorten_holds_of_closed_locks(&mut self, registry: &mut SessionRegistry, outage: Duration) {
+        let now = registry.clock();
         let closed =
             self.locks.iter().filter_map(|(lock, row)| Some((lock, row.extras.as_ref()?.closed?)));
         let running = closed.filter(|(_, closed)| closed.until > now);
         for (lock, Closed { until, fence }) in Vec::from_iter(running) {
+            // Reopening and closing moves the timer.
             self.force_open(registry, lock);
-            self.close(registry, lock, shortened(until), fence);
+            self.close(registry, lock, until.saturating_sub(outage).max(now), fence);
         }
     }
 

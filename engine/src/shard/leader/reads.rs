@@ -188,19 +188,28 @@ impl Leader {
     /// Tries to send a deferred reply. Returns false if the reply must stay deferred.
     #[inline(never)]
     fn serve_item(&mut self, replica: &mut Replica, step: &mut Step<'_>, item: &Item) -> bool {
-        let (caller, deadline, ask) = match *item {
+        match *item {
             Item::Read { caller, deadline, kind, ref body } => {
-                (caller, deadline, Encoded { kind, body })
+                self.serve_deferred_read(replica, step, caller, Encoded { kind, body }, deadline)
             }
-            // Messages are not a read, so none of the steps below applies to them.
             Item::Messages { caller, ref wanted } => {
                 let cx = &mut self.base.with(replica);
-                return self.services.deliver(cx, step, caller, wanted) != Served::Deferred;
+                self.services.deliver(cx, step, caller, wanted) != Served::Deferred
             }
-        };
+        }
+    }
 
-        // A deferred read is evaluated again from the current state, so it is checked again too.
-        // On a refusal, `refuse_if_hidden` has already sent the error as the reply.
+    /// Evaluates a deferred read again, from the current state. Returns false if its reply must
+    /// stay deferred.
+    fn serve_deferred_read(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        caller: Caller,
+        ask: Encoded<'_>,
+        deadline: Time,
+    ) -> bool {
+        // The state may have changed, so check the read again. A refusal is sent as the reply.
         let read = &ask.read();
         let is_refused = self.services.refuse_if_hidden(replica, step, caller, read);
         if is_refused {

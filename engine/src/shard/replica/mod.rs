@@ -185,39 +185,55 @@ impl Replica {
     pub fn footprint(&self) -> Footprint {
         let State::Data(machine) = &self.state else { return Footprint::default() };
 
+        let of_machine = if self.is_unfinished_child(machine) {
+            self.footprint_as_copy(machine)
+        } else {
+            self.footprint_as_state(machine)
+        };
+        of_machine + self.footprint_besides_machine()
+    }
+
+    /// The footprint of the machine of a split's unfinished child. That machine is only a copy, for
+    /// which the parent has checked the free memory, so it counts as a snapshot and not as state.
+    /// An unloaded copy reserves only the disk space for its snapshot.
+    fn footprint_as_copy(&self, machine: &machine::Machine) -> Footprint {
+        if self.is_unloaded {
+            Footprint { disk: self.unloaded.state(), ..Footprint::default() }
+        } else {
+            let copy_bytes = machine.footprint().state();
+            Footprint { snapshots: copy_bytes, disk: copy_bytes, ..Footprint::default() }
+        }
+    }
+
+    /// The footprint of a machine that is the shard's state, with the disk space for its snapshot
+    /// and the memory for a compaction that is due.
+    fn footprint_as_state(&self, machine: &machine::Machine) -> Footprint {
         // An unloaded state has been freed, but it still counts with its earlier size. That
         // reserves the space for the state that replaces it.
-        let of_machine = if self.is_unloaded { self.unloaded } else { machine.footprint() };
-        let (page_bytes, unsaved_page_bytes) = self.pages.memory();
-        let besides_machine = Footprint {
-            bodies: page_bytes,
-            logs: self.raft.log().bytes_after(Index::ZERO),
-            snapshots: self.snapshots.kept_bytes(),
-            // The disk needs space for a snapshot of the state, for the pages that have no file,
-            // and for the entries that are not applied yet, which may all add to the state.
-            disk: of_machine.state()
-                + unsaved_page_bytes
-                + self.raft.log().bytes_after(self.applied),
-            awaited: self.awaited_memory(),
-            ..Footprint::default()
-        };
-
-        // Until the split has ended, the child is only a copy, for which the parent has checked
-        // the free memory. So its machine counts as a snapshot, and not as state.
-        if self.is_unfinished_child(machine) {
-            // Unlike unloaded state, an unloaded copy reserves no memory.
-            let copy_bytes = if self.is_unloaded { 0 } else { of_machine.state() };
-            return Footprint {
-                snapshots: besides_machine.snapshots + copy_bytes,
-                ..besides_machine
-            };
-        }
+        let size = if self.is_unloaded { self.unloaded } else { machine.footprint() };
 
         // A compaction may have the cache in memory twice, and a split ends with one.
         let is_finishing_split = machine.phase() != machine::Phase::Serving;
         let is_compaction_due = machine.is_compacting() || is_finishing_split;
-        let compacting = if is_compaction_due { of_machine.cache } else { 0 };
-        of_machine + Footprint { compacting, ..besides_machine }
+        let compacting = if is_compaction_due { size.cache } else { 0 };
+
+        size + Footprint { disk: size.state(), compacting, ..Footprint::default() }
+    }
+
+    /// The footprint of the log, the pages of message bodies and the snapshots, and the memory that
+    /// the replica waits for.
+    fn footprint_besides_machine(&self) -> Footprint {
+        let (page_bytes, unsaved_page_bytes) = self.pages.memory();
+        Footprint {
+            bodies: page_bytes,
+            logs: self.raft.log().bytes_after(Index::ZERO),
+            snapshots: self.snapshots.kept_bytes(),
+            // The disk needs space for the pages that have no file, and for the entries that are
+            // not applied yet, which may all add to the state.
+            disk: unsaved_page_bytes + self.raft.log().bytes_after(self.applied),
+            awaited: self.awaited_memory(),
+            ..Footprint::default()
+        }
     }
 
     /// True if this replica belongs to the child of a split that has not ended: it is still copying

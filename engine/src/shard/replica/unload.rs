@@ -76,22 +76,13 @@ impl Replica {
     fn advance_unload(&mut self, step: &Step<'_>, piece: &Snapshot<'_>) -> bool {
         let State::Data(machine) = &self.state else { return false };
 
-        // The state is outdated if the current leader's snapshot ends beyond this replica's commit
-        // index, with an entry that this log lacks.
-        let is_from_current_leader = piece.term == self.raft.term().0;
-        let snapshot_index = Index(piece.index);
-        let is_outdated = is_from_current_leader
-            && snapshot_index > self.raft.commit()
-            && self.raft.log().term_at(snapshot_index) != Some(Term(piece.index_term));
-
-        // The state is in use during a split or a backup.
-        let is_splitting =
-            self.feeder.is_some() || self.is_forming() || machine.phase() != Phase::Serving;
-        let is_in_use = is_splitting || self.has_backup();
+        if !self.is_outdated_by(piece) || self.is_in_split_or_backup(machine) {
+            return false;
+        }
 
         // In a conflict, a leader lacks entries that this replica has committed, so keep the state.
         let has_conflict = self.raft.conflict().is_some();
-        if !is_outdated || is_in_use || has_conflict || self.raft.receiving().is_some() {
+        if has_conflict || self.raft.receiving().is_some() {
             return false;
         }
 
@@ -102,6 +93,23 @@ impl Replica {
 
         self.save_or_unload();
         true
+    }
+
+    /// True if `piece` belongs to a snapshot of the current leader that ends beyond this replica's
+    /// commit index, with an entry that this log lacks.
+    fn is_outdated_by(&self, piece: &Snapshot<'_>) -> bool {
+        let is_from_current_leader = piece.term == self.raft.term().0;
+        let snapshot_index = Index(piece.index);
+        is_from_current_leader
+            && snapshot_index > self.raft.commit()
+            && self.raft.log().term_at(snapshot_index) != Some(Term(piece.index_term))
+    }
+
+    /// True if a split or a backup uses the state.
+    fn is_in_split_or_backup(&self, machine: &Machine) -> bool {
+        let is_splitting =
+            self.feeder.is_some() || self.is_forming() || machine.phase() != Phase::Serving;
+        is_splitting || self.has_backup()
     }
 
     /// Takes the next step towards unloading a split's child whose copy the parent can no longer

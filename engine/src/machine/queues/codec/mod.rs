@@ -94,12 +94,36 @@ pub(super) struct QueuesWalk {
     read: Vec<QueueId>,
 }
 
+impl QueuesWalk {
+    /// True until the messages of all queues in the snapshot are written. A queue in a slot beyond
+    /// those in `places` was created after the snapshot began.
+    fn has_queues_left(&self) -> bool {
+        (self.next_message.queue.0 as usize) < self.places.by_slot.len()
+    }
+
+    /// The next saved message to write, if it belongs to `queue`. It is the first key of `saved`,
+    /// which contains only unwritten messages.
+    fn next_saved_of(&self, queue: QueueId) -> Option<MessageKey> {
+        self.saved.keys().next().copied().filter(|it| it.queue == queue)
+    }
+}
+
 /// A message's position in the order in which a snapshot writes messages: by its queue's slot, then
 /// by id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct MessageKey {
     queue: QueueId,
     id: u64,
+}
+
+impl MessageKey {
+    fn next_in_queue(self) -> MessageKey {
+        MessageKey { id: self.id + 1, ..self }
+    }
+
+    fn first_of_next_queue(self) -> MessageKey {
+        MessageKey { queue: QueueId(self.queue.0 + 1), id: 0 }
+    }
 }
 
 impl Default for MessageKey {
@@ -243,20 +267,16 @@ impl Queues {
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
-        // A queue in a slot beyond those in `places` was created after the snapshot began.
-        while (self.walk.next_message.queue.0 as usize) < self.walk.places.by_slot.len() {
+        while self.walk.has_queues_left() {
             let start = self.walk.next_message;
-            let queue = start.queue;
-
-            // `saved` holds only unwritten messages, so its first key is the next one to write.
-            let next_saved = self.walk.saved.keys().next().copied().filter(|it| it.queue == queue);
+            let next_saved = self.walk.next_saved_of(start.queue);
 
             // First write the unchanged messages before the queue's next saved one or, if it has
             // none, up to the snapshot's highest id.
             let end = next_saved.map_or(self.walk.id_max + 1, |key| key.id);
             let stopped_at = self.put_unchanged(registry, start, end, slice, out);
             if let Some(id) = stopped_at {
-                self.walk.next_message.id = id;
+                self.walk.next_message = MessageKey { id, ..start };
                 return SliceProgress::More;
             }
 
@@ -265,9 +285,9 @@ impl Queues {
             self.walk.next_message = match next_saved {
                 Some(key) => {
                     self.put_and_remove_saved(key, out);
-                    MessageKey { queue, id: key.id + 1 }
+                    key.next_in_queue()
                 }
-                None => MessageKey { queue: QueueId(queue.0 + 1), id: 0 },
+                None => start.first_of_next_queue(),
             };
 
             let has_budget = slice.spend(1, out.len() - length_before);
@@ -596,17 +616,8 @@ impl Queues {
             QueueTable::Groups => self.read_group(registry, from)?,
             // This arm returns its own `Part`, which counts the messages of a run.
             QueueTable::Messages => return self.read_run_or_message(registry, from),
-            QueueTable::Memos => {
-                let (number, queue) = self.read_head(from)?;
-                let (kind, label) = from.bytes()?.split_first().ok_or(Corrupt::Malformed)?;
-                let key = LabelKey::new(queue, *kind, label).get().into();
-                let id = from.u64()?;
-                self.insert_memo(registry, Memo { key, queue, number, id, until: from.time()? });
-            }
-            QueueTable::Schedules => {
-                let (number, queue) = self.read_head(from)?;
-                self.insert_schedule(queue, number, &from.row()?);
-            }
+            QueueTable::Memos => self.read_memo(registry, from)?,
+            QueueTable::Schedules => self.read_schedule(from)?,
         }
         Ok(Part::Last)
     }
@@ -640,6 +651,27 @@ impl Queues {
         let position = from.u32()? as usize;
         let queue = self.walk.read.get(position).ok_or(Corrupt::Malformed)?;
         Ok((number, *queue))
+    }
+
+    /// Loads a row of the table of memos.
+    fn read_memo(
+        &mut self,
+        registry: &mut SessionRegistry,
+        from: &mut RowReader<'_>,
+    ) -> Result<(), Corrupt> {
+        let (number, queue) = self.read_head(from)?;
+        let (kind, label) = from.bytes()?.split_first().ok_or(Corrupt::Malformed)?;
+        let key = LabelKey::new(queue, *kind, label).get().into();
+        let id = from.u64()?;
+        self.insert_memo(registry, Memo { key, queue, number, id, until: from.time()? });
+        Ok(())
+    }
+
+    /// Loads a row of the table of schedules.
+    fn read_schedule(&mut self, from: &mut RowReader<'_>) -> Result<(), Corrupt> {
+        let (number, queue) = self.read_head(from)?;
+        self.insert_schedule(queue, number, &from.row()?);
+        Ok(())
     }
 
     /// Loads the row that [`Queues::common`] wrote.

@@ -586,7 +586,6 @@ impl Replica {
     /// A file that cannot be used is replaced, whatever the reason. Only proven damage also counts
     /// towards giving up the page's messages as lost.
     pub fn on_page_loaded(&mut self, step: &mut Step<'_>, page: u64, file: Option<&[u8]>) {
-        let group = self.group;
         let work = self.pages.busy.remove(&page).expect("the page was being read");
         assert!(!matches!(work, FileWork::Save(_)), "the page was being read");
 
@@ -594,36 +593,47 @@ impl Replica {
         self.pages.shrunk.insert(page);
 
         let Some(file) = file else { return self.replace_unusable_file(step, page) };
-        let bodies = match BodyPage::from_file_of((group, page), file) {
-            Ok(bodies) => bodies,
-            Err(error) => {
-                // A file in an unknown format version may be intact.
-                let is_damaged = !matches!(error, Corrupt::Version { .. });
-                if is_damaged {
-                    self.pages.note_bad_read(page);
-                }
-                return self.replace_unusable_file(step, page);
+        match BodyPage::from_file_of((self.group, page), file) {
+            Ok(bodies) => {
+                self.on_intact_file(step, page, file);
+                self.finish_read(step, page, work, bodies);
             }
-        };
+            // A file in an unknown format version may be intact, so it is not counted as damaged.
+            Err(Corrupt::Version { .. }) => self.replace_unusable_file(step, page),
+            Err(_) => {
+                self.pages.note_bad_read(page);
+                self.replace_unusable_file(step, page);
+            }
+        }
+    }
 
-        // The file is intact. Pass it to any replica or backup that waits for it, and stop fetching
-        // the page.
+    /// Forgets the earlier bad reads of a page whose file has proved intact, passes the file to any
+    /// replica or backup that waits for it, and stops fetching the page.
+    fn on_intact_file(&mut self, step: &mut Step<'_>, page: u64, file: &[u8]) {
         self.pages.bad_reads.remove(&page);
         self.lend_file(step, page, file);
         self.back_up_file(page, file);
         self.pages.fetches.end(page);
+    }
 
+    /// Does the `work` for which a page's `bodies` were read.
+    fn finish_read(&mut self, step: &mut Step<'_>, page: u64, work: FileWork, bodies: BodyPage) {
         match work {
             FileWork::Load => self.pages.hold(page, bodies, step.now),
-            // Skip the rewrite if a backup that began during the read may need all of the bodies.
-            FileWork::Rewrite if page < self.kept_below() => {}
-            FileWork::Rewrite => {
-                let thinned_file = self.file_of(page, &bodies);
-                self.pages.write(step, group, page, thinned_file);
-            }
-            // The file was read only to be checked or passed on, which is done.
+            FileWork::Rewrite => self.rewrite_without_unused(step, page, &bodies),
+            // The file was read only to be checked or passed on.
             FileWork::Lend => {}
             FileWork::Save(_) => unreachable!("the page was being read"),
+        }
+    }
+
+    /// Rewrites a page's file without its unused bodies, unless a backup that began during the read
+    /// may need all of them.
+    fn rewrite_without_unused(&mut self, step: &mut Step<'_>, page: u64, bodies: &BodyPage) {
+        let is_kept_for_backup = page < self.kept_below();
+        if !is_kept_for_backup {
+            let thinned_file = self.file_of(page, bodies);
+            self.pages.write(step, self.group, page, thinned_file);
         }
     }
 
