@@ -25,24 +25,17 @@ impl Tool<'_> {
         if command.dry_run {
             return self.dry_run(Planned::Split(target));
         }
+
+        let mut warning = None;
         if command.pause || command.resume {
             self.pause_or_resume(command, &state)?;
-        }
-
-        // More shards affect Redis commands only if the databases are spread over the shards.
-        let affects_redis = target > old_target && is_redis_spread(&growth);
-        let warning = if affects_redis { redis_warning(common) } else { None };
-
-        // Request the split, unless the cluster already has this target.
-        if target != old_target {
-            check_meta_majority(&view)?;
-            if !command.ignore_old_clients && !is_splitting(&state) {
-                check_no_old_clients(&growth.old_clients)?;
+        } else if target != old_target {
+            // More shards affect Redis commands only if the databases are spread over the shards.
+            if target > old_target && is_redis_spread(&growth) {
+                warning = redis_warning(common);
             }
-            if let Some(warning) = &warning {
-                self.confirm_despite(warning, command)?;
-            }
-            self.add_cause_to_error(self.transport.cluster_split(&self.servers, target))?;
+            check_may_split(command, &state, &view, &growth)?;
+            self.request_split(command, target, warning.as_deref())?;
         }
 
         let (shards, text) = self.announce_and_follow(command, shards_before, target)?;
@@ -63,6 +56,20 @@ impl Tool<'_> {
             return Err(Failure::Other(exit::FAILED, "no split is in progress".into()));
         }
         self.add_cause_to_error(self.transport.cluster_pause_split(&self.servers, command.pause))
+    }
+
+    /// Sets the cluster's target number of shards. The user must first accept `warning`, if any.
+    fn request_split(
+        &mut self,
+        command: &Split,
+        target: u32,
+        warning: Option<&str>,
+    ) -> Result<(), Failure> {
+        if let Some(warning) = warning {
+            self.confirm_despite(warning, command)?;
+        }
+        self.add_cause_to_error(self.transport.cluster_split(&self.servers, target))?;
+        Ok(())
     }
 
     /// Prints a warning, and fails if the user then declines the split.
@@ -169,6 +176,21 @@ fn is_finished_or_paused(view: &View, growth: &Growth, target: u32) -> Result<()
 /// Returns the number of data shards: all Raft groups except the meta shard.
 fn shard_count(view: &View) -> u32 {
     u32::try_from(view.groups.len() - 1).expect("shards are limited")
+}
+
+/// Fails if the meta shard has no majority, or if a new split would leave old clients behind and
+/// `--ignore-old-clients` is not given.
+fn check_may_split(
+    command: &Split,
+    state: &State,
+    view: &View,
+    growth: &Growth,
+) -> Result<(), Failure> {
+    check_meta_majority(view)?;
+    if !command.ignore_old_clients && !is_splitting(state) {
+        check_no_old_clients(&growth.old_clients)?;
+    }
+    Ok(())
 }
 
 fn check_no_old_clients(clients: &[OldClient]) -> Result<(), Failure> {

@@ -191,7 +191,7 @@ pub(crate) fn get_or_fill(
 
         // The key is missing, but an earlier filler may have left a note about it: a negative
         // result, or a stale copy.
-        let fill = Fill::new(cache, handle, key, [lock_name, note]).await?;
+        let fill = Fill::new(cache, handle, key, FillNames { lock: lock_name, note }).await?;
         let stale = match read_note(&fill.cache, &fill.note).await? {
             Some(Filled::Absent) => return Ok(Filled::Absent),
             Some(stale) if while_filling == WhileFilling::TakesStale => Some(stale),
@@ -214,6 +214,12 @@ pub(crate) fn get_or_fill(
     })
 }
 
+/// The names of a key's fill lock and of its note.
+struct FillNames {
+    lock: Vec<u8>,
+    note: Vec<u8>,
+}
+
 impl Fill {
     /// Prepares the fill of `key`. `default_names` are the names of its lock and its note, which
     /// are moved under a prefix if this client's permissions require that.
@@ -221,12 +227,11 @@ impl Fill {
         cache: Cache,
         handle: Arc<Handle>,
         key: Vec<u8>,
-        default_names: [Vec<u8>; 2],
+        default_names: FillNames,
     ) -> Result<Fill, Error> {
         let grants = Grants::of(&handle, &key).await?;
-        let [default_lock_name, _] = &default_names;
-        let unprefixed_bytes = default_lock_name.len();
-        let [lock_name, note] = permitted(&grants, &key, default_names)?;
+        let unprefixed_bytes = default_names.lock.len();
+        let FillNames { lock: lock_name, note } = permitted(&grants, &key, default_names)?;
 
         // The marker gets the same prefix as the lock, if there is one.
         let prefix_bytes = lock_name.len() - unprefixed_bytes;
@@ -239,28 +244,33 @@ impl Fill {
     /// One waiting caller is the *standby*, which takes over the lock from the filler. The others
     /// wait for both of them, and compute the value themselves if it is still missing then.
     async fn await_filler(self, until: Moment) -> Result<Filled, Error> {
-        // Wait for at least 1 ms, because a wait of zero would not end in a timeout.
-        let left = || until.since(Moment::now()).clamp(Duration::from_millis(1), LOCK_WAIT_MAX);
-
-        // Try to queue as the standby, which gets the lock once the filler has finished.
-        match self.lock_exclusively(left()).await {
-            Ok(guard) => {
-                if self.has_failure_marker().await {
-                    // The filler's value could not be stored, and this caller's would probably fail
-                    // too. Release the lock, so that the others need not wait for that attempt.
-                    drop(guard);
-                    self.read_or_compute().await
-                } else {
-                    self.begin(Some(guard)).await
-                }
-            }
-            // Another caller is the standby already, so wait behind it.
+        // Try to queue as the standby. `WaitersFull` means that another caller has that place.
+        match self.lock_exclusively(lock_wait_until(until)).await {
+            Ok(guard) => self.take_over(guard).await,
             Err(error) if error.code() == Some(Code::WaitersFull) => {
-                match self.wait_shared(left()).await {
-                    Ok(()) => self.read_or_compute().await,
-                    Err(error) => self.on_wait_failed(error).await,
-                }
+                self.wait_behind_standby(until).await
             }
+            Err(error) => self.on_wait_failed(error).await,
+        }
+    }
+
+    /// Continues as the standby that has got the lock. It becomes the filler, unless the last
+    /// filler's value could not be stored.
+    async fn take_over(self, guard: LockGuard) -> Result<Filled, Error> {
+        if self.has_failure_marker().await {
+            // This caller's value would probably fail too. Release the lock, so that the others
+            // need not wait for that attempt.
+            drop(guard);
+            self.read_or_compute().await
+        } else {
+            self.begin(Some(guard)).await
+        }
+    }
+
+    /// Waits until the filler and the standby have finished, and then reads or computes the value.
+    async fn wait_behind_standby(self, until: Moment) -> Result<Filled, Error> {
+        match self.wait_shared(lock_wait_until(until)).await {
+            Ok(()) => self.read_or_compute().await,
             Err(error) => self.on_wait_failed(error).await,
         }
     }
@@ -349,6 +359,12 @@ impl Fill {
     }
 }
 
+/// Returns the wait time for an acquire that should end at `until`. It is at least 1 ms, because a
+/// wait of zero would not end in a timeout.
+fn lock_wait_until(until: Moment) -> Duration {
+    until.since(Moment::now()).clamp(Duration::from_millis(1), LOCK_WAIT_MAX)
+}
+
 /// True if an acquire failed because others have the lock, or wait for it.
 fn is_taken(error: &Error) -> bool {
     matches!(error.code(), Some(Code::LockHeld | Code::LockTimeout | Code::WaitersFull))
@@ -375,31 +391,34 @@ pub(crate) fn own_key(handle: Arc<Handle>, key: Vec<u8>) -> Operation<Vec<u8>> {
 /// Chooses the names of a key's fill lock and of its note (the cache entry for a stale copy or a
 /// negative result), according to the caller's permissions.
 ///
-/// `defaults` has the two default names, which start with `fill/`. They are returned if the caller
-/// may use them. Otherwise they are moved under the shortest prefix of `key` on which the caller
-/// has all `FILL` permissions. `permitted_prefix` decides the case in which there is none.
-fn permitted(grants: &Grants, key: &[u8], defaults: [Vec<u8>; 2]) -> Result<[Vec<u8>; 2], Error> {
-    let [lock, note] = &defaults;
-    if grants.allow(&[Verb::LockUse], lock)
-        && grants.allow(&[Verb::CacheRead, Verb::CacheWrite], note)
-    {
+/// The `defaults` start with `fill/`. They are returned if the caller may use them, or if no prefix
+/// would help; the shard then refuses what is not permitted. Otherwise they are moved under a
+/// prefix of `key` on which the caller has permissions.
+fn permitted(grants: &Grants, key: &[u8], defaults: FillNames) -> Result<FillNames, Error> {
+    let may_use_defaults = grants.allow(&[Verb::LockUse], &defaults.lock)
+        && grants.allow(&[Verb::CacheRead, Verb::CacheWrite], &defaults.note);
+    if may_use_defaults {
         return Ok(defaults);
     }
 
-    let Some(prefix) = permitted_prefix(grants, key, note) else {
-        // No prefix would help. Keep the defaults, and let the shard refuse what is not permitted.
-        return Ok(defaults);
-    };
+    match permitted_prefix(grants, key, &defaults.note) {
+        Some(prefix) => move_under_prefix(&defaults, prefix, key),
+        None => Ok(defaults),
+    }
+}
 
-    // The prefix must neither make a name too long, nor change its hash tag.
-    let names = defaults.map(|it| [prefix, RESERVED, it.as_slice()].concat());
-    if names.iter().all(|it| name::is_valid(it) && name::tag(it) == name::tag(key)) {
-        return Ok(names);
+/// Returns the names for `key` under `prefix`. Fails if the prefix makes a name too long, or
+/// changes its hash tag.
+fn move_under_prefix(defaults: &FillNames, prefix: &[u8], key: &[u8]) -> Result<FillNames, Error> {
+    let lock = [prefix, RESERVED, &defaults.lock].concat();
+    let note = [prefix, RESERVED, &defaults.note].concat();
+    let is_usable = |it: &[u8]| name::is_valid(it) && name::tag(it) == name::tag(key);
+    if is_usable(&lock) && is_usable(&note) {
+        return Ok(FillNames { lock, note });
     }
 
     // Report the longest key for which the note's name would fit.
-    let [_, prefixed_note] = &names;
-    let bytes_added_to_key = prefixed_note.len() - key.len();
+    let bytes_added_to_key = note.len() - key.len();
     let most = NAME_BYTES_MAX.saturating_sub(bytes_added_to_key);
     let what = format!(
         "a key to fill under the principal's prefix must have at most {most} bytes, and that prefix must not end inside a hash tag"

@@ -40,6 +40,16 @@ impl Head<'_> {
     }
 }
 
+/// The findings of recovery in the segment files.
+struct Recovered<'a> {
+    /// The segments that are in use, oldest first.
+    live: Vec<Head<'a>>,
+    replayed: Replayed,
+    torn: Vec<Torn>,
+    /// True if the last run stopped in order.
+    was_closed: bool,
+}
+
 /// Rebuilds a WAL from its segment files, and passes each group's state and entries to `visit`.
 pub(super) fn recover(
     config: WalConfig,
@@ -49,7 +59,6 @@ pub(super) fn recover(
     visit: &mut dyn FnMut(Replay<'_>),
 ) -> Result<Wal, WalError> {
     assert!(config.segments_max >= SEGMENTS_MIN, "a WAL needs a few segments");
-    let mut rng = Random::new(seed);
 
     let live = find_live(segments)?;
     let mut replayed = Replayed::new(&config.groups);
@@ -57,20 +66,41 @@ pub(super) fn recover(
         replayed.replay(at, head)?;
     }
 
-    // A WAL without a live segment is new, and draws its id.
-    let id = match live.last() {
-        Some(head) => head.batch.header.wal,
-        None => rng.draw(),
-    };
-
     // Finish the checks for lost batches before `visit` sees anything.
     let torn = find_torn(segments, &live, &replayed)?;
     check_high_water_mark(high_water_mark, &live, replayed.last)?;
 
     replayed.visit(&live, visit)?;
 
-    // Derive the state from which writing continues.
-    let slots = place_slots(&config, segments, &live, &replayed);
+    let was_closed = high_water_mark.is_some_and(|it| proves_orderly_stop(it, &replayed));
+    let recovered = Recovered { live, replayed, torn, was_closed };
+    Ok(resume_writing(&config, seed, segments, recovered))
+}
+
+/// True if `mark` shows that the last run stopped in order, which flags the mark as closed. The
+/// flag is stale if a batch with a record of any group follows the mark: an older build ignores the
+/// mark, and keeps writing.
+fn proves_orderly_stop(mark: HighWaterMark, replayed: &Replayed) -> bool {
+    mark.is_closed && replayed.last_nonempty_batch <= mark.position
+}
+
+/// Builds the WAL that continues after the last recovered batch.
+fn resume_writing(
+    config: &WalConfig,
+    seed: u64,
+    segments: &[(u32, &[u8])],
+    recovered: Recovered<'_>,
+) -> Wal {
+    let Recovered { live, replayed, torn, was_closed } = recovered;
+    let mut rng = Random::new(seed);
+
+    // A WAL without a live segment is new, and draws its id.
+    let id = match live.last() {
+        Some(head) => head.batch.header.wal,
+        None => rng.draw(),
+    };
+
+    let slots = place_slots(config, segments, &live, &replayed);
     let groups = replayed.groups_by_segment(&live);
     let room = Room::new(config.segment_bytes, groups.ids.len());
     let first_live = live.first().map_or(FIRST_SEGMENT, Head::number);
@@ -79,13 +109,7 @@ pub(super) fn recover(
     let next = draw_next_batch_number(&replayed, &mut rng);
 
     // A batch counts as empty if it has no record of any group.
-    let last_nonempty_batch = replayed.last_nonempty_batch;
-    let ends_with_empty_batch = last_nonempty_batch < replayed.last;
-
-    // A node that stops in order flags its high-water mark as closed. The flag is stale if a
-    // nonempty batch follows the mark: an older build ignores the mark, and keeps writing.
-    let was_closed =
-        high_water_mark.is_some_and(|it| it.is_closed && last_nonempty_batch <= it.position);
+    let ends_with_empty_batch = replayed.last_nonempty_batch < replayed.last;
 
     let mut wal = Wal {
         segments_max: slots.max,
@@ -120,7 +144,7 @@ pub(super) fn recover(
         torn,
     };
     append::begin(&mut wal);
-    Ok(wal)
+    wal
 }
 
 /// Chooses the number of this run's first batch: a random step above the number of every batch that
@@ -260,27 +284,43 @@ fn find_torn(
                 continue;
             }
 
-            if !batch::is_intact(bytes, page) {
+            if batch::is_intact(bytes, page) {
+                let place =
+                    UnreadPage { slot, offset: page, is_in_live_segment: replayed_to.is_some() };
+                check_not_missed(&header, place, replayed)?;
+            } else {
                 torn.push(Torn { slot, offset: page as u64 });
-                continue;
             }
-
-            // An intact batch proves damage only if its own number is valid and above the last
-            // replayed one. `is_past_end` also accepts an older batch in a later segment.
-            let is_newer_than_replay = replayed.misses(&header);
-            if !is_newer_than_replay {
-                continue;
-            }
-
-            // Locate the damage. It is at the file's start if replay skipped the whole file, and
-            // the header records the sync of another batch that replay has not seen.
-            if replayed_to.is_none() && replayed.lacks_synced_batch(&header) {
-                return Err(unreadable_first_batch(slot));
-            }
-            return Err(unreachable_batch(slot, page));
         }
     }
     Ok(torn)
+}
+
+/// A page of a segment file that replay has not read.
+#[derive(Clone, Copy)]
+struct UnreadPage {
+    slot: u32,
+    offset: usize,
+    /// False if replay skipped the whole file.
+    is_in_live_segment: bool,
+}
+
+/// Fails if replay should have reached the intact batch that starts at `page` with `header`. The
+/// error locates the damage.
+fn check_not_missed(
+    header: &batch::BatchHeader,
+    page: UnreadPage,
+    replayed: &Replayed,
+) -> Result<(), WalError> {
+    if !replayed.misses(header) {
+        // The batch's number is invalid, or not above the last replayed one, so it proves no loss.
+        Ok(())
+    } else if !page.is_in_live_segment && replayed.lacks_synced_batch(header) {
+        // Replay skipped this file, and the header records the sync of another unreplayed batch.
+        Err(unreadable_first_batch(page.slot))
+    } else {
+        Err(unreachable_batch(page.slot, page.offset))
+    }
 }
 
 /// Whether `header` belongs to this WAL, and to a batch after its replayed end. Only such a batch

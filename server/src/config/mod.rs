@@ -612,14 +612,6 @@ impl Config {
         Config::resolve_on(&Host::of_process().with_disk_of(data_dir), s)
     }
 
-    /// The default number of shards. An engine gets at least one per member, so that it can lead
-    /// one on every member.
-    fn default_shards(engines: u32, members: usize) -> u32 {
-        let members = u32::try_from(members).unwrap_or(u32::MAX);
-        let shards_per_engine = SHARDS_PER_ENGINE.max(members);
-        engines.saturating_mul(shards_per_engine).min(SHARDS_MAX)
-    }
-
     /// Fills in the defaults, some of which depend on `host`, and validates the result.
     fn resolve_on(host: &Host, s: Settings) -> Result<Config, ConfigError> {
         let security = SecurityConfig::resolve(&s)?;
@@ -629,26 +621,12 @@ impl Config {
         let memory = MemoryBudget::resolve(s.memory, host.memory_bytes, &mut warnings)?;
         let budgeted_host = host.with_memory(memory.0);
 
-        // Without `--cores`, each engine gets a thread, up to the number of CPUs. `cores` is for
-        // the engines that were asked for or that fit, and `threads_max` for the most there can be.
-        let cores = s.cores.unwrap_or_else(|| budgeted_host.cores(s.engines));
-        let threads_max = s.cores.unwrap_or_else(|| budgeted_host.cores(Some(ENGINES_MAX)));
-
-        // Without `--engines`, each core gets an engine, but each engine needs at least one shard.
-        let default_engines = s.shards.map_or(cores, |shards| cores.min(shards));
-        let engines = s.engines.unwrap_or(default_engines);
-
         let node = NodeId(s.node.unwrap_or(1));
         let peers = s.peers.clone().unwrap_or_default();
-        let default_shards = Config::default_shards(engines, peers.len());
-
-        // Warnings about `--log` come before those about the addresses.
-        let parsed_log = filter::parse(s.log.as_deref().unwrap_or("info"), &mut warnings);
-        let Addresses { listen, advertise, detected } =
-            Addresses::resolve(&s, node, &peers, &mut warnings)?;
-
-        // An invalid `--log` is reported only if the addresses are valid.
-        let log = parsed_log.map_err(|why| invalid("log", why))?;
+        let Counts { cores, threads_max, engines, shards } =
+            Counts::resolve(&s, &budgeted_host, peers.len());
+        let (log, Addresses { listen, advertise, detected }) =
+            resolve_log_and_addresses(&s, node, &peers, &mut warnings)?;
 
         // These defaults assume an empty WAL. `segments_in` later allows for existing segments.
         let existing_segments = 0;
@@ -663,7 +641,7 @@ impl Config {
             data_dir: s.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
             engines,
             engines_asked: s.engines,
-            shards: s.shards.unwrap_or(default_shards),
+            shards,
             shards_asked: s.shards,
             zone: s.zone,
             is_voting: s.non_voting != Some(true),
@@ -794,6 +772,56 @@ impl Config {
             ..self.security.settings()
         }
     }
+}
+
+/// The numbers of threads, engines and shards, as they are set or by default.
+struct Counts {
+    /// The number of threads for the engines that `--engines` asks for, or else that fit the host.
+    cores: u32,
+    /// The number of threads for the most engines that a node can have.
+    threads_max: u32,
+    engines: u32,
+    shards: u32,
+}
+
+impl Counts {
+    /// Resolves the counts for a node on `host`, in a cluster of `members` nodes. A default depends
+    /// only on the settings, the host and the counts that are resolved before it.
+    fn resolve(settings: &Settings, host: &Host, members: usize) -> Counts {
+        let engines_asked = settings.engines;
+        let cores = settings.cores.unwrap_or_else(|| host.cores(engines_asked));
+        let threads_max = settings.cores.unwrap_or_else(|| host.cores(Some(ENGINES_MAX)));
+        let engines = engines_asked.unwrap_or(Counts::default_engines(cores, settings.shards));
+        let shards = settings.shards.unwrap_or(Counts::default_shards(engines, members));
+        Counts { cores, threads_max, engines, shards }
+    }
+
+    /// The default number of engines is one per core, but each engine needs at least one shard.
+    fn default_engines(cores: u32, shards_asked: Option<u32>) -> u32 {
+        shards_asked.map_or(cores, |shards| cores.min(shards))
+    }
+
+    /// The default number of shards. An engine gets at least one per member, so that it can lead
+    /// one on every member.
+    fn default_shards(engines: u32, members: usize) -> u32 {
+        let members = u32::try_from(members).unwrap_or(u32::MAX);
+        let shards_per_engine = SHARDS_PER_ENGINE.max(members);
+        engines.saturating_mul(shards_per_engine).min(SHARDS_MAX)
+    }
+}
+
+/// Resolves the log filter and the addresses. The filter's warnings come first, but if both are
+/// invalid, the error is about the addresses.
+fn resolve_log_and_addresses(
+    settings: &Settings,
+    node: NodeId,
+    peers: &Peers,
+    warnings: &mut Vec<String>,
+) -> Result<(String, Addresses), ConfigError> {
+    let parsed_log = filter::parse(settings.log.as_deref().unwrap_or("info"), warnings);
+    let addresses = Addresses::resolve(settings, node, peers, warnings)?;
+    let log = parsed_log.map_err(|why| invalid("log", why))?;
+    Ok((log, addresses))
 }
 
 fn invalid(key: &'static str, why: String) -> ConfigError {

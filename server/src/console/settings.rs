@@ -38,8 +38,8 @@ struct ConfigFile {
 
 /// Reads the file that the argument `id` names. Returns `None` if the argument is absent, or the
 /// file cannot be read or parsed.
-fn read_file(arguments: &clap::ArgMatches, id: &str) -> Option<ConfigFile> {
-    let Ok(Some(path)) = arguments.try_get_one::<PathBuf>(id) else { return None };
+fn read_file(given: &clap::ArgMatches, id: &str) -> Option<ConfigFile> {
+    let Ok(Some(path)) = given.try_get_one::<PathBuf>(id) else { return None };
     let table = std::fs::read_to_string(path).ok()?.parse().ok()?;
     Some(ConfigFile { path: path.clone(), table })
 }
@@ -49,10 +49,10 @@ fn read_file(arguments: &clap::ArgMatches, id: &str) -> Option<ConfigFile> {
 fn source_of(
     option: &clap::Arg,
     key: &str,
-    arguments: &clap::ArgMatches,
+    given: &clap::ArgMatches,
     files: &[ConfigFile],
 ) -> Option<Source> {
-    Some(match arguments.value_source(option.get_id().as_str()) {
+    Some(match given.value_source(option.get_id().as_str()) {
         Some(ValueSource::CommandLine) => Source::Flag,
         Some(ValueSource::EnvVariable) => {
             Source::Environment(option.get_env()?.to_string_lossy().into_owned())
@@ -64,6 +64,11 @@ fn source_of(
     })
 }
 
+/// Returns a command that serves only to list the command-line option of every setting.
+fn options_of_all_settings() -> clap::Command {
+    <Settings as clap::Args>::augment_args(clap::Command::new("settings"))
+}
+
 /// Formats a value as TOML does, except that a string has no quotes.
 fn without_quotes(value: &toml::Value) -> String {
     value.as_str().map_or(value.to_string(), String::from)
@@ -73,18 +78,16 @@ impl Configured {
     /// Finds the source of each setting. `config` was just loaded from the arguments of this
     /// process.
     pub fn of(config: &Config) -> Configured {
-        let arguments = Arguments::matches();
+        let given = Arguments::matches();
         let values = toml::Table::try_from(config.settings()).expect("settings are plain values");
 
         // Read the configuration files again, to find out which keys each one sets.
-        let files: Vec<_> = FILES.into_iter().filter_map(|id| read_file(&arguments, id)).collect();
+        let files: Vec<_> = FILES.into_iter().filter_map(|id| read_file(&given, id)).collect();
 
-        // A throwaway command lists the command-line option of every setting.
-        let command = <Settings as clap::Args>::augment_args(clap::Command::new("settings"));
         let mut settings = Vec::new();
-        for option in command.get_arguments() {
+        for option in options_of_all_settings().get_arguments() {
             let Some(key) = option.get_long() else { continue };
-            let Some(source) = source_of(option, key, &arguments, &files) else { continue };
+            let Some(source) = source_of(option, key, &given, &files) else { continue };
             let value = values.get(key).map(without_quotes);
             settings.push(Setting { key: key.into(), value, source });
         }

@@ -79,6 +79,18 @@ fn none<'a>() -> Footprint<'a> {
     Footprint::default()
 }
 
+/// The footprint of an operation before which near caches must drop `key`.
+#[inline(always)]
+fn invalidating(key: &[u8]) -> Footprint<'_> {
+    Footprint { keys: Keys::One(key), ..none() }
+}
+
+/// The footprint of a request that the near cache `agent` sends.
+#[inline(always)]
+fn from_near_cache<'a>(agent: [u8; 16]) -> Footprint<'a> {
+    Footprint { near_cache: Some(agent), ..none() }
+}
+
 #[inline(always)]
 fn of_connection<'a>(request: &ConnectionRequest<'a>) -> Footprint<'a> {
     use ConnectionRequest::*;
@@ -133,20 +145,19 @@ impl<'a> CacheOp<'a> {
     /// Returns the operation's footprint.
     #[inline(always)]
     pub fn footprint(&self) -> Footprint<'a> {
-        let invalidates = |key| Footprint { keys: Keys::One(key), ..none() };
         match *self {
             CacheOp::Put(CachePut { key, .. }) | CacheOp::Append(CacheAppend { key, .. }) => {
-                Footprint { has_value: true, ..invalidates(key) }
+                Footprint { has_value: true, ..invalidating(key) }
             }
             CacheOp::Delete(CacheDelete { key, .. })
             | CacheOp::Touch(CacheTouch { key, .. })
-            | CacheOp::Increment(CacheIncrement { key, .. }) => invalidates(key),
-            // A check changes nothing, but its key is treated like one that a `Keys::List` only
-            // reads: if it was evicted, near caches must first stop serving its old value.
-            CacheOp::Check(CacheCheck { key, .. }) => invalidates(key),
-            CacheOp::Own(it) => Footprint { near_cache: Some(it.agent), ..invalidates(it.key) },
+            | CacheOp::Increment(CacheIncrement { key, .. }) => invalidating(key),
+            // A check changes nothing. But if its key was evicted, near caches must stop serving
+            // the old value before the check can find the key missing.
+            CacheOp::Check(CacheCheck { key, .. }) => invalidating(key),
+            CacheOp::Own(it) => Footprint { near_cache: Some(it.agent), ..invalidating(it.key) },
             CacheOp::Update(it) => {
-                Footprint { near_cache: Some(it.agent), has_value: true, ..invalidates(it.key) }
+                Footprint { near_cache: Some(it.agent), has_value: true, ..invalidating(it.key) }
             }
             // An owned key is in no other near cache, so it needs no invalidation. Other calls may
             // be waiting for the write-back, so its rate is limited with the renewals.
@@ -170,15 +181,13 @@ impl<'a> Read<'a> {
     pub fn footprint(&self) -> Footprint<'a> {
         use DirectoryRead::{Announce, AskOwner, Follow, Report, Show};
         match *self {
-            Read::Fill { fill: CacheFill { agent, .. }, .. }
-            | Read::Directory(Report(CacheReport { agent, .. })) => {
-                Footprint { near_cache: Some(agent), ..none() }
-            }
+            Read::Fill { fill: CacheFill { agent, .. }, .. } => from_near_cache(agent),
+            Read::Directory(Report(CacheReport { agent, .. })) => from_near_cache(agent),
             // A near cache needs these to stay in use: `Follow` renews its lease, and `Announce`
             // registers it with a new leader.
             Read::Directory(
                 Follow(CacheFollow { agent, .. }) | Announce(CacheAnnounce { agent, .. }),
-            ) => Footprint { near_cache: Some(agent), renews: true, ..none() },
+            ) => Footprint { renews: true, ..from_near_cache(agent) },
             // A gateway reads a lock notice to confirm that a renewed lock is still held.
             Read::LockNotice(it) => Footprint { session: Some(it.session), renews: true, ..none() },
             Read::OwnedLocks(it) => Footprint { session: Some(it.owner), ..none() },

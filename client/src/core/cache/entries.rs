@@ -323,25 +323,28 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             known = known.next();
 
             // A shard that this near cache does not follow has no entries to drop.
-            if !self.shards.contains_key(&parent) {
-                continue;
+            if self.shards.contains_key(&parent) {
+                self.drop_all(parent);
+                self.follow_child(parent, child);
+                children.push(child);
             }
-
-            self.drop_all(parent);
-
-            // Start the child at the parent's current `epoch`, which `drop_all` has just raised,
-            // not at 1. A read that was begun for the parent carries one of the parent's earlier
-            // epochs, and may be redirected to the child. If the child's numbering reused that
-            // epoch, the child could take the old read for a current one.
-            let Followed { epoch, used_at, .. } = *self.shard(parent);
-            let child_state = self.shard(child);
-            child_state.epoch = epoch;
-            child_state.used_at = used_at;
-            children.push(child);
         }
 
         self.layout = Some(known);
         children
+    }
+
+    /// Starts following the `child` of a split, once the entries of its `parent` are dropped.
+    ///
+    /// The child starts at the parent's `epoch`, which that drop has raised, and not at 1. A read
+    /// that was begun for the parent carries one of the parent's earlier epochs, and may be
+    /// redirected to the child. If the child's numbering reused that epoch, the child could take
+    /// the old read for a current one.
+    fn follow_child(&mut self, parent: u32, child: u32) {
+        let Followed { epoch, used_at, .. } = *self.shard(parent);
+        let child_state = self.shard(child);
+        child_state.epoch = epoch;
+        child_state.used_at = used_at;
     }
 
     /// Returns a key's version and value if a valid entry is cached. Other threads do not call

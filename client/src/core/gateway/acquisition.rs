@@ -196,41 +196,17 @@ impl Acquisition {
     /// Handles the result of the last call. `answer` is the reply's token on success, and otherwise
     /// the error code, if there is one.
     pub fn on_answer(&mut self, now: Moment, answer: Result<u64, Option<Code>>) -> Progress {
-        let ttl = Duration::from_millis(self.order.ttl_ms.into());
-        let has_lease = !ttl.is_zero();
-
-        // A grant and a renewal both start the lease's TTL anew, no earlier than their call was
-        // sent. If the last call succeeded, this is how long the caller may rely on the lock.
         let last_sent = self.sent;
-        let new_hold = has_lease.then(|| self.guaranteed_hold(last_sent, ttl));
-
         match (self.stage, answer) {
-            // The lock is held by others, and the caller is willing to wait.
-            (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => {
-                self.continue_with(now, Stage::Wait)
-            }
-            // An earlier attempt got the lock, its reply was lost, and the lease that held the lock
-            // expired before the resent request was answered. Wait again, which creates a new
-            // lease.
-            (Stage::Wait, Err(Some(Code::OwnerUnknown)))
-                if has_lease && millis(now.since(self.begun)) < self.wait_ms =>
-            {
-                self.continue_with(now, Stage::Wait)
-            }
-            (Stage::Try | Stage::Wait, Err(_)) => Progress::Failed,
             (Stage::Try | Stage::Wait, Ok(fence)) => {
-                // If the grant came late, little of the lease may be left, so renew it first.
-                let granted = Granted { fence, held_for: new_hold };
-                if has_lease && now.since(last_sent) > ttl / LATE_DIVISOR {
-                    self.continue_with(now, Stage::Renew(granted))
-                } else {
-                    Progress::Granted(granted)
-                }
+                let granted = Granted { fence, held_for: self.guaranteed_hold(last_sent) };
+                self.report_or_renew(now, granted, now.since(last_sent))
             }
+            (Stage::Try | Stage::Wait, Err(code)) => self.wait_or_fail(now, code),
 
-            // The renewal has extended the time for which the lock is held.
-            (Stage::Renew(granted), Ok(_)) => {
-                Progress::Granted(Granted { held_for: new_hold, ..granted })
+            // The renewal has started the lease's TTL anew.
+            (Stage::Renew(Granted { fence, .. }), Ok(_)) => {
+                Progress::Granted(Granted { fence, held_for: self.guaranteed_hold(last_sent) })
             }
             // The lease expired before the renewal.
             (Stage::Renew(_), Err(Some(Code::OwnerUnknown))) => Progress::Failed,
@@ -240,12 +216,46 @@ impl Acquisition {
         }
     }
 
-    /// Returns how long a lease is guaranteed to last, counted from the start of the acquisition,
+    /// Reports a grant, unless its call took so long that little of the lease may be left. The
+    /// lease is then renewed first.
+    fn report_or_renew(&mut self, now: Moment, granted: Granted, call_took: Duration) -> Progress {
+        let is_late = self.lease_ttl().is_some_and(|ttl| call_took > ttl / LATE_DIVISOR);
+        if is_late {
+            self.continue_with(now, Stage::Renew(granted))
+        } else {
+            Progress::Granted(granted)
+        }
+    }
+
+    /// Continues with a wait if the lock may still be granted after the error `code`.
+    fn wait_or_fail(&mut self, now: Moment, code: Option<Code>) -> Progress {
+        let should_wait = match (self.stage, code) {
+            // Others hold the lock.
+            (Stage::Try, Some(Code::LockHeld)) => self.wait_ms > 0,
+            // An earlier attempt got the lock, its reply was lost, and the lease that held the lock
+            // expired before the resent request was answered. Another wait creates a new lease.
+            (Stage::Wait, Some(Code::OwnerUnknown)) => {
+                self.lease_ttl().is_some() && millis(now.since(self.begun)) < self.wait_ms
+            }
+            _ => false,
+        };
+        if should_wait { self.continue_with(now, Stage::Wait) } else { Progress::Failed }
+    }
+
+    /// Returns the TTL of the lease that the request creates, or `None` if it creates none.
+    fn lease_ttl(&self) -> Option<Duration> {
+        (self.order.ttl_ms > 0).then(|| Duration::from_millis(self.order.ttl_ms.into()))
+    }
+
+    /// Returns how long the lease is guaranteed to last, counted from the start of the acquisition,
     /// if the call that created or renewed it was sent at `sent`. Its TTL started no earlier.
-    fn guaranteed_hold(&self, sent: Moment, ttl: Duration) -> Duration {
+    /// Returns `None` if the request creates no lease.
+    fn guaranteed_hold(&self, sent: Moment) -> Option<Duration> {
+        let ttl = self.lease_ttl()?;
+
         // Shorten the time before `sent`, in case the local clock runs fast. The TTL needs no such
         // margin, because the shard keeps a lease a quarter longer than its TTL.
-        minus_drift(sent.since(self.begun)) + ttl
+        Some(minus_drift(sent.since(self.begun)) + ttl)
     }
 
     /// Moves on to `stage`, whose call the gateway sends now.

@@ -212,29 +212,36 @@ impl ShardSession {
     pub fn reserve(&mut self, call: CallId, class: CallClass) -> Option<u64> {
         let call_index = u32::try_from(call.0.index()).expect("a key's index has 32 bits");
 
-        // In a session that gateways share, each gateway takes its sequence numbers from a block of
-        // its own, called a run. A window that has used up its run starts the next one.
-        if let Some(next_run_start) = self.run {
-            self.window.renew_exhausted_run(next_run_start);
-            if let Some(wait_window) = &mut self.wait_window {
-                wait_window.renew_exhausted_run(wire::Call::WAIT_WINDOW_START | next_run_start);
-            }
-        }
+        self.renew_exhausted_runs();
 
         if class == CallClass::LongWait {
-            let first_sequence = wire::Call::WAIT_WINDOW_START | self.first;
-            let wait_window = self.wait_window.get_or_insert_with(|| Window::new(first_sequence));
-            if let Some(sequence) = wait_window.take(call_index, class.room()) {
-                return Some(sequence);
-            }
-
-            // `wait_window` is full, so the wait takes the place of an ordinary call. A single very
-            // long wait can fill a window, because it assigns only numbers within a fixed distance
-            // of its oldest open call.
-            return self.window.take(call_index, CallClass::Call.room());
+            self.reserve_for_long_wait(call_index)
+        } else {
+            self.window.take(call_index, class.room())
         }
+    }
 
-        self.window.take(call_index, class.room())
+    /// In a session that gateways share, each gateway takes its sequence numbers from a block of
+    /// its own, called a run. Starts the next run in each window that has used up its run.
+    #[inline]
+    fn renew_exhausted_runs(&mut self) {
+        let Some(next_run_start) = self.run else { return };
+        self.window.renew_exhausted_run(next_run_start);
+        if let Some(wait_window) = &mut self.wait_window {
+            wait_window.renew_exhausted_run(wire::Call::WAIT_WINDOW_START | next_run_start);
+        }
+    }
+
+    /// Takes a sequence number from `wait_window`. If that is full, the wait takes the place of an
+    /// ordinary call. A single very long wait can fill a window, because a window assigns only
+    /// numbers within a fixed distance of its oldest open call.
+    #[inline]
+    fn reserve_for_long_wait(&mut self, call_index: u32) -> Option<u64> {
+        let first_sequence = wire::Call::WAIT_WINDOW_START | self.first;
+        let wait_window = self.wait_window.get_or_insert_with(|| Window::new(first_sequence));
+        wait_window
+            .take(call_index, CallClass::LongWait.room())
+            .or_else(|| self.window.take(call_index, CallClass::Call.room()))
     }
 
     /// Returns the window to which a sequence number belongs.

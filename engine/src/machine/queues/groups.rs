@@ -204,18 +204,24 @@ impl Queues {
         // A paused group keeps its row even without messages, so that the pause applies to its next
         // one.
         if row.messages == 0 && !row.group_state.is_paused() {
-            self.save_group(group);
-            self.groups.remove(group);
-            self.charge(queue, -GROUP_BYTES);
+            self.remove_unused_group(group, queue);
+        }
+    }
 
-            self.save_queue(queue);
-            let queue_row = self.queues.row_mut(queue);
-            queue_row.groups -= 1;
+    /// Removes a group without messages from `queue`, and returns the memory charged for it.
+    #[inline]
+    fn remove_unused_group(&mut self, group: u32, queue: QueueId) {
+        self.save_group(group);
+        self.groups.remove(group);
+        self.charge(queue, -GROUP_BYTES);
 
-            // Ungrouped messages take turns only while there are groups to compete with.
-            if queue_row.groups == 0 {
-                queue_row.ungrouped_turns.clear();
-            }
+        self.save_queue(queue);
+        let queue_row = self.queues.row_mut(queue);
+        queue_row.groups -= 1;
+
+        // Ungrouped messages take turns only while there are groups to compete with.
+        if queue_row.groups == 0 {
+            queue_row.ungrouped_turns.clear();
         }
     }
 

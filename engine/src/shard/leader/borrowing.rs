@@ -121,6 +121,11 @@ impl Pressure {
     }
 }
 
+/// True if the command may write a cache key, or add a message to a queue.
+fn writes_keys_or_messages(command: &Command<'_>) -> bool {
+    command.may_push() || command.keys_written().next().is_some()
+}
+
 /// True if the data that cannot be evicted is so close to its limit that a write may be refused.
 fn is_tight(demand: &Demand) -> bool {
     limit_min(demand) > demand.limit
@@ -178,37 +183,52 @@ impl Borrowing {
         let State::Data(machine) = &cx.replica.state else { return false };
 
         let pressure = Pressure::of(cx.replica, machine, step);
-        let is_data_refused = pressure.refuses_data(machine, step, proposal, command);
-        if is_data_refused {
+        let is_refused = self.refuses_under_pressure(&pressure, machine, step, proposal, command);
+        if is_refused {
             return true;
-        }
-        if pressure.lacks_sessions && matches!(command.op, Op::Session(SessionOp::Open { .. })) {
-            let is_session_refused = self.refuses_session(machine, step, proposal);
-            if is_session_refused {
-                return true;
-            }
         }
 
         // Estimate the demand once this write and the unapplied entries are applied.
         let pending_bytes = self.uncounted_log_bytes(cx.replica) + proposal.body.len() as u64;
         self.add_incoming(machine, command, pending_bytes);
 
-        // If the limits are too tight for that demand, this makes `is_waiting` true.
         let room_bytes = self.ask_and_wait_for_loan_if_needed(cx.replica, step);
-        if !self.is_waiting() {
-            // The write goes ahead. Reset each resource's estimate, because the next inspection
-            // computes it afresh from the log.
+        let is_waiting_for_loan = self.is_waiting();
+
+        if !is_waiting_for_loan {
+            // The next inspection computes the incoming bytes afresh from the log.
             self.incoming = [0; 3];
             self.renew_credit(&pressure, room_bytes.saturating_sub(pending_bytes));
-            return false;
-        }
-
-        // All writes of keys and messages wait for the loan, so that they keep their order.
-        let must_wait = command.may_push() || command.keys_written().next().is_some();
-        if must_wait {
+            false
+        } else if writes_keys_or_messages(command) {
+            // All such writes wait for the loan, so that they keep their order.
             cx.hold_back(step, Awaited::Loan, proposal);
+            true
+        } else {
+            false
         }
-        must_wait
+    }
+
+    /// Refuses a write as `Busy` if `pressure` rules out its data, or the session that it opens.
+    /// Returns true if it was refused.
+    fn refuses_under_pressure(
+        &mut self,
+        pressure: &Pressure,
+        machine: &Machine,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) -> bool {
+        let is_data_refused = pressure.refuses_data(machine, step, proposal, command);
+        if is_data_refused {
+            true
+        } else if pressure.lacks_sessions
+            && matches!(command.op, Op::Session(SessionOp::Open { .. }))
+        {
+            self.refuses_session(machine, step, proposal)
+        } else {
+            false
+        }
     }
 
     /// The bytes of unapplied log entries that `incoming` does not include yet. During a wait, it
@@ -226,6 +246,12 @@ impl Borrowing {
         } else {
             spare_bytes.min(CREDIT_BYTES_MAX) as i64
         };
+    }
+
+    /// Makes writes wait for a loan, for at most [`WAIT_MAX`].
+    fn begin_wait(&mut self, now: Time) {
+        self.wake_at = now + REPEAT_EVERY;
+        self.waits_until = now + WAIT_MAX;
     }
 
     /// True while writes wait for a loan.
@@ -288,9 +314,7 @@ impl Borrowing {
 
         let begins_wait = !self.is_waiting() && self.needs_loan(machine);
         if begins_wait {
-            // Writes wait for as long as `wake_at` is set.
-            self.wake_at = step.now + REPEAT_EVERY;
-            self.waits_until = step.now + WAIT_MAX;
+            self.begin_wait(step.now);
         }
 
         if begins_wait || self.has_risen(&report.demands) {

@@ -152,32 +152,14 @@ impl Leader {
         proposal: &Proposal<'_>,
         command: &Command<'_>,
     ) -> Result<(), SharedTable> {
-        let conns = &step.shared.conns;
-
-        // Let a gateway (the server's client for HTTP and Redis callers) open its own session even
-        // if the principal has used up its share of the session table. Without that session, the
-        // gateway could not renew or release anything. The exemption is bounded, because each
-        // gateway thread has only one such session per principal.
-        if matches!(command.op, Op::Session(SessionOp::Open { principal: Some(_), .. }))
-            && conns.access.is_gateway_session(proposal.caller.conn, proposal.call.session)
-        {
+        if opens_gateway_session(step, proposal, command) {
             return Ok(());
         }
 
-        // Shares are measured against the capacity that a table can really reach on this node,
-        // which may differ from its replicated limit. A test can substitute a small capacity.
-        let attainable_fill_of = |table| {
-            let fill = replica.state.machine().fill_of(table);
-            #[cfg(test)]
-            if let Some((_, capacity)) = conns.access.small_table.filter(|it| it.0 == table) {
-                return Fill { capacity, ..fill };
-            }
-            attainable(step, table, fill)
-        };
-
-        let rights = &conns.tenant_of(proposal.caller.conn).rights;
+        let rights = &step.shared.conns.tenant_of(proposal.caller.conn).rights;
         let holder = Holder { principal: proposal.sender.principal, rights };
-        self.shares.admit(step.now, replica, &Write { holder, command }, attainable_fill_of)
+        let fill_of = |table| attainable_fill(replica, step, table);
+        self.shares.admit(step.now, replica, &Write { holder, command }, fill_of)
     }
 
     /// Proposes a write. Returns false, without replying to the client, if the WAL has no room or
@@ -369,6 +351,30 @@ impl Leader {
         };
         self.services.answer_with(&mut self.base.with(replica), step, caller, messages);
     }
+}
+
+/// True if a gateway (the server's client for HTTP and Redis callers) opens its own session for a
+/// principal. That write is exempt from the principal's share of the session table, because without
+/// the session the gateway could not renew or release anything. The exemption is bounded: each
+/// gateway thread has only one such session per principal.
+#[inline]
+fn opens_gateway_session(step: &Step<'_>, proposal: &Proposal<'_>, command: &Command<'_>) -> bool {
+    matches!(command.op, Op::Session(SessionOp::Open { principal: Some(_), .. }))
+        && step.shared.conns.access.is_gateway_session(proposal.caller.conn, proposal.call.session)
+}
+
+/// Returns the fill against which shares of `table` are measured. Its capacity is the one that the
+/// table can really reach on this node, which may differ from the replicated limit.
+#[inline]
+fn attainable_fill(replica: &Replica, step: &Step<'_>, table: SharedTable) -> Fill {
+    let fill = replica.state.machine().fill_of(table);
+
+    // A test can substitute a small capacity.
+    #[cfg(test)]
+    if let Some((_, capacity)) = step.shared.conns.access.small_table.filter(|it| it.0 == table) {
+        return Fill { capacity, ..fill };
+    }
+    attainable(step, table, fill)
 }
 
 /// The capacity that a table can really have. It is at most what this node's memory holds, so that

@@ -104,11 +104,7 @@ impl Checks {
     /// If no hash has a majority of the voters, nothing is decided until all members have reported.
     /// All of them then count as differing.
     fn record(&mut self, members: &[Member], node: NodeId, index: Index, hash: u64) -> Vec<NodeId> {
-        // Forget the reports of replicas that have been removed or replaced.
-        self.reports.retain(|node, report| {
-            members.iter().any(|it| it.node == *node && it.incarnation == report.incarnation)
-        });
-
+        self.forget_former_members(members);
         let Some(member) = members.iter().find(|it| it.node == node) else { return Vec::new() };
 
         // The member keeps its last verdict until the new hash is compared.
@@ -125,9 +121,21 @@ impl Checks {
         }
 
         self.compared = self.compared.max(index);
+        self.mark_differing(index, majority_hash)
+    }
+
+    /// Forgets the reports of replicas that have been removed or replaced.
+    fn forget_former_members(&mut self, members: &[Member]) {
+        self.reports.retain(|node, report| {
+            members.iter().any(|it| it.node == *node && it.incarnation == report.incarnation)
+        });
+    }
+
+    /// Records for each report at `index` whether it differs from `majority_hash`. Without a
+    /// majority, every report differs. Returns the members that did not differ before.
+    fn mark_differing(&mut self, index: Index, majority_hash: Option<u64>) -> Vec<NodeId> {
         let mut newly_differing = Vec::new();
         for (node, report) in self.reports.iter_mut().filter(|(_, it)| it.index == index) {
-            // Without a majority, every hash differs.
             let differs = Some(report.hash) != majority_hash;
             if differs && !report.differs {
                 newly_differing.push(*node);

@@ -76,12 +76,6 @@ impl QueueDuties {
         let bodies_bytes = machine.bodies_bytes();
         let halted = machine.queues_halted();
 
-        // A queue refuses pushes once `used / QUEUE_SHARE_OF_FREE` reaches the free space. Warn
-        // when it reaches half of the free space, so that the warning comes first.
-        let is_nearly_full = |used: u64, limit: u64| {
-            let free = limit.saturating_sub(used);
-            2 * used / QUEUE_SHARE_OF_FREE >= free
-        };
         let mut warn = |note| {
             step.effects.notes.push(note);
             self.warn_at = step.now + WARN_EVERY;
@@ -182,6 +176,14 @@ impl QueueDuties {
             }
         }
     }
+}
+
+/// True if the queues should be reported as nearly full. A queue refuses pushes once
+/// `used / QUEUE_SHARE_OF_FREE` reaches the free space. This is true from half of the free space,
+/// so that the warning comes first.
+fn is_nearly_full(used: u64, limit: u64) -> bool {
+    let free = limit.saturating_sub(used);
+    2 * used / QUEUE_SHARE_OF_FREE >= free
 }
 
 /// Refuses a schedule that never ticks, or that cannot be parsed at the shard's feature level.

@@ -56,22 +56,32 @@ impl Replica {
             return;
         }
 
-        // Also ignore the first piece of a snapshot that does not fit on the disk.
-        let begins = piece.offset == 0 && self.raft.receiving().is_none();
-        if begins {
-            let fits = step.shared.rooms.request_disk_for_snapshot(step.now, piece.total);
-            if !fits {
-                return;
-            }
+        let has_room = self.request_disk_if_first_piece(step, piece);
+        if has_room {
+            self.store_parent_piece(step, piece);
+            self.process_output(step);
         }
+    }
 
-        // Raft decides whether to accept the piece, and `on_piece` stores its bytes. Only a replica
-        // that has not joined its group yet may be seeded with the parent's snapshot.
-        if let Some(install) = self.raft.adopt_piece(step.now, piece, &mut step.shared.out) {
-            assert!(!self.raft.is_member(), "a member takes no seed");
-            self.on_piece(&install, piece.bytes);
+    /// Requests disk space for the whole snapshot if `piece` begins one. Returns false if that
+    /// snapshot does not fit. Any other piece needs no request.
+    fn request_disk_if_first_piece(&self, step: &mut Step<'_>, piece: &FeedPiece<'_>) -> bool {
+        let begins_snapshot = piece.offset == 0 && self.raft.receiving().is_none();
+        if begins_snapshot {
+            step.shared.rooms.request_disk_for_snapshot(step.now, piece.total)
+        } else {
+            true
         }
-        self.process_output(step);
+    }
+
+    /// Offers a piece of the parent's snapshot to Raft, and stores its bytes if Raft accepts it.
+    fn store_parent_piece(&mut self, step: &mut Step<'_>, piece: &FeedPiece<'_>) {
+        let accepted = self.raft.adopt_piece(step.now, piece, &mut step.shared.out);
+        let Some(install) = accepted else { return };
+
+        // The parent's snapshot seeds only a replica that has not joined its own group yet.
+        assert!(!self.raft.is_member(), "a member takes no seed");
+        self.on_piece(&install, piece.bytes);
     }
 
     /// Appends entries from the parent's log. The WAL must have room for them.
