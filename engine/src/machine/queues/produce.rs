@@ -89,7 +89,7 @@ impl Queues {
         if !registry.rules().topics {
             return Ok(self.validate_room_inline(queue, pushed)?);
         }
-        self.validate_capacity(push.name, queue, (before, pushed), || [draft].into_iter())
+        self.validate_capacity(push.name, queue, before, pushed, || [draft].into_iter())
     }
 
     /// Checks that `drafts` fit in a queue, or in all subscriptions of a topic. `before` totals the
@@ -100,7 +100,8 @@ impl Queues {
         &self,
         name: &[u8],
         queue: Option<QueueId>,
-        (before, pushed): (Pushed, &mut Pushed),
+        before: Pushed,
+        pushed: &mut Pushed,
         drafts: impl FnOnce() -> I,
     ) -> Result<(), Refusal> {
         match queue.filter(|queue| self.queues[*queue].subscribers.is_some()) {
@@ -174,7 +175,7 @@ impl Queues {
 
         // First check the capacity as if every message were queued.
         let drafts = || Draft::each(send.drafts).flatten();
-        let capacity = self.validate_capacity(send.name, queue, (earlier_writes, pushed), drafts);
+        let capacity = self.validate_capacity(send.name, queue, earlier_writes, pushed, drafts);
         match (capacity, queue) {
             (Ok(()), _) => Ok(count),
             // The queue does not exist yet, so no message can be a duplicate.
@@ -219,7 +220,7 @@ impl Queues {
             Need::Room { mut total } => {
                 // The total is not enough for a topic, whose subscriptions filter each message.
                 let drafts = || self.drafts_to_be_queued(registry, to_queue);
-                self.validate_capacity(send.name, Some(queue), (earlier_writes, &mut total), drafts)
+                self.validate_capacity(send.name, Some(queue), earlier_writes, &mut total, drafts)
             }
             // A batch of writes was validated as a whole before its first write.
             Need::MemoryForDedupId if self.is_in_write_batch => Ok(()),

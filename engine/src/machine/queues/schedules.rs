@@ -230,7 +230,7 @@ impl Queues {
         pushed.add(&draft);
         let name = &self.queues[queue].name;
         let drafts = || [draft].into_iter();
-        let capacity = self.validate_capacity(name, Some(queue), (before, &mut pushed), drafts);
+        let capacity = self.validate_capacity(name, Some(queue), before, &mut pushed, drafts);
         if let Err(refusal) = capacity {
             self.note_refusal(registry, refusal);
             return false;
