@@ -86,6 +86,9 @@ rules! {
     /// A topic has an incarnation number, which distinguishes it from a deleted topic of the same
     /// name. Also, servers rather than clients propagate a topic's policy to its partitions.
     topic_incarnations: TOPIC_INCARNATIONS = 14,
+    /// A receive frees the stored results of a few of the session's earlier receives, if their
+    /// deliveries have ended.
+    receives_free_results: RECEIVES_FREE_RESULTS = 14,
     /// A lock that is unavailable because of its minimum hold time can be released by force.
     minimum_holds: MINIMUM_HOLDS = 14,
     /// Losing a queue page (a file of message bodies) loses only the messages stored in it. Also,

@@ -318,7 +318,7 @@ struct Limits {
     in_flight: usize,
     append: usize,
     piece: usize,
-    pieces_in_flight: usize,
+    piece_bytes_in_flight: usize,
     learner_lag: u64,
 }
 
@@ -335,7 +335,7 @@ const LIMITS: Limits = Limits {
     in_flight: limits::IN_FLIGHT_BYTES_MAX,
     append: limits::APPEND_BYTES_MAX,
     piece: limits::SNAPSHOT_PIECE_BYTES_MAX,
-    pieces_in_flight: limits::SNAPSHOT_IN_FLIGHT_BYTES_MAX,
+    piece_bytes_in_flight: limits::SNAPSHOT_IN_FLIGHT_BYTES_MAX,
     learner_lag: limits::LEARNER_LAG_ENTRIES_MAX,
 };
 

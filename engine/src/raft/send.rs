@@ -232,7 +232,7 @@ impl Round<'_> {
         };
 
         while *sent < offer.total
-            && sent.saturating_sub(*received) < self.limits.pieces_in_flight as u64
+            && sent.saturating_sub(*received) < self.limits.piece_bytes_in_flight as u64
         {
             let length = (offer.total - *sent).min(self.limits.piece as u64);
             let piece = SnapshotPiece {

@@ -168,11 +168,7 @@ impl Net {
     /// # Errors
     /// When the ring is broken.
     pub fn flush(&mut self, now: Time, ring: &mut Ring) -> io::Result<u32> {
-        let has_older_send = self.sends_under_way > 0;
-        for at in 0..self.to_send.len() {
-            self.send(ring, self.to_send[at])?;
-        }
-        self.to_send.clear();
+        let inline_sends = self.submit_sends(ring)?;
 
         for at in 0..self.to_arm.len() {
             self.arm(ring, self.to_arm[at])?;
@@ -186,12 +182,23 @@ impl Net {
 
         // The slots that this iteration has freed may be reused from the next one on.
         self.free.append(&mut self.released);
+        Ok(inline_sends)
+    }
 
-        // New sends normally complete at once, so `Ring::wait` ignores as many completions as this
-        // function returns. It only counts them, so it could also ignore the completion of an older
-        // send to a slow reader, which must wake the thread. Therefore return 0 if an older send is
-        // still in flight.
-        Ok(if has_older_send { 0 } else { self.sends_under_way })
+    /// Submits the queued sends. Returns the number of completions that [`Ring::wait`] may ignore.
+    #[inline(always)]
+    fn submit_sends(&mut self, ring: &mut Ring) -> io::Result<u32> {
+        let older_sends = self.sends_under_way;
+        for at in 0..self.to_send.len() {
+            self.send(ring, self.to_send[at])?;
+        }
+        self.to_send.clear();
+        let new_sends = self.sends_under_way - older_sends;
+
+        // New sends normally complete at once, and need not wake the thread. An older send to a
+        // slow reader must wake it, and `Ring::wait` cannot tell which send a completion belongs
+        // to.
+        Ok(if older_sends > 0 { 0 } else { new_sends })
     }
 
     fn send(&mut self, ring: &mut Ring, index: u32) -> io::Result<()> {

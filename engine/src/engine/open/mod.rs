@@ -95,7 +95,7 @@ impl Placements<'_> {
 }
 
 /// Replays the WAL, loads the snapshots that it refers to, and builds the shards. With `salvage`,
-/// it loads those files instead, and reads past any damage in the WAL.
+/// it loads the snapshots listed there instead, and reads past any damage in the WAL.
 pub(crate) fn open(
     config: &EngineConfig,
     places: &Placements<'_>,

@@ -154,6 +154,8 @@ impl Locks {
             if registry.is_foreign_row(&lock.name) || !grant.is_claimed() {
                 continue;
             }
+
+            // The grant is overdue, so the read waits for the log entry that ends it.
             if grant.deadline <= now || registry.is_session_over(owner, now) {
                 return View::Due;
             }

@@ -383,9 +383,8 @@ impl Queues {
             // The remaining operations were introduced with `Level::TOPICS`.
             _ if !registry.rules().topics => Err(Code::UnknownKind),
             QueueOp::Receive(receive) => {
-                // Each receive frees the stored receipts of a few older, finished ones. This shares
-                // only its feature level with topic incarnations.
-                if registry.rules().topic_incarnations {
+                // A receive's stored result is needed only while its messages are in flight.
+                if registry.rules().receives_free_results {
                     registry.forget_ended_deliveries(call.session, |it| self.is_in_flight(it));
                 }
 

@@ -75,7 +75,7 @@ impl ScriptRunner {
                 if let Some(kept) = key("kept", command) {
                     let kept = kept as usize;
                     world.limits = Limits { log_kept: kept, log_pinned: kept, ..world.limits };
-                    (world.limits.piece, world.limits.pieces_in_flight) = (1200, 2400);
+                    (world.limits.piece, world.limits.piece_bytes_in_flight) = (1200, 2400);
                 }
                 if let Some(window) = key("window", command) {
                     let window = window as usize;

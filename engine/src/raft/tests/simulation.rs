@@ -19,7 +19,7 @@ const SMALL: Limits = Limits {
     in_flight: 1200,
     append: 400,
     piece: 700,
-    pieces_in_flight: 1500,
+    piece_bytes_in_flight: 1500,
     learner_lag: 20,
 };
 

@@ -64,6 +64,14 @@ pub struct Borrowing {
     denied: PerResource<Option<u64>>,
 }
 
+/// A shard's need for a loan, which decides whether its writes wait.
+enum Loan {
+    /// Writes do not wait. The limits have room for `room_bytes` of requests.
+    NotNeeded { room_bytes: u64 },
+    /// The shard has asked for a loan, and writes wait for it.
+    Awaited,
+}
+
 /// The conditions under which some writes are refused as `Busy`.
 struct Pressure {
     /// A node that stores the shard and is nearly out of memory.
@@ -188,25 +196,32 @@ impl Borrowing {
             return true;
         }
 
-        // Estimate the demand once this write and the unapplied entries are applied.
+        // Estimate the demand once this write and the unapplied entries are applied. During a wait
+        // for a loan, `incoming` accumulates over the writes that are inspected.
         let pending_bytes = self.uncounted_log_bytes(cx.replica) + proposal.body.len() as u64;
         self.add_incoming(machine, command, pending_bytes);
 
-        let room_bytes = self.ask_and_wait_for_loan_if_needed(cx.replica, step);
-        let is_waiting_for_loan = self.is_waiting();
-
-        if !is_waiting_for_loan {
-            // The next inspection computes the incoming bytes afresh from the log.
-            self.incoming = [0; 3];
-            self.renew_credit(&pressure, room_bytes.saturating_sub(pending_bytes));
-            false
-        } else if writes_keys_or_messages(command) {
-            // All such writes wait for the loan, so that they keep their order.
-            cx.hold_back(step, Awaited::Loan, proposal);
-            true
-        } else {
-            false
+        match self.request_loan_for_incoming(cx.replica, step) {
+            Loan::NotNeeded { room_bytes } => {
+                // Outside a wait, each inspection estimates the demand from the log again.
+                self.incoming = [0; 3];
+                self.renew_credit(&pressure, room_bytes.saturating_sub(pending_bytes));
+                false
+            }
+            // All writes of keys or messages wait for the loan, so that they keep their order.
+            Loan::Awaited if writes_keys_or_messages(command) => {
+                cx.hold_back(step, Awaited::Loan, proposal);
+                true
+            }
+            // The loan is for the cache and the queues, so other writes need not wait for it.
+            Loan::Awaited => false,
         }
+    }
+
+    /// Reports the demand in `incoming` if it needs a loan, and returns whether writes must wait.
+    fn request_loan_for_incoming(&mut self, replica: &Replica, step: &mut Step<'_>) -> Loan {
+        let room_bytes = self.review_demand(replica, step);
+        if self.is_waiting() { Loan::Awaited } else { Loan::NotNeeded { room_bytes } }
     }
 
     /// Refuses a write as `Busy` if `pressure` rules out its data, or the session that it opens.
@@ -296,7 +311,7 @@ impl Borrowing {
     /// Makes writes wait for a loan if they need one. Asks for a loan, by reporting the shard's
     /// demand, when such a wait begins or the demand has risen above a limit. Returns the bytes of
     /// requests that the limits have room for, or `u64::MAX` if the shard cannot borrow.
-    fn ask_and_wait_for_loan_if_needed(&mut self, replica: &Replica, step: &mut Step<'_>) -> u64 {
+    fn review_demand(&mut self, replica: &Replica, step: &mut Step<'_>) -> u64 {
         let machine = replica.state.machine();
         // There is no report while the shard accepts no grant.
         let Some(report) = machine.budget_report(self.incoming) else { return u64::MAX };

@@ -120,7 +120,7 @@ impl Leader {
     ) {
         let cx = &mut self.base.with(replica);
         let served = self.services.serve_first_read(cx, step, probe, caller, deadline);
-        if served != Served::Yes {
+        if served != Served::Handled {
             self.postpone_first(replica, step, served, caller, deadline);
         }
         self.base.reads.take();
@@ -135,9 +135,9 @@ impl Leader {
         caller: Caller,
         deadline: Time,
     ) {
-        assert!(served != Served::Yes, "a read is answered once");
+        assert!(served != Served::Handled, "a read is answered once");
         let Some((_, ask)) = self.base.reads.first() else { return };
-        if served == Served::Quiet {
+        if served == Served::NothingToReport {
             self.watches.begin(step, caller, ask, deadline);
             return self.watches.note_upgrade(&replica.state, &ask.read());
         }
@@ -217,10 +217,10 @@ impl Leader {
         }
 
         match serve(&replica.state, replica.read_at(step.now), step, caller, None, read, deadline) {
-            Served::Yes => {}
+            Served::Handled => {}
             Served::Deferred => return false,
             Served::ExpiryPending => self.await_expiry(replica, step, caller, ask, deadline),
-            Served::Quiet => unreachable!("the read had an answer, and still has one"),
+            Served::NothingToReport => unreachable!("the read had an answer, and still has one"),
         }
         true
     }

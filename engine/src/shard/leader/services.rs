@@ -193,7 +193,7 @@ impl Services {
     /// Answers the oldest pending read. The answer comes from the state machine, unless the read
     /// needs a service's leader-only state.
     ///
-    /// `Served::Yes` means that the read needs nothing more from the caller: it was answered or
+    /// `Served::Handled` means that the read needs nothing more from the caller: it was answered or
     /// refused, or a service has taken it over and replies later.
     #[inline]
     pub fn serve_first_read(
@@ -204,25 +204,25 @@ impl Services {
         caller: Caller,
         deadline: Time,
     ) -> Served {
-        let Some((_, ask)) = cx.base.reads.first() else { return Served::Yes };
+        let Some((_, ask)) = cx.base.reads.first() else { return Served::Handled };
         let read = &ask.read();
         let replica = &*cx.replica;
 
         let was_refused = self.refuse_if_blocked(replica, step, caller, read);
         if was_refused {
-            return Served::Yes;
+            return Served::Handled;
         }
 
         match *read {
             Read::Directory(read) => {
                 self.near_caches.serve_by_directory(replica, step, caller, deadline, read);
-                Served::Yes
+                Served::Handled
             }
             // Only a peek within its deadline gets messages. A late one gets an error from `serve`.
             Read::Messages(_) if step.now < deadline => {
                 let wanted = Wanted::Peeked(ask.body.into());
                 self.answer_with(cx, step, caller, wanted);
-                Served::Yes
+                Served::Handled
             }
             Read::Fill { fill, keeps_absence: is_lookup } => {
                 // Only a `CacheLookup` sets `keeps_absence`. If its key is being written, it may be
@@ -230,7 +230,7 @@ impl Services {
                 let was_parked = is_lookup
                     && self.near_caches.try_park(replica, step.now, caller, deadline, &fill);
                 if was_parked {
-                    Served::Yes
+                    Served::Handled
                 } else {
                     self.near_caches.serve_fill(replica, step, probe, read, caller, deadline)
                 }
@@ -238,7 +238,7 @@ impl Services {
             // The read is about a session that belongs to another principal.
             _ if names_foreign_session(replica, step, caller, read) => {
                 step.responder().deny_foreign(caller);
-                Served::Yes
+                Served::Handled
             }
             _ => {
                 let at = replica.read_at(step.now);

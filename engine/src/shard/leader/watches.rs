@@ -367,7 +367,7 @@ impl Watches {
             let no_probe = None;
             match serve(&cx.replica.state, at, step, caller, no_probe, &watch.read(), no_deadline) {
                 // The watch has nothing to report yet, and keeps waiting.
-                Served::Quiet => self.advance_cursor(number),
+                Served::NothingToReport => self.advance_cursor(number),
                 // The output budget has no room for the reply.
                 Served::Deferred => {
                     self.turn_into_deferred_read(number, cx, step);
@@ -375,7 +375,7 @@ impl Watches {
                 }
                 // The watch is answered. `ExpiryPending` does not occur here, because neither a
                 // lock watch nor a cache watch waits for an expiry to be applied.
-                Served::Yes | Served::ExpiryPending => drop(self.end(number)),
+                Served::Handled | Served::ExpiryPending => drop(self.end(number)),
             }
         }
     }

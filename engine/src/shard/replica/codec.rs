@@ -36,22 +36,26 @@ pub fn encode(group: GroupId, body: &Body, log: &Log, piece: &[u8], out: &mut Ve
     match body {
         Body::Vote(m) => frame(Vote::KIND, &|b| m.encode(b)),
         Body::VoteReply(m) => frame(VoteReply::KIND, &|b| m.encode(b)),
-        Body::Append(range) => {
-            let start = wire::begin(out, &header(Append::KIND));
-            let append = range.message(log);
-            append.encode(out);
-
-            // The entries come first in the frame's body. Reuse their own checksums, so that their
-            // payloads are not read again.
-            wire::frames::finish_with(out, start, |sum, encoded| {
-                let (entries, fixed) = encoded.split_at(append.entries.len());
-                wire::crc::append(crate::entry::append_sum(sum, entries), fixed)
-            });
-        }
+        Body::Append(range) => encode_append(&header(Append::KIND), &range.message(log), out),
         Body::AppendReply(m) => frame(AppendReply::KIND, &|b| m.encode(b)),
         Body::Snapshot(m) => frame(Snapshot::KIND, &|b| m.message(piece).encode(b)),
         Body::SnapshotReply(m) => frame(SnapshotReply::KIND, &|b| m.encode(b)),
         Body::TimeoutNow(m) => frame(TimeoutNow::KIND, &|b| m.encode(b)),
         Body::Leave(m) => frame(Leave::KIND, &|b| m.encode(b)),
     }
+}
+
+/// Writes an `Append` frame. Its checksum is computed from the entries' own checksums, so that
+/// their payloads are not read again.
+#[inline(always)]
+fn encode_append(header: &Header, append: &Append<'_>, out: &mut Vec<u8>) {
+    let start = wire::begin(out, header);
+    append.encode(out);
+
+    // The frame's checksum covers its header, then the entries, and then the fixed-size fields.
+    wire::frames::finish_with(out, start, |header_sum, frame_body| {
+        let (entries, fixed_fields) = frame_body.split_at(append.entries.len());
+        let sum_with_entries = crate::entry::append_sum(header_sum, entries);
+        wire::crc::append(sum_with_entries, fixed_fields)
+    });
 }

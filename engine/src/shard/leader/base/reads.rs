@@ -131,14 +131,14 @@ impl HeldReads {
 /// The result of an attempt to answer a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Served {
-    /// The reply was sent.
-    Yes,
+    /// The reply was sent, or another service has taken the read over and will send it.
+    Handled,
     /// The reply is large, and must be deferred.
     Deferred,
     /// The item being read has expired, but the log entry that removes it is not applied yet.
     ExpiryPending,
     /// The read is a watch, and has nothing to report yet.
-    Quiet,
+    NothingToReport,
 }
 
 /// Answers a read from the applied state. The caller must first wait for the read barrier, which
@@ -157,7 +157,7 @@ pub fn serve(
     let mut responder = step.responder();
     if now >= deadline {
         responder.error(caller, Code::DeadlineExceeded, Hint::NONE);
-        return Served::Yes;
+        return Served::Handled;
     }
 
     match state.read(probe, read, at) {
@@ -180,20 +180,20 @@ pub fn serve(
         View::Entry { version, value } => responder.value(caller, version, value),
         View::Entries { mark, entries } => {
             let is_sent = responder.entries(caller, mark, &entries);
-            return if is_sent { Served::Yes } else { Served::Deferred };
+            return if is_sent { Served::Handled } else { Served::Deferred };
         }
         View::Fetched { mark, entries } => {
             let is_sent = responder.fetched(caller, mark, &entries);
-            return if is_sent { Served::Yes } else { Served::Deferred };
+            return if is_sent { Served::Handled } else { Served::Deferred };
         }
         View::Answer { kind, body } => return answer(state, step, caller, read, kind, body),
         View::Refused(code) => responder.error(caller, code, Hint::NONE),
         View::RefusedFor(code, detail) => responder.detailed_error(caller, code, &detail),
         // The read is a watch that has nothing to report yet.
-        View::Quiet => return Served::Quiet,
+        View::Quiet => return Served::NothingToReport,
         View::Due => return Served::ExpiryPending,
     }
-    Served::Yes
+    Served::Handled
 }
 
 /// Sends a reply that the state machine has encoded, without the names that the caller may not see.
@@ -210,7 +210,7 @@ fn answer(
     let body = filter::reply(&step.shared.conns.tenant_of(caller.conn).rights, read, body);
     let is_filtered = body.len() < whole_bytes;
     if is_filtered && keeps_waiting(state, read, &body) {
-        return Served::Quiet;
+        return Served::NothingToReport;
     }
 
     let mut responder = step.responder();
@@ -219,7 +219,7 @@ fn answer(
         return Served::Deferred;
     }
     responder.reply(caller, kind, |b| b.extend_from_slice(&body));
-    Served::Yes
+    Served::Handled
 }
 
 /// True if a long-polling cache watch should keep waiting, because it has found only changes that

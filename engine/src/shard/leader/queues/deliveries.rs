@@ -144,7 +144,7 @@ impl Deliveries {
             }
             Encoded::BodyMissing => {
                 self.await_pages_or_refuse(cx, step, caller, wanted, pages);
-                Served::Yes
+                Served::Handled
             }
         };
         step.shared.scratch = rows;
@@ -245,7 +245,7 @@ fn send_messages(
             responder.reply(caller, QueueRows::KIND, |b| reply.encode(b));
         }
     }
-    Served::Yes
+    Served::Handled
 }
 
 /// Marks the pages of a reply as recently used, and reads ahead of the last one.

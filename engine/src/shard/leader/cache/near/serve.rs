@@ -543,7 +543,7 @@ impl NearCaches {
         }
 
         let served = self.serve_fill(replica, step, None, read, caller, deadline);
-        if served != Served::Yes {
+        if served != Served::Handled {
             step.responder().error(caller, Code::Busy, Hint::retry(1));
         }
     }
@@ -586,7 +586,7 @@ impl NearCaches {
 
         let keep_ms = self.grant_keep_ms(replica, step.now, at.clock, &fill, &found);
         step.responder().cacheable_entry(caller, found.version, keep_ms, found.value);
-        Served::Yes
+        Served::Handled
     }
 
     /// Decides for how many milliseconds a near cache may keep what its read found, and records the
