@@ -221,6 +221,7 @@ pub fn change(client: &Scope<'_>, command: Change, output: &Output) -> Result<()
             let count = change_each(client, &covered, &filter, SubQueue::Live, Topic::cancel)?;
             print_count(&name, "cancelled", at_least_one(count)?)
         }
+        // This command refuses `--all-subscriptions`, so it covers one subscription.
         Change::Reschedule { name, filter, delay, priority } => {
             let topic = topic(client, &name);
             let which = filter.of(SubQueue::Live);

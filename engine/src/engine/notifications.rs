@@ -289,6 +289,7 @@ impl Engine {
         self.notifications.poll(self.node_rows(), placement.into_iter());
 
         let epoch = self.epoch();
+        // During a round of splits, this stays at the count with which the round began.
         let shards = self.shared.layout.base();
 
         // Take the list out, because `notify` borrows the rest of `notifications`.

@@ -77,8 +77,8 @@ impl Guard {
         self.audit.denied(caller, "redis command", target, code);
     }
 
-    /// Checks a caller against a path's access rule. Every refusal is counted, and a sample of
-    /// refusals goes to the audit log.
+    /// Checks a caller against a path's access rule. Once the node has started, every refusal is
+    /// counted, and a sample of refusals goes to the audit log.
     ///
     /// `path` is logged, so pass the route's pattern. The request's actual path can contain a
     /// session id, which is secret.

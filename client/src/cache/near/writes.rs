@@ -175,6 +175,7 @@ impl NearCache {
         let ttl_ms = checked_ttl_ms(self.ttl).map_err(|what| invalid("update", key, what))?;
         let permit = Arc::new(self.near.acquire_permit(key).await?);
         let until = Moment::now() + self.near.shared.config.deadline;
+        // A write with a TTL cannot be buffered, so `admit` releases an owned key first.
         let intent = Intent { access: Access::Update, is_through: ttl_ms > 0 };
 
         loop {

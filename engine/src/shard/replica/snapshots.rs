@@ -452,6 +452,7 @@ impl Replica {
         let Some(mut making) = self.snapshots.making.take() else { return };
         let (point, progress) = match making.point {
             Some(point) => (point, self.state.snapshot_slice(slice, &mut making.piece)),
+            // This is the first slice.
             None => match self.begin_making(&mut making) {
                 Some(begun) => begun,
                 // The snapshot cannot begin, and is dropped.
@@ -463,6 +464,7 @@ impl Replica {
             match making.goal {
                 Goal::Followers | Goal::Backup | Goal::Seed => making.pieces.push(bytes),
                 Goal::Disk => {
+                    // `cut_bytes` already counts all the pieces of this loop.
                     let piece_end = offset + bytes.len() as u64;
                     let is_last = progress == SliceProgress::Done && piece_end == making.cut_bytes;
                     self.save(step, point, offset, bytes, is_last);

@@ -114,16 +114,17 @@ pub async fn sheet(
     sheet.tiles = tiles(total, push_and_ack_rates);
     sheet.actions = scoped_actions(shown, &summary, known_subscriptions);
 
-    // The cards of messages leave out those of named subscriptions, and say how many these are.
-    let omitted_dead = named_subscriptions_note(&summary, |it| it.dead);
-    let omitted_live = named_subscriptions_note(&summary, live_count);
+    // The totals include named subscriptions, but the message cards do not list their messages.
+    // Each card notes how many messages it omits.
+    let omitted_dead_note = named_subscriptions_note(&summary, |it| it.dead);
+    let omitted_live_note = named_subscriptions_note(&summary, live_count);
 
     let command = |verb| format!("queue {verb} {}", shown.arguments());
     sheet.cards = vec![
         depths.card(total),
         consumers_card.command(command("stats")).half(),
-        dead_card.missing(omitted_dead).command(command("dlq")),
-        live_card.missing(omitted_live).command(command("peek")),
+        dead_card.missing(omitted_dead_note).command(command("dlq")),
+        live_card.missing(omitted_live_note).command(command("peek")),
         partitions(&stats).command(command("stats")),
         policy(total),
     ];
