@@ -75,7 +75,7 @@ pub fn json_name(sharing: NearCacheMode) -> &'static str {
     }
 }
 
-/// Formats a namespace's policy, as JSON and as text. The text omits the settings that are off.
+/// Formats a namespace's policy, as JSON and as text. The text omits a TTL, jitter or budget of 0.
 fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
     let document = json!({
         "namespace": name(namespace),

@@ -109,6 +109,7 @@ fn print_messages(
 
 /// Formats a queue or a topic. The text covers all subscriptions together, as do the document's
 /// fields that end with `_total`. Its other counts are those of the default subscription alone.
+/// With `--subscription`, both are those of that subscription.
 fn summed(summary: &Summary) -> (Value, String) {
     let Summary { own: default, total, subscriptions, .. } = summary;
     let label = label_of(summary);
@@ -234,8 +235,8 @@ fn add_breakdowns(topic: &Topic, document: &mut Value, text: &mut String) -> Res
 }
 
 /// Adds two sets of counters to `document`: those of the default subscription under their plain
-/// names, and those of all subscriptions together under names that end with `_total`. Returns only
-/// the second set as text.
+/// names, and those of all subscriptions together under names that end with `_total`. With
+/// `--subscription`, both sets are those of that subscription. Returns only the second set as text.
 fn add_all_counters(
     document: &mut Value,
     [before, now]: [&Summary; 2],

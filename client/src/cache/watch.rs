@@ -172,7 +172,7 @@ impl Watch {
                 let reply = poll_fn(|context| self.poll_reply(at, Duration::ZERO, context)).await;
                 match reply? {
                     Polled::Buffered => at += 1,
-                    // The shard's first half now has this index, and must be polled in its turn.
+                    // One of the shard's halves now has this index, and must be polled in its turn.
                     Polled::Split => {}
                 }
             }

@@ -309,8 +309,8 @@ impl Meta {
             Some(_) | None => {}
         }
 
-        // A drained node can take replicas again at once. A new one must first announce its
-        // profile.
+        // A node can take replicas once it has announced its profile. A drained one usually has
+        // done so already.
         let before = self.nodes.insert(node, new);
         if before.is_some_and(|known| known.standing == Standing::Drained) {
             self.rebalance_unless_splitting();

@@ -47,9 +47,9 @@ impl Raft {
         }
     }
 
-    /// The time since an expired election timer was last restarted. The timer ran for
-    /// `campaign_delay`, and expired at `campaign_at`. A timer that still runs, as when a learner
-    /// must campaign, counts as having just expired.
+    /// An upper bound on the time since an expired election timer was last restarted. The timer ran
+    /// for at most `campaign_delay`, and expired at `campaign_at`. A timer that still runs, as when
+    /// a learner must campaign, counts as having just expired.
     fn election_timer_age(&self) -> Duration {
         self.now.since(self.campaign_at) + self.campaign_delay()
     }

@@ -46,8 +46,8 @@ pub(super) fn salvage(
     let mut groups = BTreeMap::from_iter(snapshots.keys().map(|it| (*it, Remains::default())));
     let mut last = Position::ZERO;
     for batch in intact_batches(segments) {
-        // Batches are numbered consecutively. If this batch's header says that the expected batch
-        // had already been synced, then that one is lost, and has left a hole.
+        // If this batch's header says that a batch after `last` had already been synced, then that
+        // one is lost, and has left a hole.
         let expected = last.0 + 1;
         let follows_hole = expected < batch.header.durable_below.0;
         if follows_hole {

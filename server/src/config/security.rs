@@ -222,8 +222,8 @@ fn jwt_settings(s: &Settings) -> Result<Option<(PathBuf, String, String)>, Confi
     })
 }
 
-/// Refuses a secure mode, or a TLS or JWT setting, without a node secret. Otherwise a forgotten
-/// secret would silently switch TLS off. An explicit `--security open` needs no secret.
+/// Refuses a secure mode, or a certificate or JWT keys, without a node secret. Otherwise a
+/// forgotten secret would silently switch TLS off. An explicit `--security open` needs no secret.
 fn check_node_secret(s: &Settings) -> Result<(), ConfigError> {
     if s.node_secret.is_some() || s.security == Some(SecurityMode::Open) {
         return Ok(());

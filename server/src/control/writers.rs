@@ -143,7 +143,7 @@ pub(super) fn start_manifest(
                 }
             }
 
-            // The membership has changed, so write the manifest.
+            // The meta shard's state has changed, so write the manifest.
             let written = files::retry_for_descriptor("the MANIFEST", || dir.replace(&manifest));
             if let Err(e) = cores.unless_files_lost(written) {
                 cores.fail(MANIFEST_FAILURE_ENGINE, manifest_error(dir.path(), &e));

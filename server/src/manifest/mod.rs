@@ -75,8 +75,8 @@ impl Form {
             Some(InitialMember { node: NodeId(form.node), incarnation, address: form.address })
         };
 
-        // The member list is stored as a snapshot of the meta shard, which must be decodable. It is
-        // empty if the members are the initial ones.
+        // The member list is stored as a snapshot of the meta shard, which must be decodable. If it
+        // is empty, the members are the initial ones.
         let meta_snapshot = unhex_all(&self.nodes)?;
         if !meta_snapshot.is_empty() && Meta::restore(&meta_snapshot).is_err() {
             return None;

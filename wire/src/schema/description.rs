@@ -145,7 +145,7 @@ impl FieldRow {
                     allowed.map(|(number, _)| alloc::format!("{number}")).collect();
                 numbers.join(", ")
             }
-            // Any other field is an integer.
+            // Any other field is an integer, or an id, which has no range.
             _ => match range.split_once("..=") {
                 Some((min, max)) if min.trim() == max.trim() => number(min),
                 Some((min, max)) => alloc::format!("{} to {}", number(min), number(max)),

@@ -107,7 +107,8 @@ impl Graph {
     /// to the left of the holders that it waits for, and edges do not cross.
     pub fn layout(&self) -> BTreeMap<PartyId, (usize, usize)> {
         // A party's depth is the length of the longest chain of waits that starts at it, not
-        // counting waits in a cycle. A party that waits for nobody has depth 0.
+        // counting waits in a cycle, up to `LAYOUT_ROUNDS_MAX`. A party that waits for nobody has
+        // depth 0.
         let mut depths: BTreeMap<PartyId, usize> =
             self.parties().keys().map(|node| (*node, 0)).collect();
 

@@ -76,8 +76,8 @@ enum Timeout {
 /// How an attempt to take the ready messages has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
-    /// No time limit cut the attempt short. It may still have met a transient error, which is saved
-    /// in `Pop::last_error`.
+    /// The backlogs were read in time. The attempt may still have met a transient error, which is
+    /// saved in `Pop::last_error`.
     Finished,
     /// The time limit passed while the backlogs were read, so a partition may have been skipped.
     TimedOut,

@@ -56,7 +56,7 @@ impl Topic {
     /// crashed an earlier consumer, and so must be delivered alone.
     ///
     /// A successful reply has no messages if one is ready, but is a suspect or `most` is 0. To get
-    /// that message, call this again without `ahead`.
+    /// that message, call this again without `ahead`, and with `most` above 0.
     pub(super) fn receive(
         &self,
         partition: u32,

@@ -128,7 +128,8 @@ impl Machine {
         let owner = self.renew_owner(call, named, context)?;
 
         // A late duplicate of a cancelled acquire is refused. An acquire that needs an idempotency
-        // record gets that check later, when its record is looked up.
+        // record gets that check later, when its record is looked up, unless its transaction
+        // already holds the lock.
         let needs_record = self.needs_record(named, key, acquire);
         if !needs_record && self.may_have_late_duplicates(named) && self.is_cancelled(owner, key) {
             return Err(Code::KeyUsed);

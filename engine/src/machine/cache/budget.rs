@@ -285,8 +285,9 @@ impl Cache {
     /// True if a write must be refused for lack of room. An overwrite that does not enlarge its
     /// entry never is. `found` is the key's current slot, if any.
     ///
-    /// In a batch, `earlier` has the growth that must fit as well: that of the batch's previous
-    /// writes, and of any writes that holds have staged. This write's growth is added to it.
+    /// `earlier` has the growth that must fit as well: that of a batch's previous writes, or, when
+    /// a hold stages this write, that of the writes that holds have staged. This write's growth is
+    /// added to it.
     #[inline(never)]
     pub(super) fn is_full_after(
         &self,

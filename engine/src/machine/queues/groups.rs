@@ -208,7 +208,7 @@ impl Queues {
         }
     }
 
-    /// Removes a group without messages from `queue`, and returns the memory charged for it.
+    /// Removes a group without messages from `queue`, and refunds the memory charged for it.
     #[inline]
     fn remove_unused_group(&mut self, group: u32, queue: QueueId) {
         self.save_group(group);

@@ -380,7 +380,7 @@ impl Queues {
             QueueOp::Ack(it) => self.ack(registry, call.session, it, context).map(|()| done(0)),
             QueueOp::Nack(it) => self.nack(registry, call.session, it, context).map(|()| done(0)),
 
-            // The remaining operations were introduced with `Level::TOPICS`.
+            // The remaining operations need at least `Level::TOPICS`.
             _ if !registry.rules().topics => Err(Code::UnknownKind),
             QueueOp::Receive(receive) => {
                 // A receive's stored result is needed only while its messages are in flight.

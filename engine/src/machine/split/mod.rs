@@ -280,7 +280,7 @@ impl Machine {
     }
 
     /// Applies a [`SPLIT_TAKE`](kind::SPLIT_TAKE) entry, whose payload is the number of the shard
-    /// that this replica continues as: the parent or the child. Any other payload has no effect.
+    /// that this replica continues as: the parent or the child. Any other number has no effect.
     fn take_half(&mut self, payload: &[u8]) {
         assert_eq!(self.phase(), Phase::Frozen, "a range is halved once per cut");
 

@@ -12,7 +12,7 @@ const INCARNATION: Incarnation = Incarnation([1; 16]);
 const START: Time = Time(1_000);
 
 /// Starts node 1 of three with a minimum election timeout of 150 ms, and a log that sets the
-/// stickiness period to `stickiness_index`.
+/// stickiness period to `agreed`.
 fn restarted(agreed: Duration) -> Raft {
     let voters = Configuration::of_voters((1..=3).map(|n| (NodeId(n), INCARNATION)));
     let (mut payload, mut bytes) = (Vec::new(), Vec::new());

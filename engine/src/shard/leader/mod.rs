@@ -104,7 +104,7 @@ impl Leader {
             self.propose_staged(replica, step, awaited);
         }
 
-        // Propose the writes that waited for a loan from the node's budget, if that wait is over.
+        // Propose the writes that waited for a loan from other shards, if that wait is over.
         if self.borrowing.wake_at <= step.now {
             let is_released = self.borrowing.on_timer(replica, step);
             if is_released {

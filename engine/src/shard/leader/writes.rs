@@ -64,7 +64,7 @@ impl Leader {
             return step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
 
-        // The write may have to wait for a loan from the node's budget, or for a service. Whichever
+        // The write may have to wait for a loan from other shards, or for a service. Whichever
         // of them stages or refuses the write is responsible for its reply.
         let is_delayed =
             self.borrowing.delays(&mut self.base.with(replica), step, proposal, command);

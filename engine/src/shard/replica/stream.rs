@@ -62,7 +62,8 @@ impl Replica {
         self.stream.file.filter(|((index, _), _)| *index == durable && has_later_entries)
     }
 
-    /// Offers a file in place of any earlier offer, and frees all the snapshots in memory.
+    /// Offers a file in place of any earlier offer, and frees the snapshots that are being sent or
+    /// received.
     fn offer_existing_file(&mut self, step: &Step<'_>, point: Point, bytes: u64) {
         let (index, term) = point;
         self.raft.withdraw_offer();

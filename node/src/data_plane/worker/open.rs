@@ -196,8 +196,9 @@ impl Opening<'_> {
     /// Replays the WAL, and loads the snapshots that it names.
     ///
     /// The engine learns only that a snapshot did not load, and not why. A file that has another
-    /// version's format or cannot be read may be intact, and must not be treated as damaged. The
-    /// first such error is therefore fatal, and overrides the engine's result.
+    /// version's format, or whose read fails with an error that does not mean lost data, may be
+    /// intact, and must not be treated as damaged. The first such error is therefore fatal, and
+    /// overrides the engine's result.
     fn replay(
         &self,
         config: EngineConfig,

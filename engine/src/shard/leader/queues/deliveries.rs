@@ -116,7 +116,7 @@ impl Deliveries {
     }
 
     /// Replies with messages, or starts loading their bodies from disk. Returns `Deferred` if the
-    /// reply is large and cannot be sent yet. Otherwise returns `Yes`: the request has been
+    /// reply is large and cannot be sent yet. Otherwise returns `Handled`: the request has been
     /// answered, or now waits here for its pages.
     pub fn deliver(
         &mut self,

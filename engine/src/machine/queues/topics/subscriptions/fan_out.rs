@@ -50,7 +50,7 @@ impl Queue {
         self.subscription().map_or_else(|| self.has_default(), |it| headers.satisfy(&it.filter))
     }
 
-    /// True if this partition has fetched its subscriptions at least once, and no change of its
+    /// True if this partition knows its topic's subscriptions, and no change of its
     /// topic is in progress.
     #[inline]
     fn has_settled_subscriptions(&self) -> bool {
@@ -511,7 +511,7 @@ impl Queues {
                 continue;
             }
 
-            // Drop the message. The metrics and the trace show it as expired.
+            // Drop the message. The trace shows it as expired.
             self.unlink(registry, &message);
             self.discard(&message);
             self.record_event(registry, &message, Event::Expired, NOT_MOVED);
