@@ -107,7 +107,7 @@ fn seal(segment: &mut [u8], at: usize) {
     let page = at / PAGE_BYTES;
     for begin in (0..=page).rev() {
         let offset = begin * PAGE_BYTES;
-        let Some(header) = batch::claim(segment, offset) else { continue };
+        let Some(header) = batch::unverified_header(segment, offset) else { continue };
         let end = offset + pages(header.length as usize).max(1) * PAGE_BYTES;
         if end <= segment.len() && header.length as usize >= batch::BATCH_HEADER_BYTES {
             batch::seal(&mut segment[offset..end], &header);
