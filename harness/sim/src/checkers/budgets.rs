@@ -94,10 +94,17 @@ impl BudgetChecker {
     ) -> Result<(), String> {
         let old = before.demands[resource];
         let new = after.demands[resource];
+
+        // The cache's limit is a multiple of the shard's share, which a split halves and rounds
+        // down.
+        let is_rescaled = resource == CACHE && after.modulus > before.modulus;
+        let share = self.budget / before.modulus;
+        let rounding = if is_rescaled { old.limit.div_ceil(share) } else { 0 };
         hold!(
-            new.limit >= new.floor.min(old.limit),
+            new.limit + rounding >= new.floor.min(old.limit),
             "the shard has lent what it uses of resource {resource}: {new:?}"
         );
+
         let timer_bytes = if resource == CACHE { excuses.timer_bytes } else { 0 };
         if new.floor > new.limit.max(old.floor) + timer_bytes {
             hold!(
