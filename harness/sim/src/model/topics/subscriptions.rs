@@ -80,16 +80,32 @@ impl Fan {
 }
 
 impl Partition {
-    /// The position in a subscription's `transitions` at which the copies of a send or of a
-    /// backfill begin.
-    fn first_copy(&self, transitions: &[Transition]) -> usize {
+    /// The position in a subscription's `transitions` at which the effects of a send or of a
+    /// backfill begin. `sent` has the messages that the log entry has sent to its topic.
+    fn first_copy(&self, transitions: &[Transition], sent: &[Draft<'_>]) -> usize {
         let is_copy = |claim: &Transition| {
             let is_dead = |at: usize| self.messages[at].sub_queue == SubQueue::Dead;
             let is_live = self.find(claim.id).is_some_and(|at| !is_dead(at));
             claim.event == Event::Pushed
                 || claim.event == Event::Delivered && is_live && self.backfill().is_some()
         };
-        transitions.iter().position(is_copy).unwrap_or(transitions.len())
+        if let Some(at) = transitions.iter().position(is_copy) {
+            return at;
+        }
+
+        // A unique message that meets a conflict leaves no copy. If the conflicting message is
+        // dropped, that has therefore happened after the send.
+        let drops_conflict = |claim: &Transition| {
+            let is_conflict = |draft| self.kept_instead_of(draft) == Some(claim.id);
+            claim.event == Event::Expired && self.drops_oldest() && sent.iter().any(is_conflict)
+        };
+        transitions.iter().position(drops_conflict).unwrap_or(transitions.len())
+    }
+
+    /// The id of the message for which this subscription would refuse or coalesce `draft`.
+    fn kept_instead_of(&self, draft: &Draft<'_>) -> Option<u64> {
+        let keeps_older = matches!(draft.unique, Unique::Refuse | Unique::Coalesce);
+        self.undelivered(draft.group).filter(|_| keeps_older && self.selects(draft))
     }
 
     pub fn fans_out(&self) -> bool {
@@ -251,6 +267,18 @@ impl Partition {
     }
 }
 
+impl<'a> Step<'a> {
+    /// The messages that the call has sent to `topic`, if it is a single send that was accepted.
+    fn sent_to(&self, topic: Place) -> Vec<Draft<'a>> {
+        let drafts = match self.writes[..] {
+            [(to, QueueRequest::QueueSend(send))] if to == topic => send.drafts,
+            [(to, QueueRequest::QueueSendKeyed(send))] if to == topic => send.drafts,
+            _ => return Vec::new(),
+        };
+        Draft::each(drafts).flatten().filter(|_| self.refused().is_none()).collect()
+    }
+}
+
 impl TopicModel {
     /// Notes for each partition whether its topic is beyond its share, before a log entry's request
     /// is applied.
@@ -274,11 +302,13 @@ impl TopicModel {
     ) -> Result<bool, String> {
         let named = |place: Place| move |why| format!("{}: {why}", place.name().escape_ascii());
         let (mut is_refused, mut subscriptions) = (false, Vec::new());
+        let sent = step.sent_to(topic);
+
         // The timers and the subscription's own calls come before the copies of a send, and before
         // a backfill's step.
         for (place, rest) in topic.subscriptions().filter_map(|it| Some((it, all.get(&it)?))) {
             let it = self.partitions.get_mut(&place).expect("it has transitions");
-            let (before, copies) = rest.split_at(it.first_copy(rest));
+            let (before, copies) = rest.split_at(it.first_copy(rest, &sent));
             it.fan.has_made_room = step.refused() == Some(Code::Busy)
                 && it.drops_oldest()
                 && it.fan.is_crowded
