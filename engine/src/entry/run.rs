@@ -1,8 +1,8 @@
 //! Runs: log entries that hold several calls.
 //!
-//! A run's payload is its calls, each written by [`Request::pack`]. Applying a run is the same as
-//! applying each call as an entry of its own, with the run's index and time. So each call has its
-//! own sequence check, work budget and outcome.
+//! A run's payload is its calls, each written by [`Request::pack`](wire::message::Request::pack).
+//! Applying a run is the same as applying each call as an entry of its own, with the run's index
+//! and time. So each call has its own sequence check, work budget and outcome.
 
 use wire::Call;
 use wire::bytes::Reader;

@@ -23,7 +23,8 @@ pub const CODEC: Codec = Codec { encode: print, decode: parse };
 
 /// The manifest format version that is written while the cluster is at the oldest feature level.
 const FORMAT_OLDEST: u32 = 2;
-/// The format that is written below [`Level::LENDING`], which changes the node list.
+/// The format that is written below [`Level::LENDING`](engine::level::Level::LENDING), which
+/// changes the node list.
 const FORMAT_LEVELS: u32 = 3;
 const CHECKSUM: &str = "checksum = ";
 

@@ -38,7 +38,7 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 pub struct View {
     /// The databases' epoch.
     pub epoch: Epoch,
-    /// True if the cluster has the requests of [`Level::LAYOUTS`].
+    /// True if the cluster has the requests of [`Level::LAYOUTS`](engine::level::Level::LAYOUTS).
     pub is_current: bool,
     /// True if commands must wait for a conversion.
     pub is_converting: bool,

@@ -1,5 +1,6 @@
-//! Compatibility with feature levels below [`Level::BOUNDED_WORK`], at which the work of one log
-//! entry is not limited.
+//! Compatibility with feature levels below
+//! [`Level::BOUNDED_WORK`](crate::level::Level::BOUNDED_WORK), at which the work of one log entry
+//! is not limited.
 //!
 //! At those levels, the entry that ends a session also releases all of the session's locks and
 //! messages.

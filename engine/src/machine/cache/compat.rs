@@ -1,4 +1,5 @@
-//! Compatibility with feature levels below [`Level::EVICTION_CONTROL`]. At those levels, a write
+//! Compatibility with feature levels below
+//! [`Level::EVICTION_CONTROL`](crate::level::Level::EVICTION_CONTROL). At those levels, a write
 //! that takes a pool over its budget evicts cache entries as part of being applied.
 //!
 //! The oldest entries are evicted first, however often they are read, and one large value may evict
@@ -10,9 +11,9 @@ use crate::machine::sessions::SessionRegistry;
 use wire::cache::ChangeKind;
 
 impl Cache {
-    /// The budget of a new Redis database below [`Level::LENDING`]. The first database gets 1/2 of
-    /// the shard's cache, and the second 1/8. Each further one gets half as much as the previous
-    /// one, but at least 1/128.
+    /// The budget of a new Redis database below [`Level::LENDING`](crate::level::Level::LENDING).
+    /// The first database gets 1/2 of the shard's cache, and the second 1/8. Each further one gets
+    /// half as much as the previous one, but at least 1/128.
     pub(super) fn database_budget(&self) -> u64 {
         let budgeted = self.namespaces.iter().filter(|(_, it)| it.policy.bytes_max > 0);
         let databases = budgeted.filter(|(_, it)| wire::cache::redis::is_database(&it.name));
@@ -57,8 +58,8 @@ impl Cache {
     }
 }
 
-/// True if a write that exceeds the budget evicts entries itself. From [`Level::EVICTION_CONTROL`]
-/// on, only the leader evicts.
+/// True if a write that exceeds the budget evicts entries itself. From
+/// [`Level::EVICTION_CONTROL`](crate::level::Level::EVICTION_CONTROL) on, only the leader evicts.
 #[inline]
 pub(super) fn writes_evict(registry: &SessionRegistry) -> bool {
     !registry.rules().eviction_control

@@ -10,7 +10,8 @@
 //!
 //! # Invariants
 //!
-//! - From [`Level::EVICTION_CONTROL`] on, no write evicts. For lower levels, see [`compat`].
+//! - From [`Level::EVICTION_CONTROL`](crate::level::Level::EVICTION_CONTROL) on, no write evicts.
+//!   For lower levels, see [`compat`].
 //! - The eviction order is the order of versions.
 //! - An expired entry is never visible. A read of it returns [`View::Due`], and has to wait until a
 //!   log entry has advanced the replicated clock to the expiry time. A write removes the expired
@@ -74,8 +75,8 @@ use wire::message::{self, CacheIncrement};
 use wire::{Code, Detail};
 
 /// The bytes charged for an entry in addition to its key and value, at feature levels below
-/// [`Level::EVICTION_CONTROL`]. At every level, a write is refused if its key, its value and this
-/// overhead together exceed the whole budget.
+/// [`Level::EVICTION_CONTROL`](crate::level::Level::EVICTION_CONTROL). At every level, a write is
+/// refused if its key, its value and this overhead together exceed the whole budget.
 pub const ENTRY_OVERHEAD_BYTES: u64 = 96;
 
 /// The length of the longest decimal 64-bit integer, in bytes.

@@ -4,9 +4,10 @@
 //!   `LockShow` lists. So an entry's work is bounded, however many owners share the lock.
 //! - The grant ends as if its lease had expired, and waiters are served. Its session learns of the
 //!   revocation when it next uses the fence (`sessions/revoked.rs`).
-//! - From [`Level::MINIMUM_HOLDS`] on, revocation also ends the minimum hold time, and reopens a
-//!   lock that is *closed*: it has no holder, but its last grant's minimum hold time is still
-//!   running. Below that level, the lock stays closed until that time ends.
+//! - From [`Level::MINIMUM_HOLDS`](crate::level::Level::MINIMUM_HOLDS) on, revocation also ends the
+//!   minimum hold time, and reopens a lock that is *closed*: it has no holder, but its last grant's
+//!   minimum hold time is still running. Below that level, the lock stays closed until that time
+//!   ends.
 
 use super::Locks;
 use super::expiry::LockLookup;

@@ -1,6 +1,7 @@
-//! The part of the meta shard's state that comes with [`Level::SCALING`]: settings, split progress,
-//! profiles and the placement. A *profile* has the properties that a node announces, such as its
-//! zone. The *placement* assigns each shard's replicas to nodes.
+//! The part of the meta shard's state that comes with
+//! [`Level::SCALING`](crate::level::Level::SCALING): settings, split progress, profiles and the
+//! placement. A *profile* has the properties that a node announces, such as its zone. The
+//! *placement* assigns each shard's replicas to nodes.
 //!
 //! ```text
 //! META_SETTINGS  settings, as in wire::cluster
@@ -96,7 +97,7 @@ impl Meta {
     }
 
     /// True once the settings are recorded in the log. That happens right after the upgrade to
-    /// [`Level::SCALING`], and before any change to the settings.
+    /// [`Level::SCALING`](crate::level::Level::SCALING), and before any change to the settings.
     pub fn has_settings(&self) -> bool {
         self.growth.is_some()
     }

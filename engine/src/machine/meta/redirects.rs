@@ -6,8 +6,8 @@
 //! META_REBALANCE  no payload
 //! ```
 //!
-//! Both exist from [`Level::ZONE_SHARING`] on, and change only the placement. The state does not
-//! record which nodes are down.
+//! Both exist from [`Level::ZONE_SHARING`](crate::level::Level::ZONE_SHARING) on, and change only
+//! the placement. The state does not record which nodes are down.
 
 use super::{Meta, MetaChange};
 use crate::ids::{GroupId, NodeId};

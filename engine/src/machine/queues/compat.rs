@@ -3,8 +3,8 @@
 //! | below | behaviour |
 //! |---|---|
 //! | `Level::BOUNDED_WORK` | An ack or a nack first ends the consumer's session, if that has expired (`apply/compat.rs`). |
-//! | [`Level::TOPICS`] | There are no pages: a message's payload is *inline*, in its row. Failures are not recorded. |
-//! | [`Level::TOPIC_INCARNATIONS`] | A topic has no coordinator. Clients carry its policy to each partition. |
+//! | [`Level::TOPICS`](crate::level::Level::TOPICS) | There are no pages: a message's payload is *inline*, in its row. Failures are not recorded. |
+//! | [`Level::TOPIC_INCARNATIONS`](crate::level::Level::TOPIC_INCARNATIONS) | A topic has no coordinator. Clients carry its policy to each partition. |
 
 use super::bodies::BodyAt;
 use super::capacity::Refusal;

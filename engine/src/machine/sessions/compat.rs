@@ -1,6 +1,7 @@
-//! Compatibility with feature levels below [`Level::BOUNDED_WORK`], at which a session's row is
-//! removed when the session ends. Only the ids of the last [`SESSIONS_ENDED_MAX`] ended sessions
-//! are remembered.
+//! Compatibility with feature levels below
+//! [`Level::BOUNDED_WORK`](crate::level::Level::BOUNDED_WORK), at which a session's row is removed
+//! when the session ends. Only the ids of the last [`SESSIONS_ENDED_MAX`] ended sessions are
+//! remembered.
 
 use super::rows::{Session, SessionState, retention_deadline};
 use super::{Owned, SessionRegistry, Timer};

@@ -33,7 +33,8 @@ const DISAGREEMENT_WAIT: Duration = Duration::from_millis(250);
 pub enum Outage {
     /// There was no outage, or the expiry clock already includes it.
     Counted,
-    /// Outages are not counted yet, because the group's feature level is below [`Level::OUTAGES`].
+    /// Outages are not counted yet, because the group's feature level is below
+    /// [`Level::OUTAGES`](crate::level::Level::OUTAGES).
     BelowLevel,
     Asking(Box<Poll>),
     /// The `OUTAGE` entry has been proposed at this index, and is not applied yet.
