@@ -151,8 +151,8 @@ impl BodyPage {
         out.put_u32(group.0);
         out.put_u64(page);
 
-        for (place, body) in bodies {
-            out.put_u16(u16::try_from(place).expect("a page has few bodies"));
+        for (index, body) in bodies {
+            out.put_u16(u16::try_from(index).expect("a page has few bodies"));
             body.write(&mut out);
         }
 
@@ -196,8 +196,9 @@ impl BodyPage {
         // of the next.
         let mut starts = Vec::new();
         while !from.is_empty() {
-            // The places that the file skips have no body.
-            starts.resize(usize::from(from.u16()?), ABSENT);
+            // The file omits the bodies that were no longer in use, so it may skip indices.
+            let index = usize::from(from.u16()?);
+            starts.resize(index, ABSENT);
 
             let offset = summed.len() - from.rest().len();
             starts.push(offset as u32);

@@ -192,7 +192,7 @@ impl Queues {
         self.validate_namespace_room(target, pushed)?;
 
         // The size includes dead letters and retained messages, because they use disk space too.
-        let queue_bytes = self.sum_sub_queues(queue, |side| side.counts.bytes);
+        let queue_bytes = self.sum_sub_queues(queue, |it| it.counts.bytes);
         self.validate_queue_room(target, queue_bytes, pushed)?;
         self.validate_shard_room(queue, queue_bytes, pushed).map_err(|code| target.when_full(code))
     }
@@ -206,8 +206,8 @@ impl Queues {
         let quota = &namespace.quota;
 
         // If the quota forbids creating queues on first use, only a configured topic accepts
-        // messages. Any other queue has the policy version 0.
-        if !quota.creates && self.version(target.queue) == 0 {
+        // messages.
+        if !quota.creates && !self.is_partition(target.queue) {
             return Err(Code::TopicUnknown);
         }
 
@@ -229,7 +229,7 @@ impl Queues {
         queue_bytes: u64,
         pushed: &Pushed,
     ) -> Result<(), Code> {
-        let Some(row) = target.row else { return self.validate_queues(1) };
+        let Some(row) = target.row else { return self.validate_room_for_queues(1) };
 
         let has_too_many = row.counts.messages() + pushed.count as u64 > target.policy.messages_max;
         if has_too_many || queue_bytes + pushed.bytes > target.policy.bytes_max {

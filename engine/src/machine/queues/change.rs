@@ -16,11 +16,18 @@ use wire::Code;
 use wire::message::QueueChange;
 use wire::queues::{Action, Event, Receipt, Stage, SubQueue};
 
+/// The cursor that the last page of a change, a peek or a report returns.
+pub(super) const NO_NEXT_PAGE: u64 = 0;
+
 /// The criteria that select messages for a change or a peek.
 pub(super) struct MessageFilter<'a> {
-    pub(super) ids: (u64, u64),
+    pub(super) first_id: u64,
+    pub(super) last_id: u64,
+    /// The maximum number of messages in a page.
     pub(super) most: u32,
+    /// A bit for each wanted [`Stage`].
     pub(super) states: u8,
+    /// An empty group or tag matches any message.
     pub(super) group: &'a [u8],
     pub(super) tag: &'a [u8],
 }
@@ -37,35 +44,40 @@ enum RedriveGroup {
 }
 
 impl Queues {
-    /// Returns a page of matching messages, and the message id at which the next page starts (0 if
-    /// this page is the last).
-    pub(super) fn choose(
+    /// Returns a page of matching messages, and the message id at which the next page starts, or
+    /// [`NO_NEXT_PAGE`].
+    pub(super) fn select_page(
         &self,
         queue: QueueId,
         filter: &MessageFilter<'_>,
     ) -> (Vec<QueueMessage>, u64) {
         assert!(filter.most > 0, "the request was validated");
 
-        let (from, to) = filter.ids;
-        let in_range = self.queues[queue].backlog.from(from).take_while(|it| it.id <= to);
+        let backlog = &self.queues[queue].backlog;
+        let in_range = backlog.from(filter.first_id).take_while(|it| it.id <= filter.last_id);
         let mut chosen = Vec::new();
         for (scanned, handle) in in_range.enumerate() {
             if scanned == MESSAGES_SCANNED_MAX || chosen.len() == filter.most as usize {
                 return (chosen, handle.id);
             }
 
-            // `states` has a bit for each wanted stage. An empty group or tag matches any message.
             let message = self.message_of(queue, handle);
-            let is_match = self.state(&message).stage().bit() & filter.states != 0
-                && (filter.group.is_empty() || self.group_name(&message) == filter.group)
-                && (filter.tag.is_empty()
-                    || self.extras(&message).is_some_and(|it| *it.tag == *filter.tag));
-            if is_match {
+            if self.matches_filter(&message, filter) {
                 chosen.push(message);
             }
         }
 
-        (chosen, 0)
+        (chosen, NO_NEXT_PAGE)
+    }
+
+    /// True if a message has a stage, a group and a tag that the filter selects.
+    fn matches_filter(&self, message: &QueueMessage, filter: &MessageFilter<'_>) -> bool {
+        let has_stage = self.state(message).stage().bit() & filter.states != 0;
+        let has_group = || filter.group.is_empty() || self.group_name(message) == filter.group;
+        let has_tag = || {
+            filter.tag.is_empty() || self.extras(message).is_some_and(|it| *it.tag == *filter.tag)
+        };
+        has_stage && has_group() && has_tag()
     }
 
     /// Returns the name of a message's group. For a dead letter, returns the name of its former
@@ -96,19 +108,20 @@ impl Queues {
         };
 
         let Some(queue) = self.find(name, side) else {
-            let nothing_changed = Receipt { id: 0, number: 0 };
+            let nothing_changed = Receipt { id: NO_NEXT_PAGE, number: 0 };
             return Ok(Outcome::Receipts([nothing_changed][..].into()));
         };
 
         // Rescheduling gives a message a `MessageRow`, which takes memory. A request that only ends
         // delays needs none, because delayed messages already have their rows.
-        let only_ends_delays = amount == 0 && states & Stage::Ready.bit() == 0;
+        let selects_ready = states & Stage::Ready.bit() != 0;
+        let only_ends_delays = amount == 0 && !selects_ready;
         if action == Action::Delay && !only_ends_delays {
             self.validate_memory(Some(queue))?;
         }
 
-        let filter = MessageFilter { ids: (from, to), most, states, group, tag };
-        let (chosen, next_page) = self.choose(queue, &filter);
+        let filter = MessageFilter { first_id: from, last_id: to, most, states, group, tag };
+        let (chosen, next_page) = self.select_page(queue, &filter);
 
         // In the reply, `id` is the cursor for the next page, and `number` counts the changed
         // messages.
@@ -139,7 +152,7 @@ impl Queues {
             }
         }
 
-        self.record_event(registry, &message, Event::Changed, 0);
+        self.record_event(registry, &message, Event::Changed);
     }
 
     /// Gives a message a new delay. Its remaining time to live starts when that delay ends.
@@ -152,7 +165,9 @@ impl Queues {
         let now = registry.expiry_clock();
         let state = self.state(message);
         assert!(!matches!(state, MessageState::InFlight { .. }), "a delivery is not rescheduled");
-        let ready = match state {
+
+        // A time to live runs only once the message's delay has ended.
+        let ttl_runs_from = match state {
             MessageState::Delayed { deadline, .. } => deadline.max(now),
             _ => now,
         };
@@ -160,8 +175,8 @@ impl Queues {
         self.unlink(registry, message);
         let extras = self.message_row(message).extras.as_mut();
         if let Some(expires) = extras.and_then(|it| it.expires.as_mut()) {
-            let remaining = expires.0.saturating_sub(ready.0);
-            *expires = Elapsed(now.0 + remaining) + millis(delay_ms);
+            let ttl_left_ns = expires.0.saturating_sub(ttl_runs_from.0);
+            *expires = Elapsed(now.0 + ttl_left_ns) + millis(delay_ms);
         }
         self.requeue(registry, message, delay_ms);
     }
@@ -195,14 +210,14 @@ impl Queues {
     pub(super) fn remove(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         self.unlink(registry, message);
         self.discard(message);
-        self.record_event(registry, message, Event::Removed, 0);
+        self.record_event(registry, message, Event::Removed);
     }
 
     /// Moves a dead letter back to the live queue as a new message. Capacity is not checked,
     /// because dead letters already count towards the queue's size and its namespace's quota.
     fn redrive(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         let live =
-            self.queues[message.queue].side(SubQueue::Live).expect("the queue is a partition");
+            self.queues[message.queue].sub_queue(SubQueue::Live).expect("the queue is a partition");
         assert!(live != message.queue, "it is a dead letter");
 
         // Remove the dead letter. `take` does not release its body, which the new message reuses.
@@ -225,7 +240,7 @@ impl Queues {
             // The key has already migrated, or the message has none.
             RedriveGroup::Detached | RedriveGroup::Ungrouped => {}
         }
-        self.record_event(registry, message, Event::Redriven, id);
+        self.record_move(registry, message, Event::Redriven, id);
     }
 
     /// Returns the extras that a dead letter gets in the queue `live`, if it needs any. It starts

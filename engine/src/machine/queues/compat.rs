@@ -8,8 +8,9 @@
 
 use super::bodies::BodyAt;
 use super::capacity::Refusal;
+use super::delivery::DeliveryId;
 use super::messages::{MessageExtras, MessageHandle, MessageState};
-use super::topics::{PolicyId, decode_policy};
+use super::topics::{NO_POLICY, PolicyId, decode_policy};
 use super::{Pushed, Queues};
 use crate::limits::INLINE_BYTES_MAX;
 use crate::machine::ApplyContext;
@@ -70,7 +71,7 @@ impl Queues {
         assert!(self.state(&message) == MessageState::Ready, "nothing is pushed with a delay");
 
         self.link(registry, &message);
-        self.record_event(registry, &message, Event::Pushed, 0);
+        self.record_event(registry, &message, Event::Pushed);
         self.advance(registry, queue, context);
         Ok(handle.id)
     }
@@ -94,7 +95,7 @@ impl Queues {
 
         // Each push of a batch may create a different queue, so require room for one new queue per
         // push.
-        if queue.is_some() { Ok(()) } else { self.validate_queues(pushed.count) }
+        if queue.is_some() { Ok(()) } else { self.validate_room_for_queues(pushed.count) }
     }
 
     /// Acknowledges a delivery in a shard whose feature level is below `Level::TOPICS`. Unlike at
@@ -106,15 +107,9 @@ impl Queues {
         ack: &QueueAck<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
-        let message = self.find_delivery_or_fail_overdue(
-            registry,
-            None,
-            ack.name,
-            ack.id,
-            ack.delivery,
-            context,
-        )?;
-        self.finish(registry, message);
+        let delivery = DeliveryId::of_ack(ack);
+        let message = self.find_delivery_or_fail_overdue(registry, None, delivery, context)?;
+        self.complete_acked(registry, message);
         self.prune_queue(message.queue);
         Ok(())
     }
@@ -128,14 +123,8 @@ impl Queues {
         nack: &QueueNack<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
-        let message = self.find_delivery_or_fail_overdue(
-            registry,
-            None,
-            nack.name,
-            nack.id,
-            nack.delivery,
-            context,
-        )?;
+        let delivery = DeliveryId::of_nack(nack);
+        let message = self.find_delivery_or_fail_overdue(registry, None, delivery, context)?;
         self.fail(registry, message, Event::Nacked, nack.delay_ms);
         if nack.delay_ms == 0 {
             self.advance(registry, message.queue, context);
@@ -167,15 +156,15 @@ impl Queues {
         assert!(!registry.rules().topic_incarnations, "newer levels have a coordinator");
 
         let found = self.queues.find(request.name);
-        let current_version = self.version(found);
-        // Only a topic's partition has a policy. A plain or missing queue has version 0.
-        let is_partition = current_version > 0;
+        let current_version = self.policy_version(found);
+        let is_partition = self.is_partition(found);
 
         // `Open` and `Set` go to partition 0. A client then copies the resulting policy to each
         // other partition with `Adopt`.
         let policy = match request.how {
             PolicyAction::Delete => {
-                return found.map_or(Ok(0), |queue| self.delete(registry, queue, context));
+                let Some(queue) = found else { return Ok(NO_POLICY) };
+                return self.delete_partition(registry, queue, context);
             }
             PolicyAction::Open if is_partition => return Ok(current_version),
             PolicyAction::Adopt if request.version <= current_version => {
@@ -187,17 +176,19 @@ impl Queues {
 
         // Each sub-queue of a new partition counts towards the limit on queues.
         if !is_partition {
-            self.validate_queues(SubQueue::ALL.len())?;
+            self.validate_room_for_queues(SubQueue::ALL.len())?;
         }
 
         let queue = self.find_or_create_queue(request.name, SubQueue::Live);
-        let (version, partition) = match request.how {
+        let (version, partition_index) = match request.how {
             // A copied policy keeps the version that partition 0 gave it.
             PolicyAction::Adopt => (request.version, request.partition),
             // `Open` or `Set`: partition 0 takes a new version from the shard's counter.
             _ => (registry.issue(), 0),
         };
-        let id = PolicyId { incarnation: 0, version, place: partition };
+
+        // Topics have no incarnations at this feature level.
+        let id = PolicyId { incarnation: 0, version, partition_index };
         self.set_policy(registry, queue, id, policy);
         self.advance(registry, queue, context);
         Ok(version)
@@ -215,7 +206,7 @@ impl Queues {
         // Refuse the policy if the queue is already a partition with a different index, because it
         // then belongs to another topic. Also refuse an index that is out of range.
         let before = found.and_then(|queue| self.queues[queue].partition.as_ref());
-        if before.is_some_and(|was| was.place != request.partition)
+        if before.is_some_and(|was| was.index != request.partition)
             || !(1..policy.partitions).contains(&request.partition)
         {
             return Err(Code::PolicyUnfit);

@@ -132,9 +132,10 @@ impl Queues {
             return self.advance(registry, live, context);
         }
 
-        // `delete` removes the policy and the unused rows, but refuses a partition that is still in
-        // use. That partition may have lost messages, so `advance` brings its state up to date.
-        let deleted = self.delete(registry, live, context);
+        // `delete_partition` removes the policy and the unused rows, but refuses a partition that
+        // is still in use. That partition may have lost messages, so `advance` brings its state up
+        // to date.
+        let deleted = self.delete_partition(registry, live, context);
         if deleted.is_err() {
             self.advance(registry, live, context);
         }

@@ -35,7 +35,7 @@ pub(super) struct MessageGroup {
     pub(super) in_flight: u64,
     /// The group's key in `Queue::turns`, the round-robin order. `None` if the group is not listed
     /// there.
-    pub(super) listed: Option<(u8, u64)>,
+    pub(super) turn_key: Option<(u8, u64)>,
     /// A moving average of the time that the group's messages wait for their first delivery, in
     /// microseconds. Not replicated state.
     pub(super) dwell_us: u64,
@@ -49,7 +49,7 @@ pub(super) struct GroupState {
     pub(super) turn: u64,
     pub(super) weight: u8,
     /// The number of deliveries in the group's current turn.
-    pub(super) served: u8,
+    pub(super) served_in_turn: u8,
     pub(super) in_flight_max: u32,
     pub(super) is_unique: bool,
     /// True if the group has moved to another partition, and this row contains only dead letters
@@ -57,7 +57,7 @@ pub(super) struct GroupState {
     /// messages go to the other partition.
     pub(super) is_detached: bool,
     /// The id of the last message that was pushed to the group.
-    pub(super) last: u64,
+    pub(super) last_pushed_id: u64,
     /// The group's messages up to this id must be dead-lettered. Set when the policy
     /// (`OnFailure::Bury`) dead-letters a whole group because one of its messages was
     /// dead-lettered.
@@ -105,17 +105,19 @@ impl Queues {
         name: &[u8],
     ) -> u32 {
         self.find_group(queue, name).unwrap_or_else(|| {
+            // The number is the highest so far. As a turn, it puts the group last in the
+            // round-robin order.
             let number = registry.issue();
             let in_flight_max = self.queues[queue].policy().group_flights;
             let group_state = GroupState {
                 number,
                 turn: number,
                 weight: 1,
-                served: 0,
+                served_in_turn: 0,
                 in_flight_max,
                 is_unique: false,
                 is_detached: false,
-                last: 0,
+                last_pushed_id: 0,
                 dead_letter_through: 0,
                 paused_until: Elapsed::MAX,
             };
@@ -123,6 +125,8 @@ impl Queues {
         })
     }
 
+    /// Inserts the row of a group that has no message yet, and arms its timer if it is paused.
+    /// Returns its slot.
     pub(super) fn make_group(
         &mut self,
         registry: &mut SessionRegistry,
@@ -137,7 +141,7 @@ impl Queues {
             pending: Sorted::default(),
             messages: 0,
             in_flight: 0,
-            listed: None,
+            turn_key: None,
             dwell_us: 0,
         });
 
@@ -158,9 +162,9 @@ impl Queues {
     pub(super) fn join_group(&mut self, group: u32, id: u64, draft: &Draft<'_>) {
         let in_flight_max = self.queues[self.groups[group].queue].policy().group_flights;
         let group_state = self.group_state(group);
-        assert!(group_state.last < id, "ids rise");
+        assert!(group_state.last_pushed_id < id, "ids rise");
 
-        group_state.last = id;
+        group_state.last_pushed_id = id;
         group_state.weight = draft.weight;
         group_state.is_unique = draft.unique != Unique::No;
         group_state.in_flight_max = if group_state.is_unique { 1 } else { in_flight_max };
@@ -188,7 +192,7 @@ impl Queues {
         let new_key = self.turn_of(group);
         let row = &mut self.groups.rows_mut()[group];
         let queue = row.queue;
-        let old_key = core::mem::replace(&mut row.listed, new_key);
+        let old_key = core::mem::replace(&mut row.turn_key, new_key);
 
         if new_key != old_key {
             let turns = &mut self.queues.rows_mut()[queue].turns;
@@ -242,9 +246,9 @@ impl Queues {
         }
 
         let group_state = self.group_state(group);
-        group_state.served = group_state.served.saturating_add(1);
-        if group_state.served >= group_state.weight {
-            group_state.served = 0;
+        group_state.served_in_turn = group_state.served_in_turn.saturating_add(1);
+        if group_state.served_in_turn >= group_state.weight {
+            group_state.served_in_turn = 0;
             group_state.turn = registry.issue();
         }
 
@@ -301,7 +305,7 @@ impl Queues {
             self.pause_group(registry, group, registry.clock());
 
             self.unlink(registry, &message);
-            self.record_event(registry, &message, Event::Followed, 0);
+            self.record_event(registry, &message, Event::Followed);
             self.record_failure(registry, &mut message, Event::Followed);
             self.dead_letter(registry, &message);
         } else {

@@ -3,7 +3,8 @@
 
 use super::bodies::BodyAt;
 use super::capacity::{GROUP_BYTES, HANDLE_BYTES, MEMO_BYTES, MESSAGE_ROW_BYTES, SCHEDULE_BYTES};
-use super::codec::{Places, QueueTable, put_group, put_memo, put_queue, put_schedule};
+use super::codec::write::{put_group, put_memo, put_queue, put_schedule};
+use super::codec::{QueuePositions, QueueTable};
 use super::messages::MessageState;
 use super::topics::dead_letters::DeadLetters;
 use super::{Counts, Queue, Queues};
@@ -16,7 +17,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::queues::SubQueue;
 
-/// What a waitlist records in place of a ticket while it has no waiter to serve.
+/// The ticket value that a waitlist records while none of its waiters can be served.
 const NO_TICKET: u64 = 0;
 
 impl Queues {
@@ -44,7 +45,7 @@ impl Queues {
         for (slot, queue) in self.queues.iter() {
             let is_used = queue.memory > 0
                 || queue.sub_queues.is_some()
-                || queue.is_awaited()
+                || queue.has_waiters()
                 || queue.awaits_topic_change;
             assert!(is_used, "an unused queue has no row");
 
@@ -72,7 +73,8 @@ impl Queues {
     fn verify_waitlists(&self, registry: &SessionRegistry, slot: QueueId, census: &mut Census) {
         let queue = &self.queues[slot];
         let resource = Resource::Queue(slot);
-        let servable_ticket = self.servable(registry, queue).map_or(NO_TICKET, |it| it.ticket);
+        let servable_ticket =
+            self.first_servable_waiter(registry, queue).map_or(NO_TICKET, |it| it.ticket);
         registry.verify_waitlist(&queue.waitlist, resource, servable_ticket, census);
         registry.verify_waitlist(&queue.overflow, resource, NO_TICKET, census);
     }
@@ -81,10 +83,10 @@ impl Queues {
     fn verify_partition_timer(&self, queue: &Queue, census: &mut Census) {
         if let Some(partition) = &queue.partition {
             assert!(
-                partition.armed == self.partition_deadline(queue),
+                partition.timer_deadline == self.partition_deadline(queue),
                 "a partition's timer matches its deadline"
             );
-            census.timers += usize::from(partition.armed != Elapsed::MAX);
+            census.timers += usize::from(partition.timer_deadline != Elapsed::MAX);
         }
     }
 
@@ -113,8 +115,8 @@ impl Queues {
             assert!(group.messages > 0 || is_paused, "an unused group has no row");
 
             // `listed` is the group's key in its queue's `turns`, and must map to the group.
-            assert_eq!(group.listed, self.turn_of(slot), "a group that can deliver has a turn");
-            assert!(group.listed.is_none_or(|at| self.queues[group.queue].turns[&at] == slot));
+            assert_eq!(group.turn_key, self.turn_of(slot), "a group that can deliver has a turn");
+            assert!(group.turn_key.is_none_or(|at| self.queues[group.queue].turns[&at] == slot));
             census.timers += usize::from(is_paused);
         }
     }
@@ -152,7 +154,7 @@ impl Queues {
         // The memos of a deleted topic are void, and do not count.
         let mut memos = BTreeMap::new();
         for (_, memo) in self.memos.iter() {
-            if memo.number > self.queues[memo.queue].voided {
+            if memo.number > self.queues[memo.queue].memos_void_through {
                 *memos.entry(memo.queue).or_insert(0) += 1;
             }
         }
@@ -170,20 +172,20 @@ impl Queues {
         for (slot, row) in self.queues.iter() {
             // Skip the rows that are not partitions. Each partition has a dead-letter sub-queue.
             let Some(partition) = &row.partition else { continue };
-            let Some(dead_queue) = row.side(SubQueue::Dead) else { continue };
+            let Some(dead_queue) = row.sub_queue(SubQueue::Dead) else { continue };
 
             let dead = self.recount_dead_letters(dead_queue);
             assert_eq!(dead, partition.dead, "dead letters are counted");
 
-            if partition.due != Elapsed::MAX {
-                due_partitions.insert((partition.due, partition.number), slot);
+            if partition.control_due != Elapsed::MAX {
+                due_partitions.insert((partition.control_due, partition.number), slot);
             }
             managed += usize::from(partition.is_managed);
         }
 
         assert_eq!(
             (&due_partitions, managed),
-            (&self.due_partitions, self.managed),
+            (&self.due_partitions, self.managed_partitions),
             "partitions are listed"
         );
     }
@@ -204,7 +206,7 @@ impl Queues {
         let queue = self.queues.find(name);
         (
             self.sum_sub_queues(queue, |side| side.memory),
-            self.sum_sub_queues(queue, |side| side.counts.bytes),
+            self.sum_sub_queues(queue, |it| it.counts.bytes),
         )
     }
 
@@ -236,7 +238,7 @@ impl Queues {
             } else {
                 let is_pending = matches!(
                     state,
-                    MessageState::Ready | MessageState::Delayed { blocks: true, .. }
+                    MessageState::Ready | MessageState::Delayed { blocks_group: true, .. }
                 );
                 assert_eq!(self.groups[handle.group].pending.get(handle.id).is_some(), is_pending);
             }
@@ -280,14 +282,14 @@ impl Queues {
         queues.sort_unstable();
 
         // The other rows refer to a queue by its position in this order.
-        let mut places = Places::default();
+        let mut positions = QueuePositions::default();
         for (_, slot) in &queues {
-            places.put(*slot);
+            positions.assign_next(*slot);
         }
 
         match table {
             QueueTable::Common => {
-                if let Some(row) = self.common(registry) {
+                if let Some(row) = self.encode_common(registry) {
                     put_bytes(out, &row);
                 }
             }
@@ -297,21 +299,23 @@ impl Queues {
                 }
             }
             QueueTable::Groups => {
-                put_sorted_rows(out, &places, self.groups.iter(), |out, (_, it)| {
+                put_sorted_rows(out, &positions, self.groups.iter(), |out, (_, it)| {
                     put_group(out, it)
                 });
             }
             QueueTable::Messages => {
-                put_sorted_rows(out, &places, self.all_messages(), |out, message| {
+                put_sorted_rows(out, &positions, self.all_messages(), |out, message| {
                     self.put_message(out, &message, registry, level);
                 });
             }
             QueueTable::Memos => {
-                put_sorted_rows(out, &places, self.memos.iter(), |out, (_, it)| put_memo(out, it));
+                put_sorted_rows(out, &positions, self.memos.iter(), |out, (_, it)| {
+                    put_memo(out, it)
+                });
             }
             QueueTable::Schedules => {
                 let schedules = self.schedules.table.iter();
-                put_sorted_rows(out, &places, schedules, |out, (_, it)| put_schedule(out, it));
+                put_sorted_rows(out, &positions, schedules, |out, (_, it)| put_schedule(out, it));
             }
         }
     }
@@ -321,13 +325,13 @@ impl Queues {
 /// queue's position, and appends the rows in bytewise order.
 fn put_sorted_rows<T>(
     out: &mut Vec<u8>,
-    places: &Places,
+    positions: &QueuePositions,
     items: impl Iterator<Item = T>,
     put: impl Fn(&mut Vec<u8>, T),
 ) {
     let rows = items.map(|item| {
         let mut bytes = row(|out| put(out, item));
-        places.slot_to_position(&mut bytes[LENGTH_BYTES..]);
+        positions.slot_to_position(&mut bytes[LENGTH_BYTES..]);
         bytes
     });
     put_sorted(out, rows);

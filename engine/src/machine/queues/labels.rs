@@ -42,7 +42,7 @@ impl Row for Memo {
 impl Queues {
     /// Returns the message id stored under a label. An expired record is ignored, even if its timer
     /// has not fired yet.
-    pub(super) fn recall(
+    pub(super) fn find_memo(
         &self,
         now: Elapsed,
         queue: QueueId,
@@ -55,7 +55,7 @@ impl Queues {
 
         let slot = self.memos.find(LabelKey::new(queue, kind as u8, label).get())?;
         let memo = &self.memos[slot];
-        (now < memo.until && memo.number > self.queues[queue].voided).then_some(memo.id)
+        (now < memo.until && memo.number > self.queues[queue].memos_void_through).then_some(memo.id)
     }
 
     /// Invalidates a queue's deduplication ids and reader offsets when its topic is deleted. There
@@ -65,15 +65,18 @@ impl Queues {
         if self.queues[queue].memos > 0 {
             self.save_queue(queue);
             let row = self.queues.row_mut(queue);
-            assert!(row.voided < registry.issued(), "its memos are newer than its last topic");
-            row.voided = registry.issued();
+            assert!(
+                row.memos_void_through < registry.issued(),
+                "its memos are newer than its last topic"
+            );
+            row.memos_void_through = registry.issued();
             row.memos = 0;
         }
     }
 
     /// Records a pushed message's deduplication id, if it has one, for the policy's deduplication
     /// window.
-    pub(super) fn remember_push(
+    pub(super) fn remember_dedup_id(
         &mut self,
         registry: &mut SessionRegistry,
         queue: QueueId,
@@ -94,19 +97,19 @@ impl Queues {
     }
 
     /// Stores a reader's offset.
-    pub(super) fn mark(
+    pub(super) fn store_offset(
         &mut self,
         registry: &mut SessionRegistry,
         mark: &QueueMark<'_>,
     ) -> Result<(), Code> {
         let found = self.queues.find(mark.name);
-        let queue = found.filter(|_| self.version(found) > 0).ok_or(Code::TopicUnknown)?;
+        let queue = found.filter(|_| self.is_partition(found)).ok_or(Code::TopicUnknown)?;
         if mark.reader.is_empty() {
             return Err(Code::BadMessage);
         }
 
         // Replacing a stored offset takes no more memory.
-        if self.recall(registry.clock(), queue, MemoKind::Position, mark.reader).is_none() {
+        if self.find_memo(registry.clock(), queue, MemoKind::Position, mark.reader).is_none() {
             self.validate_memory(Some(queue))?;
         }
 
@@ -143,7 +146,7 @@ impl Queues {
 
         self.charge(queue, MEMO_BYTES);
         let row = &mut self.queues.rows_mut()[queue];
-        row.memos += u64::from(number > row.voided);
+        row.memos += u64::from(number > row.memos_void_through);
     }
 
     /// Removes a memo (a stored deduplication id or reader offset). Returns the slot of its queue.
@@ -154,7 +157,7 @@ impl Queues {
 
         self.charge(memo.queue, -MEMO_BYTES);
         let row = &mut self.queues.rows_mut()[memo.queue];
-        row.memos -= u64::from(memo.number > row.voided);
+        row.memos -= u64::from(memo.number > row.memos_void_through);
         memo.queue
     }
 }

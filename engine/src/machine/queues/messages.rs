@@ -103,11 +103,11 @@ pub(super) enum MessageState {
         deadline: Elapsed,
         is_sole: bool,
     },
-    /// The message is not deliverable before `deadline`. If `blocks` is set, the later messages of
-    /// its group wait too.
+    /// The message is not deliverable before `deadline`. If `blocks_group` is set, the later
+    /// messages of its group wait too.
     Delayed {
         deadline: Elapsed,
-        blocks: bool,
+        blocks_group: bool,
     },
 }
 
@@ -392,12 +392,13 @@ impl Queues {
         }
 
         // Ready messages are also counted by priority. A delay after a delivery counts as a retry.
-        if state == MessageState::Ready {
-            row.adjust_depth(handle.priority(), by);
-        } else if matches!(state, MessageState::Delayed { .. })
-            && message.message_row.is_some_and(|slot| self.message_rows[slot].delivery > 0)
-        {
-            add(&mut row.retries, by);
+        let was_delivered = |slot: u32| self.message_rows[slot].delivery > 0;
+        match state {
+            MessageState::Ready => row.adjust_depth(handle.priority(), by),
+            MessageState::Delayed { .. } if message.message_row.is_some_and(was_delivered) => {
+                add(&mut row.retries, by);
+            }
+            MessageState::Delayed { .. } | MessageState::InFlight { .. } => {}
         }
 
         // Find the delivery order that lists the message, if any does, and its sort key there.
@@ -407,10 +408,10 @@ impl Queues {
             (NIL, _) => return,
 
             // A group lists its ready messages, and the delayed ones that block it.
-            (group, MessageState::Ready | MessageState::Delayed { blocks: true, .. }) => {
+            (group, MessageState::Ready | MessageState::Delayed { blocks_group: true, .. }) => {
                 (&mut self.groups.rows_mut()[group].pending, handle.id)
             }
-            (_, MessageState::Delayed { blocks: false, .. }) => return,
+            (_, MessageState::Delayed { blocks_group: false, .. }) => return,
 
             // A group only counts its messages in flight.
             (group, MessageState::InFlight { .. }) => {

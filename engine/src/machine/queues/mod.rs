@@ -63,6 +63,7 @@ use self::bodies::{Bodies, PageEvent};
 use self::by_id::QueuesById;
 use self::capacity::{QueueRoom, QuotaRow};
 use self::codec::QueuesWalk;
+use self::delivery::DeliveryId;
 use self::groups::MessageGroup;
 use self::labels::Memo;
 use self::messages::{MessageHandle, MessageRow};
@@ -116,21 +117,21 @@ pub(super) struct Queues {
     waiters_max: usize,
     /// Message counts over all queues, indexed by [`SubQueue`].
     counts: [Counts; 3],
-    /// The number of topic partitions. `halted` counts those stopped by their circuit breaker or
-    /// dead-letter limit.
+    /// The number of topic partitions.
     partitions: usize,
-    halted: u64,
+    /// The number of partitions that their circuit breaker or dead-letter limit has stopped.
+    halted_partitions: u64,
     /// The number of partitions that a topic coordinator manages ([`Partition::is_managed`]).
-    managed: usize,
+    managed_partitions: usize,
     /// Maps a topic's name to its pending creation, growth or deletion, for the topics that this
     /// shard coordinates.
     changes: BTreeMap<Box<[u8]>, Change>,
-    /// Maps ([`Partition::due`], partition number) to the slot of each partition that has control
-    /// messages to send.
+    /// Maps ([`Partition::control_due`], partition number) to the slot of each partition that has
+    /// control messages to send.
     due_partitions: BTreeMap<(Elapsed, u64), QueueId>,
     /// Maps (session id, partition number) to partition 0 of each subscription that ends with a
     /// session.
-    temporary: BTreeMap<([u8; 16], u64), QueueId>,
+    temporary_subscriptions: BTreeMap<([u8; 16], u64), QueueId>,
     /// Maps (slot of the topic's partition, partition number) to each subscription that is loading
     /// retained messages.
     backfills: BTreeMap<(QueueId, u64), QueueId>,
@@ -145,7 +146,7 @@ pub(super) struct Queues {
     is_in_write_batch: bool,
     /// The slot of the queue that the last call used. Only a lookup cache: the next call often uses
     /// the same queue.
-    last: QueueId,
+    last_used: QueueId,
     /// A scratch buffer for a call's receipts.
     gathered: Vec<Receipt>,
     walk: QueuesWalk,
@@ -215,7 +216,7 @@ struct Queue {
     awaits_topic_change: bool,
     /// The highest `Memo` number that is void. Memos up to this number belong to a deleted topic,
     /// and are ignored.
-    voided: u64,
+    memos_void_through: u64,
     /// The number of the queue's memos (records that map a label to a message id), excluding those
     /// of a deleted topic.
     memos: u64,
@@ -253,7 +254,7 @@ impl Queue {
             sub_queues: None,
             quota: None,
             awaits_topic_change: false,
-            voided: 0,
+            memos_void_through: 0,
             memos: 0,
             totals: Totals::NONE,
         })
@@ -266,12 +267,12 @@ impl Queue {
 
     /// The slot of one of the partition's sub-queues; `None` for a plain queue.
     #[inline]
-    fn side(&self, side: SubQueue) -> Option<QueueId> {
+    fn sub_queue(&self, side: SubQueue) -> Option<QueueId> {
         self.sub_queues.map(|sub_queues| sub_queues[side as usize])
     }
 
     #[inline]
-    fn is_awaited(&self) -> bool {
+    fn has_waiters(&self) -> bool {
         !(self.waitlist.is_empty() && self.overflow.is_empty())
     }
 }
@@ -318,18 +319,18 @@ impl Queues {
             waiters_max: WAITERS_MAX,
             counts: Default::default(),
             partitions: 0,
-            halted: 0,
-            managed: 0,
+            halted_partitions: 0,
+            managed_partitions: 0,
             changes: BTreeMap::new(),
             due_partitions: BTreeMap::new(),
-            temporary: BTreeMap::new(),
+            temporary_subscriptions: BTreeMap::new(),
             backfills: BTreeMap::new(),
             #[cfg(any(test, feature = "simulator"))]
             recorded_copies: None,
             totals: Totals::NONE,
             transitions: Transitions::default(),
             is_in_write_batch: false,
-            last: QueueId::NIL,
+            last_used: QueueId::NIL,
             gathered: Vec::new(),
             walk: QueuesWalk::default(),
         }
@@ -352,9 +353,9 @@ impl Queues {
     }
 
     /// The waitlist, ordinary or overflow, in which this request waits.
-    pub(super) fn waitlist(&mut self, queue: QueueId, ask: WaitRequest) -> &mut Waitlist {
+    pub(super) fn waitlist(&mut self, queue: QueueId, request: WaitRequest) -> &mut Waitlist {
         let row = &mut self.queues.rows_mut()[queue];
-        if ask.options().is_overflow { &mut row.overflow } else { &mut row.waitlist }
+        if request.options().is_overflow { &mut row.overflow } else { &mut row.waitlist }
     }
 
     /// Applies a queue operation.
@@ -370,8 +371,8 @@ impl Queues {
         let outcome = match op {
             // A pop, like a receive below, may wait, so it returns its own verdict.
             QueueOp::Pop(pop) => {
-                let ask = WaitRequest::Pop { visibility_ms: pop.visibility_ms };
-                return self.receive(registry, call, pop.name, pop.wait_ms, ask, context);
+                let request = WaitRequest::Pop { visibility_ms: pop.visibility_ms };
+                return self.receive(registry, call, pop.name, pop.wait_ms, request, context);
             }
             QueueOp::Push(push) => {
                 let pushed = self.push(registry, push, context);
@@ -388,8 +389,9 @@ impl Queues {
                     registry.forget_ended_deliveries(call.session, |it| self.is_in_flight(it));
                 }
 
-                let ask = WaitRequest::Receive(ReceiveOptions::of(receive));
-                return self.receive(registry, call, receive.name, receive.wait_ms, ask, context);
+                let request = WaitRequest::Receive(ReceiveOptions::of(receive));
+                let wait_ms = receive.wait_ms;
+                return self.receive(registry, call, receive.name, wait_ms, request, context);
             }
             QueueOp::Send(send, None) => {
                 let sent = self.send(registry, send, None, context);
@@ -406,7 +408,7 @@ impl Queues {
             // A queue accepts no schedule while a change of its topic is in progress.
             QueueOp::Schedule(it) if self.awaits_topic_change(it.name) => Err(Code::Busy),
             QueueOp::Schedule(it) => self.schedule(registry, it).map(|()| done(0)),
-            QueueOp::Mark(it) => self.mark(registry, it).map(|()| done(0)),
+            QueueOp::Mark(it) => self.store_offset(registry, it).map(|()| done(0)),
             QueueOp::Quota(it) => self.set_quota(registry, it).map(|()| done(0)),
         };
 
@@ -441,26 +443,16 @@ impl Queues {
             QueueOp::Send(send, None) => self
                 .validate_send_in_batch(registry, send, pushed)
                 .map_err(|refusal| self.note_refusal(registry, refusal)),
-            QueueOp::Ack(ack) => self
-                .find_delivery_or_fail_overdue(
-                    registry,
-                    Some(session),
-                    ack.name,
-                    ack.id,
-                    ack.delivery,
-                    context,
-                )
-                .map(drop),
-            QueueOp::Nack(nack) => self
-                .find_delivery_or_fail_overdue(
-                    registry,
-                    Some(session),
-                    nack.name,
-                    nack.id,
-                    nack.delivery,
-                    context,
-                )
-                .map(drop),
+            QueueOp::Ack(ack) => {
+                let delivery = DeliveryId::of_ack(ack);
+                self.find_delivery_or_fail_overdue(registry, Some(session), delivery, context)?;
+                Ok(())
+            }
+            QueueOp::Nack(nack) => {
+                let delivery = DeliveryId::of_nack(nack);
+                self.find_delivery_or_fail_overdue(registry, Some(session), delivery, context)?;
+                Ok(())
+            }
             _ => Err(Code::UnknownKind),
         }
     }
@@ -504,7 +496,7 @@ impl Queues {
         };
 
         if timer == QueueTimer::Partition && self.is_drained(queue) {
-            self.delete(registry, queue, context).expect("it is empty");
+            self.delete_partition(registry, queue, context).expect("it is empty");
             return;
         }
 
@@ -527,29 +519,31 @@ impl Queues {
     /// If the queue does not exist, returns the hash (`Probe`) under which to insert it.
     #[inline]
     fn find_cached(&mut self, name: &[u8], side: SubQueue) -> Result<QueueId, Probe> {
-        if !self.queues.get(self.last).is_some_and(|row| row.side == side && *row.name == *name) {
+        let cached = self.queues.get(self.last_used);
+        let is_hit = cached.is_some_and(|row| row.side == side && *row.name == *name);
+        if !is_hit {
             let probe = self.probe(name, side);
-            self.last = self.queues.find_at(&probe, name).ok_or(probe)?;
+            self.last_used = self.queues.find_at(&probe, name).ok_or(probe)?;
         }
-        Ok(self.last)
+        Ok(self.last_used)
     }
 
     /// Checks that the queue limit allows `more` additional queues. Partitions that a topic
     /// coordinator manages have their own limit.
     #[inline]
-    fn validate_queues(&self, more: usize) -> Result<(), Code> {
+    fn validate_room_for_queues(&self, more: usize) -> Result<(), Code> {
         if self.plain_queues() + more <= self.queues_max { Ok(()) } else { Err(Code::StateFull) }
     }
 
     #[inline]
     fn plain_queues(&self) -> usize {
-        self.queues.len() - SubQueue::ALL.len() * self.managed
+        self.queues.len() - SubQueue::ALL.len() * self.managed_partitions
     }
 
     /// Checks that the shard has fewer than `SHARD_PARTITIONS_MAX` partitions. Partitions that a
     /// pending topic change has only reserved are not counted, so creating them later may take the
     /// shard past the limit.
-    fn validate_partition(&self) -> Result<(), Code> {
+    fn validate_room_for_partition(&self) -> Result<(), Code> {
         if self.partitions < SHARD_PARTITIONS_MAX && !self.shortage.has(Shortage::DATA) {
             Ok(())
         } else {
@@ -578,7 +572,7 @@ impl Queues {
         let row = &self.queues[queue];
         if row.memory == 0
             && row.sub_queues.is_none()
-            && !row.is_awaited()
+            && !row.has_waiters()
             && !row.awaits_topic_change
         {
             assert!(row.backlog.is_empty(), "a message takes memory");
@@ -588,7 +582,7 @@ impl Queues {
             let mut row = self.queues.remove_at(probe, queue);
 
             row.totals = Totals::NONE;
-            row.voided = 0;
+            row.memos_void_through = 0;
             if self.spare.len() < QUEUES_SPARE_MAX {
                 self.spare.push(row);
             }
@@ -597,7 +591,7 @@ impl Queues {
 
     /// Updates the metrics of a queue and of the whole shard.
     #[inline]
-    fn total(&mut self, queue: QueueId, count: impl Fn(&mut Totals)) {
+    fn update_totals(&mut self, queue: QueueId, count: impl Fn(&mut Totals)) {
         count(&mut self.queues.rows_mut()[queue].totals);
         count(&mut self.totals);
     }

@@ -61,6 +61,6 @@ impl Queues {
 /// Prefetches encoded rows into the CPU cache. Each row's offset depends on the previous row, so
 /// decoding without a prefetch would incur the cache misses one at a time.
 #[inline]
-pub(super) fn warm_rows(rows: &[u8]) {
+pub(super) fn prefetch_rows(rows: &[u8]) {
     black_box(rows.iter().step_by(PREFETCH_STRIDE_BYTES).fold(0, |all, byte| all ^ byte));
 }

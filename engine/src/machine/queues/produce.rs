@@ -5,7 +5,8 @@ use super::bodies::BodyAt;
 use super::capacity::Refusal;
 use super::labels::MemoKind;
 use super::messages::{MessageExtras, MessageHandle};
-use super::prefetch::warm_rows;
+use super::prefetch::prefetch_rows;
+use super::topics::NO_POLICY;
 use super::{Pushed, Queues};
 use crate::machine::collections::slab::NIL;
 use crate::machine::sessions::{QueueId, SessionRegistry};
@@ -17,6 +18,9 @@ use wire::command::SendKey;
 use wire::limits::SEND_MESSAGES_MAX;
 use wire::message::{QueuePush, QueueSend};
 use wire::queues::{Draft, Event, Receipt, Row, SendStatus, SubQueue, Unique};
+
+/// The message id in a send's receipt that refers to no message.
+const NO_MESSAGE: u64 = 0;
 
 /// The routing key that the messages of a `QueueSendKeyed` batch share. That batch is a single
 /// send, and is unrelated to the batch of writes that `Queues::is_in_write_batch` refers to.
@@ -122,7 +126,7 @@ impl Queues {
             return Err(Code::BadMessage.into());
         }
 
-        let recall = |queue| self.recall(registry.clock(), queue, MemoKind::Dedup, key);
+        let recall = |queue| self.find_memo(registry.clock(), queue, MemoKind::Dedup, key);
         // `key` is the deduplication id of the batch's first message. If this partition remembers
         // it, the request is a retry. The earlier attempt may have put some of the messages in
         // other partitions (see `BatchKey::is_retry`), and those must not be queued here again.
@@ -132,7 +136,8 @@ impl Queues {
         self.send(registry, send, batch_key, context)
     }
 
-    /// Appends several messages.
+    /// Appends several messages, and returns a receipt with each one's id and status. `batch_key`
+    /// is the routing key that the messages of a keyed send share.
     pub(super) fn send(
         &mut self,
         registry: &mut SessionRegistry,
@@ -140,12 +145,12 @@ impl Queues {
         batch_key: Option<&BatchKey<'_>>,
         context: &mut ApplyContext<'_>,
     ) -> Result<Outcome, Refusal> {
-        warm_rows(send.drafts);
+        prefetch_rows(send.drafts);
         let found = self.find_cached(send.name, SubQueue::Live).ok();
         let count = self.validate_send(registry, send, batch_key, found, &mut Pushed::default())?;
 
         let queue = found.unwrap_or_else(|| self.find_or_create_queue(send.name, SubQueue::Live));
-        let receipts = self.gather(|queues, receipts| {
+        let receipts = self.collect_receipts(|queues, receipts| {
             for draft in Draft::each(send.drafts).flatten() {
                 let (send_status, id) = queues.send_one(registry, queue, &draft, batch_key);
                 receipts.push(Receipt { id, number: send_status.number().into() });
@@ -199,7 +204,7 @@ impl Queues {
     #[inline(always)]
     fn validate_policy_version(&self, queue: Option<QueueId>, version: u64) -> Result<(), Refusal> {
         let partition = queue.and_then(|queue| self.queues[queue].partition.as_ref());
-        let lacks_policy = version > partition.map_or(0, |it| it.version);
+        let lacks_policy = version > partition.map_or(NO_POLICY, |it| it.version);
         let is_for_deleted_topic = || partition.is_some_and(|it| it.is_newer_than(version));
         if lacks_policy || is_for_deleted_topic() {
             return Err(Code::TopicBehind.into());
@@ -216,7 +221,7 @@ impl Queues {
         earlier_writes: Pushed,
     ) -> Result<(), Refusal> {
         let SendToQueue { send, queue, .. } = to_queue;
-        match self.need_of(registry, to_queue, earlier_writes) {
+        match self.resources_needed(registry, to_queue, earlier_writes) {
             Need::Room { mut total } => {
                 // The total is not enough for a topic, whose subscriptions filter each message.
                 let drafts = || self.drafts_to_be_queued(registry, to_queue);
@@ -230,7 +235,7 @@ impl Queues {
     }
 
     /// Returns what a send needs, given the status that each of its messages would get.
-    fn need_of(
+    fn resources_needed(
         &self,
         registry: &SessionRegistry,
         SendToQueue { send, batch_key, queue }: SendToQueue<'_>,
@@ -293,8 +298,8 @@ impl Queues {
     }
 
     /// Returns the status that sending `draft` would have, without queuing it. Also returns the id
-    /// of the existing message that `draft` duplicates, conflicts with or replaces, or 0 if there
-    /// is none.
+    /// of the existing message that `draft` duplicates, conflicts with or replaces, or
+    /// [`NO_MESSAGE`].
     #[inline]
     fn send_status(
         &self,
@@ -305,15 +310,15 @@ impl Queues {
     ) -> (SendStatus, u64) {
         // A message with neither a group nor a deduplication id needs none of these checks.
         if draft.key().is_empty() {
-            return (SendStatus::Queued, 0);
+            return (SendStatus::Queued, NO_MESSAGE);
         }
 
-        if let Some(id) = self.recall(registry.clock(), queue, MemoKind::Dedup, draft.dedup) {
+        if let Some(id) = self.find_memo(registry.clock(), queue, MemoKind::Dedup, draft.dedup) {
             return (SendStatus::Duplicate, id);
         }
 
         if self.belongs_to_other_partition(queue, draft, batch_key) {
-            return (SendStatus::Moved, 0);
+            return (SendStatus::Moved, NO_MESSAGE);
         }
 
         // Last, a unique message may conflict with an undelivered one of its group. In a topic with
@@ -321,14 +326,14 @@ impl Queues {
         let is_unique_in_subscriptions =
             draft.unique != Unique::No && self.queues[queue].subscribers.is_some();
         let conflict = match is_unique_in_subscriptions {
-            true => self.conflict_in_all(queue, draft),
+            true => self.conflict_in_all_subscriptions(queue, draft),
             false => self.conflicting_message(queue, draft),
         };
         match (draft.unique, conflict) {
             (Unique::Refuse, Some(id)) => (SendStatus::Refused, id),
             (Unique::Coalesce, Some(id)) => (SendStatus::Coalesced, id),
             // The message is queued, and replaces the conflicting one if there is any.
-            (_, replaced_id) => (SendStatus::Queued, replaced_id.unwrap_or(0)),
+            (_, replaced_id) => (SendStatus::Queued, replaced_id.unwrap_or(NO_MESSAGE)),
         }
     }
 
@@ -376,7 +381,8 @@ impl Queues {
         }
 
         let group_state = &self.groups[self.find_group(queue, draft.group)?].group_state;
-        let last = Some(group_state.last).filter(|last| *last > group_state.dead_letter_through)?;
+        let last = Some(group_state.last_pushed_id)
+            .filter(|last| *last > group_state.dead_letter_through)?;
         self.queues[queue].backlog.get(last)?;
 
         let message_row = self.message_rows.find(&last);
@@ -386,7 +392,7 @@ impl Queues {
 
     /// Queues one message of a send, unless `send_status` says otherwise. Returns the status and
     /// the id for the message's receipt: that of the new message, that of the existing one that it
-    /// duplicates or conflicts with, or 0.
+    /// duplicates or conflicts with, or [`NO_MESSAGE`].
     fn send_one(
         &mut self,
         registry: &mut SessionRegistry,
@@ -394,34 +400,33 @@ impl Queues {
         draft: &Draft<'_>,
         batch_key: Option<&BatchKey<'_>>,
     ) -> (SendStatus, u64) {
-        // `existing_id` is 0 if the draft neither duplicates a message nor conflicts with one.
         let (status, existing_id) = self.send_status(registry, queue, draft, batch_key);
         let receipt_id = match status {
             SendStatus::Queued => {
                 let new_id = self.enqueue(registry, queue, draft);
 
                 // A message that is queued despite a conflict replaces the existing one.
-                if existing_id != 0 {
+                if existing_id != NO_MESSAGE {
                     self.remove(registry, &self.message(queue, existing_id));
                 }
 
                 // Record the deduplication id, and whether the policy assigns the key to another
                 // partition.
                 if !draft.key().is_empty() {
-                    self.remember_push(registry, queue, draft.dedup, new_id);
+                    self.remember_dedup_id(registry, queue, draft.dedup, new_id);
                     self.note_key_if_unmigrated(registry, queue, routing_key(draft, batch_key));
                 }
                 new_id
             }
             // A retry of a coalesced message must be recognized as a duplicate.
             SendStatus::Coalesced if remembers_coalesced(registry, draft) => {
-                self.remember_push(registry, queue, draft.dedup, existing_id);
+                self.remember_dedup_id(registry, queue, draft.dedup, existing_id);
                 // Only a message with a group is coalesced, and `batch_key` never routes those.
                 self.note_key_if_unmigrated(registry, queue, draft.key());
                 existing_id
             }
             SendStatus::Duplicate => {
-                self.total(queue, |it| it.duplicates += 1);
+                self.update_totals(queue, |it| it.duplicates += 1);
                 existing_id
             }
             SendStatus::Coalesced | SendStatus::Moved | SendStatus::Refused => existing_id,
@@ -458,7 +463,7 @@ impl Queues {
         body: BodyAt,
         draft: &Draft<'_>,
     ) {
-        let pushed = registry.clock();
+        let pushed_at = registry.clock();
         let mut group = NIL;
         if !draft.group.is_empty() {
             group = self.find_or_create_group(registry, queue, draft.group);
@@ -466,7 +471,8 @@ impl Queues {
         }
 
         let packed = MessageHandle::pack(draft.body(id).bytes(), draft.priority);
-        let mut message = self.insert(queue, MessageHandle { id, body, pushed, group, packed });
+        let handle = MessageHandle { id, body, pushed: pushed_at, group, packed };
+        let mut message = self.insert(queue, handle);
 
         if draft.delay_ms > 0 {
             self.message_row(&mut message).state =
@@ -487,7 +493,7 @@ impl Queues {
         }
 
         self.link(registry, &message);
-        self.record_event(registry, &message, Event::Pushed, 0);
+        self.record_event(registry, &message, Event::Pushed);
     }
 }
 

@@ -21,6 +21,9 @@ use wire::bytes::{Put, Reader};
 use wire::message::QueueSchedule;
 use wire::queues::{Draft, Row, Schedule, SubQueue};
 
+/// The time of a schedule's next tick until the leader has computed the first one.
+const TICK_NOT_COMPUTED: u64 = 0;
+
 /// A due tick of a schedule: the payload of a [`SCHEDULE_FIRE`](crate::entry::kind::SCHEDULE_FIRE)
 /// entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -98,7 +101,7 @@ impl Schedules {
 
     /// Returns the slot of a queue's schedule with the name `label`.
     #[inline]
-    fn find(&self, queue: QueueId, label: &[u8]) -> Option<u32> {
+    pub(super) fn find(&self, queue: QueueId, label: &[u8]) -> Option<u32> {
         // This table has only one kind of row, so the key's kind byte is always 0.
         self.table.find(LabelKey::new(queue, 0, label).get())
     }
@@ -146,16 +149,28 @@ impl Queues {
         let queue = self.find_or_create_queue(name, SubQueue::Live);
         let old = old_slot.map(|slot| self.take_schedule(slot));
 
-        // If the timing is unchanged, keep the next tick and the counters. Otherwise a `next_ms` of
-        // 0 makes the leader compute the first tick.
-        let (next_ms, pushed, skipped) = match old.as_ref().map(Scheduled::get) {
-            Some(old) if old.when == when && old.zone == zone => {
-                (old.next_ms, old.pushed, old.skipped)
-            }
-            _ => (0, 0, 0),
+        let mut schedule = Schedule {
+            next_ms: TICK_NOT_COMPUTED,
+            pushed: 0,
+            skipped: 0,
+            priority,
+            missed,
+            label,
+            when,
+            zone,
+            payload,
         };
-        let schedule =
-            Schedule { next_ms, pushed, skipped, priority, missed, label, when, zone, payload };
+
+        // If the timing is unchanged, keep the next tick and the counters.
+        if let Some(old) = old.as_ref().map(Scheduled::get)
+            && old.when == when
+            && old.zone == zone
+        {
+            schedule.next_ms = old.next_ms;
+            schedule.pushed = old.pushed;
+            schedule.skipped = old.skipped;
+        }
+
         self.insert_schedule(queue, registry.issue(), &schedule);
         Ok(())
     }
@@ -169,12 +184,12 @@ impl Queues {
         if self.schedules.table.len() >= SCHEDULES_MAX {
             return Err(Code::StateFull);
         }
-        if !self.quota(name).creates && self.version(queue) == 0 {
+        if !self.quota(name).creates && !self.is_partition(queue) {
             return Err(Code::TopicUnknown);
         }
 
         let new_queues = usize::from(queue.is_none());
-        self.validate_queues(new_queues)?;
+        self.validate_room_for_queues(new_queues)?;
         self.validate_memory(queue)
     }
 
@@ -202,10 +217,10 @@ impl Queues {
         let should_push = tick.pushes && !registry.is_foreign_row(&self.queues[row.queue].name);
         let was_pushed = should_push && self.push_scheduled(registry, row.queue, &schedule);
 
-        // An entry with a `tick_ms` of 0 only sets the first tick, and skips nothing.
+        // A schedule's first entry only sets the time of its first tick, and skips nothing.
         if was_pushed {
             schedule.pushed += 1;
-        } else if tick.tick_ms > 0 {
+        } else if tick.tick_ms != TICK_NOT_COMPUTED {
             schedule.skipped += 1;
         }
 

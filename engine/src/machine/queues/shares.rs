@@ -2,7 +2,8 @@
 //! cause.
 
 use super::capacity::{HANDLE_BYTES, MEMO_BYTES, SCHEDULE_BYTES};
-use super::{LabelKey, Queue, Queues};
+use super::topics::NO_POLICY;
+use super::{Queue, Queues};
 use crate::limits::{NAMESPACES_MAX, SCHEDULES_MAX, SHARD_PARTITIONS_MAX, TOPIC_CHANGES_MAX};
 use crate::machine::sessions::QueueId;
 use crate::machine::tenancy::{SharedTable, Tally};
@@ -100,9 +101,8 @@ impl Queues {
             // An empty `when` removes a schedule.
             Q::Schedule(QueueSchedule { name, label, when, .. }) if !when.is_empty() => {
                 let queue = self.find(name, SubQueue::Live);
-                let key = queue.map(|queue| LabelKey::new(queue, 0, label));
-                let is_new = key.is_none_or(|key| self.schedules.table.find(key.get()).is_none());
-                if is_new {
+                let existing = queue.and_then(|queue| self.schedules.find(queue, label));
+                if existing.is_none() {
                     add(SharedTable::Schedules, 1);
                     add(SharedTable::Queues, new_queues(name));
                     add(SharedTable::QueueMemory, SCHEDULE_BYTES as u64);
@@ -112,9 +112,13 @@ impl Queues {
                 add(SharedTable::QueueMemory, MEMO_BYTES as u64);
             }
             Q::Configure(it) => self.topic_growth(&it, add),
-            // Version 0 creates a subscription, with a partition for each of the topic's.
+            // A `Set` that replaces no version creates a subscription, with a partition for each of
+            // the topic's.
             Q::Subscribe(QueueSubscribe {
-                how: SubscriptionAction::Set, version: 0, name, ..
+                how: SubscriptionAction::Set,
+                version: NO_POLICY,
+                name,
+                ..
             }) => {
                 let topic = Address::parse(name).and_then(|it| self.coordinator(it.topic));
                 let partitions = topic.map_or(0, |(_, it)| it.policy.partitions.into());
@@ -149,11 +153,12 @@ impl Queues {
         let found = self.queues.find(request.name);
         let topic = found.and_then(|queue| self.queues[queue].partition.as_ref());
         let partitions_before = topic.map_or(0, |it| it.policy.partitions);
+        let topic_exists = partitions_before > 0;
 
         // A row in `TopicChanges` is needed only if partitions other than 0 must vote.
         match request.how {
             PolicyAction::Adopt => {}
-            PolicyAction::Open if partitions_before > 0 => {}
+            PolicyAction::Open if topic_exists => {}
             PolicyAction::Delete => {
                 let needs_vote = partitions_before > 1;
                 add(SharedTable::TopicChanges, needs_vote.into());

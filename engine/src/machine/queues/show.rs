@@ -1,11 +1,13 @@
 //! Read-only views of queues and messages.
 
 use super::bodies::BodyAt;
-use super::change::MessageFilter;
+use super::change::{MessageFilter, NO_NEXT_PAGE};
 use super::delivery::ReplyBudget;
 use super::groups::MessageGroup;
 use super::labels::MemoKind;
 use super::messages::{MessageState, QueueMessage};
+use super::topics::NO_POLICY;
+use super::trace::NO_CONSUMER;
 use super::{Queue, Queues};
 use crate::limits::QUEUE_ROWS_SHOWN_MAX;
 use crate::machine::ReadAt;
@@ -19,9 +21,6 @@ use core::ops::Range;
 use wire::limits::{RECEIVE_MESSAGES_MAX, VALUE_BYTES_MAX};
 use wire::message::{QueueList, QueuePeek, QueueShow};
 use wire::queues::{Body, Draft, Label, QueueReport, QueueState, Row, SubQueue, Tally};
-
-/// The cursor that the last page of a report returns.
-const NO_NEXT_PAGE: u64 = 0;
 
 pub(super) const LIST_LIMITS: PageLimits = PageLimits { slots: 1024, rows: 256, bytes: 64 << 10 };
 const TALLY_LIMITS: PageLimits = PageLimits { slots: 2048, ..LIST_LIMITS };
@@ -108,19 +107,23 @@ impl Queues {
             history: extras.map_or(&[], |it| &it.history),
         };
 
-        // For a body in a sealed page, return its location, from which the caller loads it.
+        // The state machine has only inline bodies and those in the open page. For a body in a
+        // sealed page, return its location, from which the caller loads it.
         let body = match handle.body {
-            BodyAt::INLINE => Ok(Draft::of(extras.map_or(&[], |it| &it.inline)).body(handle.id)),
-            at if at.page() == self.bodies.open_page() => {
-                self.bodies.open.body(at.place()).ok_or(at)
+            BodyAt::INLINE => {
+                let payload: &[u8] = extras.map_or(&[], |it| &it.inline);
+                Ok(Draft::of(payload).body(handle.id))
             }
-            at => Err(at),
+            location if location.page() == self.bodies.open_page() => {
+                self.bodies.open.body(location.place()).ok_or(location)
+            }
+            location => Err(location),
         };
 
         MessageView { label, body }
     }
 
-    /// Returns a page of a queue's messages, and the id at which to continue (0 at the end).
+    /// Returns a page of a queue's messages, and the id at which to continue, or `NO_NEXT_PAGE`.
     pub(in crate::machine) fn peek(
         &self,
         registry: &SessionRegistry,
@@ -128,24 +131,25 @@ impl Queues {
         now: Elapsed,
     ) -> (Vec<MessageView<'_>>, u64) {
         let &QueuePeek { from, within_ms, most, side, states, group, tag, reader, name } = peek;
-        let Some(queue) = self.find(name, side) else { return (Vec::new(), 0) };
+        let Some(queue) = self.find(name, side) else { return (Vec::new(), NO_NEXT_PAGE) };
         let row = &self.queues[queue];
 
         // A reader continues after its offset, which is stored with the live sub-queue.
         let last_read = row
-            .side(SubQueue::Live)
-            .and_then(|live| self.recall(registry.clock(), live, MemoKind::Position, reader));
+            .sub_queue(SubQueue::Live)
+            .and_then(|live| self.find_memo(registry.clock(), live, MemoKind::Position, reader));
         let first_unread = from.max(last_read.map_or(0, |id| id.saturating_add(1)));
 
         // A `within_ms` of 0 means that messages of any age are wanted.
         let first_id = if within_ms > 0 {
-            row.skip_older(first_unread..registry.issued() + 1, within_ms, now)
+            let highest_id = registry.issued();
+            row.skip_older(first_unread..highest_id + 1, within_ms, now)
         } else {
             first_unread
         };
 
-        let filter = MessageFilter { ids: (first_id, u64::MAX), most, states, group, tag };
-        let (chosen, id_after_chosen) = self.choose(queue, &filter);
+        let filter = MessageFilter { first_id, last_id: u64::MAX, most, states, group, tag };
+        let (chosen, id_after_chosen) = self.select_page(queue, &filter);
 
         let mut budget = ReplyBudget::default();
         let mut views = Vec::new();
@@ -163,6 +167,8 @@ impl Queues {
         (views, next_id)
     }
 
+    /// Encodes one page of the states of the plain queues and topic partitions whose names have a
+    /// prefix. Returns the cursor for the next page, and the rows.
     pub(in crate::machine) fn list(
         &self,
         registry: &SessionRegistry,
@@ -170,18 +176,25 @@ impl Queues {
         at: ReadAt,
     ) -> (u64, Vec<u8>) {
         let is_listed = |queue, row: &Queue| {
-            let is_match = row.side == SubQueue::Live && row.name.starts_with(list.prefix);
-            is_match
-                && !registry.is_foreign_row(&row.name)
+            // A partition is listed once, by its live sub-queue. Subscriptions have their own list.
+            let is_match = row.side == SubQueue::Live
                 && row.subscription().is_none()
-                && (row.sub_queues.is_some() || row.is_awaited() || self.has_rows(queue))
+                && row.name.starts_with(list.prefix);
+
+            // After a split, the row of a queue that has moved to another shard stays for a while.
+            let has_moved = || registry.is_foreign_row(&row.name);
+
+            // A plain queue is listed only while it is in use.
+            let is_partition = row.sub_queues.is_some();
+            let is_in_use = || row.has_waiters() || self.has_rows(queue);
+            is_match && !has_moved() && (is_partition || is_in_use())
         };
 
         let slots = self.queues.slots();
         let page = ListPage::read(list.cursor, at.tenure, slots, &LIST_LIMITS, |slot, out| {
             let queue = QueueId(slot);
             if let Some(row) = self.queues.get(queue).filter(|row| is_listed(queue, row)) {
-                self.standing(registry, row, at.clock).write(out);
+                self.summarize(registry, row, at.clock).write(out);
             }
         });
         (page.cursor, page.rows)
@@ -206,12 +219,12 @@ impl Queues {
         match (show.shown, found) {
             (QueueReport::Quota, _) => only_page(|out| self.quota(name).write(out)),
             (QueueReport::Standing, Some(queue)) => {
-                only_page(|out| self.standing(registry, &self.queues[queue], now).write(out))
+                only_page(|out| self.summarize(registry, &self.queues[queue], now).write(out))
             }
             (QueueReport::Standing, None) => {
                 // An unused queue has no row, so a missing queue is shown as empty.
                 let empty = Queue::empty(self.queues.probe(name));
-                let state = QueueState { name, ..self.standing(registry, &empty, now) };
+                let state = QueueState { name, ..self.summarize(registry, &empty, now) };
                 only_page(|out| state.write(out))
             }
             // The other reports have no rows for a missing queue.
@@ -272,18 +285,23 @@ impl Queues {
         cursor: u64,
         at: ReadAt,
     ) -> ListPage {
-        let slots =
-            if self.queues[queue].counts.in_flight > 0 { self.message_rows.slots() } else { 0 };
+        // The scan covers the rows of all queues, so skip it if this queue has nothing in flight.
+        let has_deliveries = self.queues[queue].counts.in_flight > 0;
+        let slots = if has_deliveries { self.message_rows.slots() } else { 0 };
 
         let mut tallies = BTreeMap::new();
         let mut page = ListPage::read(cursor, at.tenure, slots, &TALLY_LIMITS, |slot, _| {
-            if let Some(message_row) = self.message_rows.get(slot).filter(|it| it.queue == queue)
-                && let number @ 1.. = self.consumer(registry, &self.message_at(slot))
-            {
-                let tally = tallies.entry(number).or_insert(Tally { number, ..Tally::NONE });
-                tally.messages += 1;
-                tally.oldest_ms = tally.oldest_ms.max(message_row.handle.age_us(at.clock) / 1_000);
+            let message_row = self.message_rows.get(slot).filter(|it| it.queue == queue);
+            let Some(message_row) = message_row else { return };
+            let consumer = self.consumer(registry, &self.message_at(slot));
+            if consumer == NO_CONSUMER {
+                return;
             }
+
+            let tally =
+                tallies.entry(consumer).or_insert(Tally { number: consumer, ..Tally::NONE });
+            tally.messages += 1;
+            tally.oldest_ms = tally.oldest_ms.max(message_row.handle.age_us(at.clock) / 1_000);
         });
 
         for tally in tallies.values() {
@@ -307,7 +325,7 @@ impl Queues {
     }
 
     /// Summarizes the state of a plain queue or a partition. `row` is its live sub-queue.
-    pub(super) fn standing<'q>(
+    pub(super) fn summarize<'q>(
         &self,
         registry: &SessionRegistry,
         row: &'q Queue,
@@ -316,12 +334,12 @@ impl Queues {
         assert!(row.side == SubQueue::Live, "the live sub-queue represents the partition");
 
         let messages_in =
-            |side| row.side(side).map_or(0, |slot| self.queues[slot].counts.messages());
+            |side| row.sub_queue(side).map_or(0, |slot| self.queues[slot].counts.messages());
         QueueState {
-            version: row.partition.as_ref().map_or(0, |it| it.version),
-            partition: row.partition.as_ref().map_or(0, |it| it.place),
+            version: row.partition.as_ref().map_or(NO_POLICY, |it| it.version),
+            partition: row.partition.as_ref().map_or(0, |it| it.index),
             policy: self.policy_in_effect(row),
-            halt: self.halt(row),
+            halt: self.halt_reason(row),
             has_strays: self.has_unmigrated_keys(row, now),
             mark: registry.issued(),
             ready: row.counts.ready,
@@ -341,7 +359,7 @@ impl Queues {
     /// The number of partitions that are halted by their circuit breaker or dead-letter limit.
     #[inline]
     pub(in crate::machine) fn halted(&self) -> u64 {
-        self.halted
+        self.halted_partitions
     }
 
     /// Adds the queue counters to the state machine's status.
@@ -349,7 +367,7 @@ impl Queues {
         let [live, dead, retained] = &self.counts;
         MachineStatus {
             queues: (self.queues.len() - 2 * self.partitions) as u64,
-            queues_halted: self.halted,
+            queues_halted: self.halted_partitions,
             queue_memory: self.memory,
             messages_ready: live.ready,
             messages_in_flight: live.in_flight,

@@ -14,6 +14,10 @@ use wire::queues::{Event, Row, Transition};
 /// The number of low bits in a trace cursor that count the transitions within one log entry. The
 /// high bits are the entry's index, so cursors are the same on every replica.
 const NTH_BITS: u32 = 16;
+/// The new id that the trace shows for an event that does not move its message.
+const NOT_MOVED: u64 = 0;
+/// The owner number that [`Queues::consumer`] returns for a message that is not in flight.
+pub(super) const NO_CONSUMER: u64 = 0;
 
 /// A sample of the recent state transitions of a shard's messages.
 #[derive(Default)]
@@ -29,8 +33,26 @@ struct NotedTransition {
     partition: u64,
     at: Elapsed,
     id: u64,
+    /// The message's new id if the event has moved it, or the consumer for a delivery.
     other: u64,
     event: Event,
+}
+
+impl Transitions {
+    /// The cursor for the next transition. An entry's first transition has the entry's first
+    /// cursor, and later ones count up.
+    fn next_cursor(&self) -> u64 {
+        let first_of_entry = self.index << NTH_BITS;
+        self.noted.back().map_or(0, |last| last.cursor + 1).max(first_of_entry)
+    }
+
+    /// Appends a transition. A full trace drops its oldest.
+    fn push(&mut self, transition: NotedTransition) {
+        if self.noted.len() == TRANSITIONS_MAX {
+            self.noted.pop_front();
+        }
+        self.noted.push_back(transition);
+    }
 }
 
 impl MessageHandle {
@@ -53,15 +75,26 @@ impl Queues {
         self.transitions.index = index;
     }
 
-    /// Counts a message's event in the metrics. If the queue is a topic partition, also traces the
-    /// event.
+    /// Like [`Queues::record_move`], for an event that gives the message no new id.
     #[inline(always)]
     pub(super) fn record_event(
         &mut self,
         registry: &SessionRegistry,
         message: &QueueMessage,
         event: Event,
-        other: u64,
+    ) {
+        self.record_move(registry, message, event, NOT_MOVED);
+    }
+
+    /// Counts a message's event in the metrics. If the queue is a topic partition, also traces the
+    /// event. `new_id` is the message's id in the sub-queue to which the event has moved it.
+    #[inline(always)]
+    pub(super) fn record_move(
+        &mut self,
+        registry: &SessionRegistry,
+        message: &QueueMessage,
+        event: Event,
+        new_id: u64,
     ) {
         let row = &mut self.queues.rows_mut()[message.queue];
         for totals in [&mut row.totals, &mut self.totals] {
@@ -75,48 +108,33 @@ impl Queues {
         }
 
         if let Some([live, ..]) = row.sub_queues {
-            self.trace(registry, live, message, event, other);
+            self.trace(registry, live, message, event, new_id);
         }
     }
 
     /// Adds an event to the trace, if the message is in its partition's sample. `live` is the
-    /// partition's live sub-queue. `other` is the message's new id if the event moves it, or else
-    /// 0.
+    /// partition's live sub-queue. `new_id` is [`NOT_MOVED`] unless the event moves the message.
     fn trace(
         &mut self,
         registry: &SessionRegistry,
         live: QueueId,
         message: &QueueMessage,
         event: Event,
-        other: u64,
+        new_id: u64,
     ) {
         let partition = self.queues[live].partition.as_ref().expect("the queue is a partition");
         let id = message.handle.id;
 
-        // Hash the id before sampling, because a queue's ids may have a regular stride.
-        let hash = (id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
-
-        // A `trace_one_in` of 0 turns tracing off.
-        let one_in = partition.policy.trace_one_in;
-        let is_sampled = one_in > 0 && hash.is_multiple_of(one_in);
-        if !is_sampled {
+        if !is_sampled(id, partition.policy.trace_one_in) {
             return;
         }
 
-        // For a delivery, the trace shows the consumer in place of an id.
+        // For a delivery, the trace shows the consumer in place of a new id.
         let other =
-            if event == Event::Delivered { self.consumer(registry, message) } else { other };
+            if event == Event::Delivered { self.consumer(registry, message) } else { new_id };
 
-        // An entry's first transition has the entry's first cursor, and later ones count up.
-        let Transitions { index, noted } = &mut self.transitions;
-        let first_of_entry = *index << NTH_BITS;
-        let cursor = noted.back().map_or(0, |last| last.cursor + 1).max(first_of_entry);
-
-        if noted.len() == TRANSITIONS_MAX {
-            noted.pop_front();
-        }
-        noted.push_back(NotedTransition {
-            cursor,
+        self.transitions.push(NotedTransition {
+            cursor: self.transitions.next_cursor(),
             partition: partition.number,
             at: registry.clock(),
             id,
@@ -126,13 +144,13 @@ impl Queues {
     }
 
     /// Returns the owner number (the public form of a session id) of the message's current
-    /// consumer, or 0 if the message is not in flight.
+    /// consumer, or [`NO_CONSUMER`].
     pub(super) fn consumer(&self, registry: &SessionRegistry, message: &QueueMessage) -> u64 {
         match self.state(message) {
             MessageState::InFlight { session, .. } => {
                 wire::detail::owner(registry.session_id(session).0)
             }
-            MessageState::Ready | MessageState::Delayed { .. } => 0,
+            MessageState::Ready | MessageState::Delayed { .. } => NO_CONSUMER,
         }
     }
 
@@ -146,11 +164,11 @@ impl Queues {
         delivery: u32,
     ) {
         if delivery > 1 {
-            return self.total(message.queue, |it| it.redelivered += 1);
+            return self.update_totals(message.queue, |it| it.redelivered += 1);
         }
 
         let dwell_us = message.handle.age_us(registry.clock());
-        self.total(message.queue, |it| it.dwell_us = it.dwell_us.wrapping_add(dwell_us));
+        self.update_totals(message.queue, |it| it.dwell_us = it.dwell_us.wrapping_add(dwell_us));
 
         if message.handle.group != NIL {
             let average = &mut self.groups.rows_mut()[message.handle.group].dwell_us;
@@ -167,21 +185,33 @@ impl Queues {
         now: Elapsed,
         out: &mut Vec<u8>,
     ) -> u64 {
-        let noted = &self.transitions.noted;
-        let number = self.queues[queue].partition.as_ref().map(|it| it.number);
-        let later = noted.range(noted.partition_point(|it| it.cursor < from)..);
+        // The trace covers the whole shard, and is ordered by cursor.
+        let trace = &self.transitions.noted;
+        let start = trace.partition_point(|it| it.cursor < from);
+        let partition_number = self.queues[queue].partition.as_ref().map(|it| it.number);
+        let of_partition = trace.range(start..).filter(|it| Some(it.partition) == partition_number);
 
-        for (count, transition) in later.filter(|it| Some(it.partition) == number).enumerate() {
+        for (written, transition) in of_partition.enumerate() {
             let NotedTransition { cursor, at, id, event, other, .. } = *transition;
-            if count == MESSAGES_SCANNED_MAX {
+            if written == MESSAGES_SCANNED_MAX {
                 return cursor;
             }
 
+            // A cursor's high bits are the index of the log entry that made the transition.
             let index = cursor >> NTH_BITS;
             let ago_us = now.0.saturating_sub(at.0) / 1_000;
             Transition { index, ago_us, id, event, other }.write(out);
         }
 
-        noted.back().map_or(from, |last| from.max(last.cursor + 1))
+        // The next call continues after the end of the trace. The cursor never moves backwards.
+        trace.back().map_or(from, |last| from.max(last.cursor + 1))
     }
+}
+
+/// True for about 1 in `one_in` message ids. A `one_in` of 0 turns tracing off.
+#[inline]
+fn is_sampled(id: u64, one_in: u32) -> bool {
+    // Hash the id before sampling, because a queue's ids may have a regular stride.
+    let hash = (id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
+    one_in > 0 && hash.is_multiple_of(one_in)
 }

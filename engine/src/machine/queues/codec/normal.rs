@@ -9,7 +9,7 @@
 //!   different messages. In the normal form, each message has its own row.
 
 use super::runs::RunReader;
-use super::{QUEUE_AT, QueueTable};
+use super::{QUEUE_AT, QueueTable, RUN_MARKER};
 use crate::machine::codec::{RowReader, VERSION, put_bytes};
 use alloc::vec::Vec;
 use wire::bytes::{Put, u32_at, u64_at};
@@ -59,8 +59,7 @@ impl QueueRows {
             out.put_u64(queue_hash);
         };
 
-        // A run has 0 in place of a message id.
-        let is_run = table == QueueTable::Messages && number == 0;
+        let is_run = table == QueueTable::Messages && number == RUN_MARKER;
         if !is_run {
             begin_row(out, number);
             out.put(rest);

@@ -10,6 +10,7 @@
 //!
 //! In the snapshot header's count of rows, each message of a run counts as one row.
 
+use super::RUN_MARKER;
 use crate::machine::codec::{Corrupt, Part, RowReader, put_bytes, put_varint};
 use crate::machine::collections::slab::NIL;
 use crate::machine::queues::Queues;
@@ -51,22 +52,21 @@ impl Queues {
         first: QueueMessage,
         others: impl Iterator<Item = QueueMessage>,
     ) -> (usize, u64) {
-        // The 0 in place of a message id marks the row as a run.
-        out.put_u64(0);
+        out.put_u64(RUN_MARKER);
         out.put_u32(first.queue.0);
 
         let mut count = 0;
-        let mut before = BEFORE_FIRST;
+        let mut previous = BEFORE_FIRST;
         for message in [first].into_iter().chain(others).take(RUN_MESSAGES_MAX) {
             assert!(message.message_row.is_none(), "a message in a run has no row");
-            assert!(message.handle.id > before.id, "ids rise");
+            assert!(message.handle.id > previous.id, "ids rise");
 
             // This byte gets a bit for each field that differs from its prediction.
             let handle = message.handle;
             let bits_at = out.len();
             out.put_u8(0);
 
-            let fields = handle.numbers().into_iter().zip(before.predict_next());
+            let fields = handle.numbers().into_iter().zip(previous.predict_next());
             for (bit, (actual, predicted)) in fields.enumerate() {
                 if actual != predicted {
                     out[bits_at] |= 1 << bit;
@@ -75,19 +75,20 @@ impl Queues {
             }
 
             // An ungrouped message that follows a grouped one is written with an empty group name.
-            if handle.group != before.group {
+            if handle.group != previous.group {
                 out[bits_at] |= GROUP_DIFFERS;
                 put_bytes(out, self.group_name(&message));
             }
 
             count += 1;
-            before = handle;
+            previous = handle;
         }
 
-        (count, before.id)
+        (count, previous.id)
     }
 
-    /// Reads the messages of a run.
+    /// Loads the messages of a run into `queue`. The result carries the number of messages after
+    /// the first, because the snapshot's header counts each message as a row.
     pub(in crate::machine::queues) fn read_run(
         &mut self,
         registry: &mut SessionRegistry,
@@ -119,11 +120,13 @@ impl Queues {
 }
 
 /// Decodes a sequence of messages in which each is encoded relative to the previous one.
-pub(super) struct RunReader(MessageHandle);
+pub(super) struct RunReader {
+    previous: MessageHandle,
+}
 
 impl RunReader {
     pub(super) fn new() -> RunReader {
-        RunReader(BEFORE_FIRST)
+        RunReader { previous: BEFORE_FIRST }
     }
 
     /// Decodes the next message. Returns its handle with the group unset, and its group's name if
@@ -132,23 +135,27 @@ impl RunReader {
         &mut self,
         from: &mut RowReader<'a>,
     ) -> Result<(MessageHandle, Option<&'a [u8]>), Corrupt> {
-        let bits = from.u8()?;
-        let mut numbers = self.0.predict_next();
+        // The first byte has a bit for each field that differs from its prediction. Only those
+        // fields follow, each as the XOR of its value and its prediction.
+        let differing = from.u8()?;
+        let mut numbers = self.previous.predict_next();
         for (bit, number) in numbers.iter_mut().enumerate() {
-            if bits >> bit & 1 > 0 {
+            if differing & (1 << bit) != 0 {
                 *number ^= from.varint()?;
             }
         }
 
+        // Ids rise within a run. An inline body needs a `MessageRow`, so it cannot be in a run.
         let [id, body, pushed, packed] = numbers;
-        if id <= self.0.id || id >> ID_BITS > 0 || BodyAt(body) == BodyAt::INLINE {
+        let is_id_valid = id > self.previous.id && id < 1 << ID_BITS;
+        if !is_id_valid || BodyAt(body) == BodyAt::INLINE {
             return Err(Corrupt::Malformed);
         }
         let packed = packed.try_into().map_err(|_| Corrupt::Malformed)?;
-        self.0 =
+        self.previous =
             MessageHandle { id, body: BodyAt(body), pushed: Elapsed(pushed), group: NIL, packed };
 
-        let group_name = if bits & GROUP_DIFFERS > 0 { Some(from.bytes()?) } else { None };
-        Ok((self.0, group_name))
+        let group_name = if differing & GROUP_DIFFERS != 0 { Some(from.bytes()?) } else { None };
+        Ok((self.previous, group_name))
     }
 }

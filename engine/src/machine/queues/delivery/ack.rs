@@ -15,11 +15,36 @@ use wire::limits::RECEIVE_MESSAGES_MAX;
 use wire::message::{QueueAck, QueueNack, QueueSettle};
 use wire::queues::{Event, Failure, OnFailure, Receipt, Row, Settlement, SubQueue};
 
+/// The `delay_ms` with which a message returns to its queue at once.
+const NO_DELAY: u32 = 0;
+
+/// A delivery as a client names it in an acknowledgement.
+#[derive(Clone, Copy)]
+pub(in crate::machine::queues) struct DeliveryId<'a> {
+    queue_name: &'a [u8],
+    message_id: u64,
+    /// The count of the message's deliveries, up to and including this one.
+    number: u32,
+}
+
+impl<'a> DeliveryId<'a> {
+    #[inline(always)]
+    pub(in crate::machine::queues) fn of_ack(ack: &QueueAck<'a>) -> DeliveryId<'a> {
+        DeliveryId { queue_name: ack.name, message_id: ack.id, number: ack.delivery }
+    }
+
+    #[inline(always)]
+    pub(in crate::machine::queues) fn of_nack(nack: &QueueNack<'a>) -> DeliveryId<'a> {
+        DeliveryId { queue_name: nack.name, message_id: nack.id, number: nack.delivery }
+    }
+}
+
 impl Queues {
+    /// Acknowledges one delivery for the session `caller`.
     pub(in crate::machine::queues) fn ack(
         &mut self,
         registry: &mut SessionRegistry,
-        by: u32,
+        caller: u32,
         ack: &QueueAck<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
@@ -27,23 +52,19 @@ impl Queues {
             return self.ack_inline(registry, ack, context);
         }
 
-        let message = self.find_delivery_or_fail_overdue(
-            registry,
-            Some(by),
-            ack.name,
-            ack.id,
-            ack.delivery,
-            context,
-        )?;
-        self.finish(registry, message);
+        let delivery = DeliveryId::of_ack(ack);
+        let message =
+            self.find_delivery_or_fail_overdue(registry, Some(caller), delivery, context)?;
+        self.complete_acked(registry, message);
         self.advance(registry, message.queue, context);
         Ok(())
     }
 
+    /// Fails one delivery for the session `caller`, with the delay that the request asks for.
     pub(in crate::machine::queues) fn nack(
         &mut self,
         registry: &mut SessionRegistry,
-        by: u32,
+        caller: u32,
         nack: &QueueNack<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
@@ -51,14 +72,9 @@ impl Queues {
             return self.nack_inline(registry, nack, context);
         }
 
-        let message = self.find_delivery_or_fail_overdue(
-            registry,
-            Some(by),
-            nack.name,
-            nack.id,
-            nack.delivery,
-            context,
-        )?;
+        let delivery = DeliveryId::of_nack(nack);
+        let message =
+            self.find_delivery_or_fail_overdue(registry, Some(caller), delivery, context)?;
         self.fail(registry, message, Event::Nacked, nack.delay_ms);
         self.advance(registry, message.queue, context);
         Ok(())
@@ -82,7 +98,7 @@ impl Queues {
             return Err(Code::TooLarge);
         }
 
-        let results = self.gather(|queues, results| {
+        let results = self.collect_receipts(|queues, results| {
             for receipt in Receipt::each(request.receipts).flatten() {
                 let result =
                     queues.ack_or_nack_receipt(registry, session, receipt, request, context);
@@ -112,74 +128,73 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
         // The lookup need not check the caller, because `ack_or_nack_one` does that.
-        let by = None;
-        let Receipt { id, number } = receipt;
-        let message =
-            self.find_delivery_or_fail_overdue(registry, by, request.name, id, number, context)?;
+        let caller = None;
+        let delivery =
+            DeliveryId { queue_name: request.name, message_id: receipt.id, number: receipt.number };
+        let message = self.find_delivery_or_fail_overdue(registry, caller, delivery, context)?;
         self.ack_or_nack_one(registry, session, message, request)
     }
 
-    /// Ends or extends one delivery, as `request.how` says. `by` is the caller's session, which
-    /// must be the one that received the message.
+    /// Ends or extends one delivery, as `request.how` says. The session `caller` must be the one
+    /// that received the message.
     fn ack_or_nack_one(
         &mut self,
         registry: &mut SessionRegistry,
-        by: u32,
+        caller: u32,
         mut message: QueueMessage,
         request: &QueueSettle<'_>,
     ) -> Result<(), Code> {
         let MessageState::InFlight { session, is_sole, .. } = self.state(&message) else {
             unreachable!("it is in flight")
         };
-        if by != session {
+        if caller != session {
             return Err(Code::NotConsumer);
         }
 
         let row = &self.queues[message.queue];
         match request.how {
-            Settlement::Ack => self.finish(registry, message),
+            Settlement::Ack => self.complete_acked(registry, message),
             Settlement::Nack => self.fail(registry, message, Event::Nacked, request.time_ms),
             Settlement::Backoff => {
                 // The delay depends on the number of failures, including this one.
                 let failures = self.extras(&message).map_or(0, |it| it.failures).saturating_add(1);
                 self.fail(registry, message, Event::Nacked, row.policy().backoff_after(failures));
             }
-            Settlement::GiveBack => self.fail(registry, message, Event::GivenBack, 0),
+            Settlement::GiveBack => self.fail(registry, message, Event::GivenBack, NO_DELAY),
             // A rejection dead-letters the message, so the message must be live, and its queue must
             // be a partition.
             Settlement::Reject if row.side != SubQueue::Live => return Err(Code::BadMessage),
             Settlement::Reject if row.partition.is_none() => return Err(Code::TopicUnknown),
-            Settlement::Reject => self.fail(registry, message, Event::Rejected, 0),
+            Settlement::Reject => self.fail(registry, message, Event::Rejected, NO_DELAY),
             Settlement::Extend => {
                 let deadline = registry.clock() + millis(request.time_ms);
                 self.unlink(registry, &message);
                 self.message_row(&mut message).state =
                     MessageState::InFlight { session, deadline, is_sole };
                 self.link(registry, &message);
-                self.record_event(registry, &message, Event::Extended, 0);
+                self.record_event(registry, &message, Event::Extended);
             }
         }
         Ok(())
     }
 
-    /// Finds the message that is in flight with this `id` and `delivery` number.
+    /// Finds the message of a delivery that is still in flight.
     ///
     /// The visibility timeout or the consumer's session may have expired before its timer has
     /// fired. In that case this function fails the delivery, as the timer would have, and returns
     /// `StaleDelivery`.
     ///
-    /// If `by`, the caller's session, is given, a delivery to another principal is refused with
+    /// If the session `caller` is given, a delivery to another principal is refused with
     /// `NotConsumer`.
     #[inline(always)]
     pub(in crate::machine::queues) fn find_delivery_or_fail_overdue(
         &mut self,
         registry: &mut SessionRegistry,
-        by: Option<u32>,
-        name: &[u8],
-        id: u64,
-        delivery: u32,
+        caller: Option<u32>,
+        delivery: DeliveryId<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<QueueMessage, Code> {
+        let DeliveryId { queue_name: name, message_id: id, .. } = delivery;
         let Some(slot) = self.message_rows.find(&id) else {
             return Err(self.refusal_without_row(name, id));
         };
@@ -194,16 +209,18 @@ impl Queues {
             return Err(self.refusal_not_in_flight(registry, message.queue));
         };
 
+        let is_other_principal =
+            |caller| caller != session && have_different_principals(registry, caller, session);
         if deadline <= context.now {
             self.time_out_and_serve_waiters(registry, message, context);
             Err(Code::StaleDelivery)
         } else if registry.is_session_over(session, context.now) {
             self.orphan_and_serve_waiters(registry, id, context);
             Err(Code::StaleDelivery)
-        } else if delivery != message_row.delivery {
+        } else if delivery.number != message_row.delivery {
             // The caller names another delivery of this message than the current one.
             Err(Code::StaleDelivery)
-        } else if by.is_some_and(|by| by != session && is_foreign(registry, by, session)) {
+        } else if caller.is_some_and(is_other_principal) {
             Err(Code::NotConsumer)
         } else {
             Ok(message)
@@ -240,7 +257,7 @@ impl Queues {
         message: QueueMessage,
         context: &mut ApplyContext<'_>,
     ) {
-        self.fail(registry, message, Event::TimedOut, 0);
+        self.fail(registry, message, Event::TimedOut, NO_DELAY);
         self.advance(registry, message.queue, context);
     }
 
@@ -266,7 +283,7 @@ impl Queues {
         id: u64,
     ) -> QueueId {
         let message = self.message_at(self.message_rows.find(&id).expect("it is in flight"));
-        self.fail(registry, message, Event::Orphaned, 0);
+        self.fail(registry, message, Event::Orphaned, NO_DELAY);
         message.queue
     }
 
@@ -281,25 +298,27 @@ impl Queues {
         let message_row = &self.message_rows[slot];
         let mut message = self.message_at(slot);
 
+        // A visibility timeout is on the shard's clock. Delays and TTLs are on the expiry clock.
         let is_in_flight = matches!(message_row.state, MessageState::InFlight { .. });
         let now = if is_in_flight { registry.clock() } else { registry.expiry_clock() };
         assert!(message_row.due() <= now, "nothing happens to a message early");
 
         if is_in_flight {
-            self.fail(registry, message, Event::TimedOut, 0);
+            self.fail(registry, message, Event::TimedOut, NO_DELAY);
         } else if message_row.expires() <= now {
             self.expire(registry, message);
         } else {
+            // The delay has ended, so the message becomes ready.
             self.unlink(registry, &message);
-            self.record_event(registry, &message, Event::Due, 0);
-            self.requeue(registry, &mut message, 0);
+            self.record_event(registry, &message, Event::Due);
+            self.requeue(registry, &mut message, NO_DELAY);
         }
         message.queue
     }
 
     /// Completes an acknowledged message: deletes it, or retains it if the policy says so.
     #[inline(always)]
-    pub(in crate::machine::queues) fn finish(
+    pub(in crate::machine::queues) fn complete_acked(
         &mut self,
         registry: &mut SessionRegistry,
         message: QueueMessage,
@@ -308,36 +327,44 @@ impl Queues {
 
         let row = &self.queues[message.queue];
         let retains = row.policy().retain_ms > 0;
-        let retained_queue = if retains { row.side(SubQueue::Kept) } else { None };
+        let retained_queue = if retains { row.sub_queue(SubQueue::Kept) } else { None };
         if row.policy().breaker_percent > 0 {
             self.count_for_breaker(registry, message.queue, DeliveryResult::Acked);
         }
 
-        // The event names the id under which the message is retained, or 0 if it is deleted.
-        let mut retained_id = 0;
         if let Some(retained_queue) = retained_queue {
-            // A backfill copies a topic's messages to a new subscription. It would miss this one,
-            // which is about to get a new id.
-            if !self.backfills.is_empty() {
-                self.copy_before_retention(registry, &message);
-            }
-
-            // Move the message to the retained ones. It keeps no group, and of its extras only an
-            // inline payload.
-            let old_extras = self.take(&message);
-            let extras = match old_extras {
-                Some(extras) if message.handle.body == BodyAt::INLINE => {
-                    Some(MessageExtras::of_inline(extras.inline))
-                }
-                _ => None,
-            };
-            let handle = MessageHandle { group: NIL, ..message.handle };
-            retained_id = self.append(registry, retained_queue, handle, extras);
+            let retained_id = self.move_to_retained(registry, &message, retained_queue);
+            self.record_move(registry, &message, Event::Acked, retained_id);
         } else {
             self.discard(&message);
+            self.record_event(registry, &message, Event::Acked);
+        }
+    }
+
+    /// Moves an unlinked message to its partition's retained messages. Returns its new id there.
+    #[inline(always)]
+    fn move_to_retained(
+        &mut self,
+        registry: &mut SessionRegistry,
+        message: &QueueMessage,
+        retained_queue: QueueId,
+    ) -> u64 {
+        // A backfill copies a topic's messages to a new subscription. It would miss this one, which
+        // is about to get a new id.
+        if !self.backfills.is_empty() {
+            self.copy_before_retention(registry, message);
         }
 
-        self.record_event(registry, &message, Event::Acked, retained_id);
+        // A retained message keeps no group, and of its extras only an inline payload.
+        let old_extras = self.take(message);
+        let extras = match old_extras {
+            Some(extras) if message.handle.body == BodyAt::INLINE => {
+                Some(MessageExtras::of_inline(extras.inline))
+            }
+            _ => None,
+        };
+        let handle = MessageHandle { group: NIL, ..message.handle };
+        self.append(registry, retained_queue, handle, extras)
     }
 
     /// Ends a delivery without an acknowledgement, for the reason `event`. The message is
@@ -354,7 +381,7 @@ impl Queues {
             unreachable!("only a delivery fails")
         };
         self.unlink(registry, &message);
-        self.record_event(registry, &message, event, 0);
+        self.record_event(registry, &message, event);
 
         // In three cases the message just returns to its queue, with no failure recorded:
         // - The feature level is below `TOPICS`, which introduced the counting of failures.
@@ -445,8 +472,8 @@ impl Queues {
         queue: QueueId,
         deadline: Elapsed,
     ) -> MessageState {
-        let blocks = self.queues[queue].policy().on_failure != OnFailure::Skip;
-        MessageState::Delayed { deadline, blocks }
+        let blocks_group = self.queues[queue].policy().on_failure != OnFailure::Skip;
+        MessageState::Delayed { deadline, blocks_group }
     }
 
     /// Dead-letters or deletes a message whose time to live has ended.
@@ -456,8 +483,8 @@ impl Queues {
         mut message: QueueMessage,
     ) {
         self.unlink(registry, &message);
-        self.record_event(registry, &message, Event::Expired, 0);
-        self.total(message.queue, |it| it.expired += 1);
+        self.record_event(registry, &message, Event::Expired);
+        self.update_totals(message.queue, |it| it.expired += 1);
 
         // A backfill's copy that the subscription's filter has not seen yet may not belong in the
         // subscription at all, so it must not become a dead letter there.
@@ -509,8 +536,9 @@ impl Queues {
         registry: &mut SessionRegistry,
         message: &QueueMessage,
     ) {
-        let dead =
-            self.queues[message.queue].side(SubQueue::Dead).expect("a partition has dead letters");
+        let dead = self.queues[message.queue]
+            .sub_queue(SubQueue::Dead)
+            .expect("a partition has dead letters");
         assert!(dead != message.queue, "a dead letter does not fail");
 
         // The message leaves its group, but remembers it for a redrive. Read the group first,
@@ -529,7 +557,7 @@ impl Queues {
 
         let handle = MessageHandle { group: NIL, ..message.handle };
         let id = self.append(registry, dead, handle, Some(extras));
-        self.record_event(registry, message, Event::Buried, id);
+        self.record_move(registry, message, Event::Buried, id);
     }
 
     /// True if the message, as a dead letter, keeps its group in this partition when the topic
@@ -542,17 +570,17 @@ impl Queues {
     }
 }
 
-/// True if the sessions `by` and `consumer` belong to different principals, neither of them
+/// True if the sessions `caller` and `consumer` belong to different principals, neither of them
 /// anonymous. Always false below `Level::PROVISIONAL_GRANTS`.
 ///
 /// The leader also compares the principals before it proposes an acknowledgement, but that is not
 /// enough. A client can guess the receipt of a delivery whose entry is not applied yet, and whose
 /// consumer the leader therefore does not know.
 #[inline(never)]
-fn is_foreign(registry: &SessionRegistry, by: u32, consumer: u32) -> bool {
-    let by = registry.principal(by);
+fn have_different_principals(registry: &SessionRegistry, caller: u32, consumer: u32) -> bool {
+    let caller = registry.principal(caller);
     let consumer = registry.principal(consumer);
-    by != consumer
-        && ![by, consumer].contains(&PrincipalId::ANONYMOUS)
+    caller != consumer
+        && ![caller, consumer].contains(&PrincipalId::ANONYMOUS)
         && registry.rules().provisional_grants
 }

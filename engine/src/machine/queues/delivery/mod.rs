@@ -6,6 +6,8 @@ pub(in crate::machine) mod receipts;
 mod pauses;
 mod restore;
 
+pub(super) use self::ack::DeliveryId;
+
 use super::messages::{ID_BITS, MessageState, QueueMessage};
 use super::{Depth, Queue, Queues};
 use crate::limits::{ANSWER_PAGES_MAX, SESSION_IN_FLIGHT_MAX};
@@ -56,6 +58,16 @@ impl ReplyBudget {
     }
 }
 
+impl Queue {
+    /// True if a waiting call must be served before a new one with these options. Waiting overflow
+    /// consumers are ahead of other overflow consumers only.
+    #[inline(always)]
+    fn has_waiter_ahead_of(&self, options: ReceiveOptions) -> bool {
+        let has_ordinary_waiter = !self.waitlist.is_empty();
+        has_ordinary_waiter || (options.is_overflow && !self.overflow.is_empty())
+    }
+}
+
 impl Queues {
     /// Applies a pop or a receive: delivers messages now, makes the call wait, or refuses it.
     #[inline(always)]
@@ -65,11 +77,11 @@ impl Queues {
         call: SessionCall,
         name: &[u8],
         wait_ms: u32,
-        ask: WaitRequest,
+        request: WaitRequest,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
         let SessionCall { session, sequence } = call;
-        let options = ask.options();
+        let options = request.options();
         let refused = |code| Verdict::Now(Outcome::refused(code));
 
         // Timers may be late, and an expired message must not be delivered.
@@ -82,22 +94,18 @@ impl Queues {
 
         let found = self.find_cached(name, options.side).ok();
 
-        // Deliver immediately only if no earlier call is waiting, because a new call must not
-        // overtake waiters. Waiting overflow consumers are ahead of other overflow consumers only.
-        let can_deliver_now = |row: &Queue| {
-            row.waitlist.is_empty()
-                && self.serves(row, options)
-                && (!options.is_overflow || row.overflow.is_empty())
-        };
+        // A new call must not overtake those that are waiting.
+        let can_deliver_now =
+            |row: &Queue| !row.has_waiter_ahead_of(options) && self.can_deliver_to(row, options);
         if let Some(queue) = found
             && can_deliver_now(&self.queues[queue])
         {
-            let outcome = self.deliver(registry, queue, session, ask, context);
+            let outcome = self.deliver(registry, queue, session, request, context);
 
             // Any call that is waiting here is an overflow consumer. The delivery may have changed
             // whether it can be served, so schedule or cancel the deferred job that serves it.
-            if self.queues[queue].is_awaited() {
-                self.update_unserved(registry, queue);
+            if self.queues[queue].has_waiters() {
+                self.update_serving_job(registry, queue);
             }
             return Verdict::Now(outcome);
         }
@@ -109,13 +117,13 @@ impl Queues {
         // The call must wait. The waitlist is in the queue's row, so a missing queue is created,
         // if the shard has room for 1 more queue.
         if found.is_none()
-            && let Err(code) = self.validate_queues(1)
+            && let Err(code) = self.validate_room_for_queues(1)
         {
             return refused(code);
         }
 
         let queue = found.unwrap_or_else(|| self.find_or_create_queue(name, options.side));
-        if self.waitlist(queue, ask).len() >= self.waiters_max {
+        if self.waitlist(queue, request).len() >= self.waiters_max {
             return refused(Code::WaitersFull);
         }
 
@@ -124,13 +132,14 @@ impl Queues {
             session,
             sequence,
             deadline,
-            ask,
+            ask: request,
             name: name.into(),
             note: SmallBytes::EMPTY,
             since: registry.since(),
             proxy: None,
         };
-        Verdict::Later(registry.start_wait(self.waitlist(queue, ask), Resource::Queue(queue), wait))
+        let waitlist = self.waitlist(queue, request);
+        Verdict::Later(registry.start_wait(waitlist, Resource::Queue(queue), wait))
     }
 
     /// Serves the waiters of a queue and of its sub-queues. Removes the row of a plain queue that
@@ -149,12 +158,14 @@ impl Queues {
             return self.refresh_partition(registry, live);
         }
 
-        if row.is_awaited() || row.waitlist.unserved() > 0 {
+        if row.has_waiters() || row.waitlist.unserved() > 0 {
             self.serve(registry, queue, context);
         }
         self.prune_queue(queue);
     }
 
+    /// Delivers a queue's messages to its waiters in order, until no more can be served or the
+    /// entry's step budget is used up. A deferred job serves the rest.
     fn serve(
         &mut self,
         registry: &mut SessionRegistry,
@@ -162,51 +173,54 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) {
         while context.steps > 0
-            && let Some(next) = self.servable(registry, &self.queues[queue])
+            && let Some(next) = self.first_servable_waiter(registry, &self.queues[queue])
         {
-            let first = next.wait.ask;
-            let has_expired = self.expire_next(registry, queue, context);
+            let first_request = next.wait.ask;
+
+            // Timers may be late, and an expired message must not be delivered.
+            let has_expired = self.expire_next_if_overdue(registry, queue, context);
             if has_expired {
                 continue;
             }
 
-            let waiter = registry.next_waiter(self.waitlist(queue, first), context);
+            // Refuse the waiters whose deadlines have passed, and take the first that remains.
+            let waiter = registry.next_waiter(self.waitlist(queue, first_request), context);
             let Some(waiter) = waiter else { continue };
 
-            let Wait { session, ask, .. } = registry.waiter(waiter).wait;
-            let outcome = self.deliver(registry, queue, session, ask, context);
-            registry.end_wait(self.waitlist(queue, ask), waiter, outcome, context);
+            let Wait { session, ask: request, .. } = registry.waiter(waiter).wait;
+            let outcome = self.deliver(registry, queue, session, request, context);
+            registry.end_wait(self.waitlist(queue, request), waiter, outcome, context);
         }
 
-        self.update_unserved(registry, queue);
+        self.update_serving_job(registry, queue);
     }
 
     /// Returns the queue's first waiter if a message can be delivered to that waiter.
     #[inline]
-    pub(super) fn servable<'l>(
+    pub(super) fn first_servable_waiter<'l>(
         &self,
         registry: &'l SessionRegistry,
         row: &Queue,
     ) -> Option<&'l Waiter> {
         let next = registry.first_in(&row.waitlist).or_else(|| registry.first_in(&row.overflow));
-        next.filter(|waiter| self.serves(row, waiter.wait.ask.options()))
+        next.filter(|waiter| self.can_deliver_to(row, waiter.wait.ask.options()))
     }
 
     /// True if a queue can deliver a message now to a consumer with these options.
     #[inline]
-    fn serves(&self, row: &Queue, options: ReceiveOptions) -> bool {
+    fn can_deliver_to(&self, row: &Queue, options: ReceiveOptions) -> bool {
         let has_message = !(row.ungrouped.is_empty() && row.turns.is_empty());
         has_message
-            && self.halt(row) == Halt::No
+            && self.halt_reason(row) == Halt::No
             && (!options.is_overflow || row.counts.ready >= row.policy().overflow_min.into())
     }
 
     /// Schedules a deferred job to serve the queue if a message is available for its first waiter.
     /// Otherwise cancels that job.
     #[inline]
-    pub(super) fn update_unserved(&mut self, registry: &mut SessionRegistry, queue: QueueId) {
+    pub(super) fn update_serving_job(&mut self, registry: &mut SessionRegistry, queue: QueueId) {
         let row = &self.queues[queue];
-        let unserved = self.servable(registry, row).map_or(0, |waiter| waiter.ticket);
+        let unserved = self.first_servable_waiter(registry, row).map_or(0, |waiter| waiter.ticket);
         if row.waitlist.unserved() != unserved {
             let waitlist = &mut self.queues.rows_mut()[queue].waitlist;
             registry.update_unserved(waitlist, Resource::Queue(queue), unserved);
@@ -283,7 +297,7 @@ impl Queues {
         let row = &self.queues[queue];
 
         // A halted queue can deliver nothing.
-        let depths = if self.halt(row) == Halt::No { &row.depths[..] } else { &[] };
+        let depths = if self.halt_reason(row) == Halt::No { &row.depths[..] } else { &[] };
 
         depths.iter().filter_map(move |&Depth { priority, ready }| {
             let head = self.head_from(queue, priority)?.handle;
@@ -303,7 +317,7 @@ impl Queues {
 
     /// Expires the next message if its time to live has ended but its timer has not fired yet.
     /// Returns true if the message expired.
-    fn expire_next(
+    fn expire_next_if_overdue(
         &mut self,
         registry: &mut SessionRegistry,
         queue: QueueId,
@@ -331,7 +345,7 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) -> bool {
         while let Some(queue) = self.find(name, options.side) {
-            let has_expired = self.expire_next(registry, queue, context);
+            let has_expired = self.expire_next_if_overdue(registry, queue, context);
             if !has_expired {
                 break;
             }
@@ -352,7 +366,7 @@ impl Queues {
         registry: &mut SessionRegistry,
         queue: QueueId,
         session: u32,
-        ask: WaitRequest,
+        request: WaitRequest,
         context: &mut ApplyContext<'_>,
     ) -> Outcome {
         let first = self.next(queue).expect("the caller saw a message");
@@ -360,8 +374,8 @@ impl Queues {
             return Outcome::refused(Code::QueueMemory);
         }
 
-        let deadline = context.now + millis(ask.options().visibility_ms);
-        if let WaitRequest::Receive(options) = ask {
+        let deadline = context.now + millis(request.options().visibility_ms);
+        if let WaitRequest::Receive(options) = request {
             return self.deliver_several(registry, first, session, deadline, options, context);
         }
 
@@ -393,7 +407,7 @@ impl Queues {
         // Start each delivery, and collect its receipt. The size of the reply is not known yet, so
         // no message is marked as delivered alone (`is_sole`).
         let state = MessageState::InFlight { session, deadline, is_sole: false };
-        let receipts = self.gather(|queues, receipts| {
+        let receipts = self.collect_receipts(|queues, receipts| {
             // A prefetch gets an empty reply if `first` is suspect.
             if messages_max == 0 {
                 return;
@@ -401,8 +415,8 @@ impl Queues {
 
             // Add messages until the reply has reached its limit in bytes or in messages.
             let mut budget = ReplyBudget::default();
-            let mut message = first;
-            loop {
+            let mut next = Some(first);
+            while let Some(message) = next {
                 let fits = budget.try_add(&message);
                 if !fits {
                     break;
@@ -413,16 +427,13 @@ impl Queues {
                 if receipts.len() >= messages_max {
                     break;
                 }
-
-                match queues.next_to_join_reply(registry, &first, options.fill) {
-                    Some(next) => message = next,
-                    None => break,
-                }
+                next = queues.next_to_join_reply(registry, &first, options.fill);
             }
         });
         assert!(messages_max == 0 || receipts.iter().len() > 0, "the first one fits");
 
-        // If `first` is the only message and was not prefetched, mark it as delivered alone.
+        // If `first` is the only message and was not prefetched, mark it as delivered alone. If
+        // the consumer then crashes or hangs, no other message can be the cause.
         let is_prefetch = options.is_ahead;
         if receipts.iter().len() == 1 && !is_prefetch {
             let slot = self.message_rows.find(&first.handle.id).expect("it is in flight");
@@ -525,7 +536,7 @@ impl Queues {
         message_row.delivery = delivery;
         self.link(registry, &message);
 
-        self.record_event(registry, &message, Event::Delivered, 0);
+        self.record_event(registry, &message, Event::Delivered);
         self.note_dwell(registry, &message, delivery);
         Receipt { id: message.handle.id, number: delivery }
     }

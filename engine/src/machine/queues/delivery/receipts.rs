@@ -63,7 +63,7 @@ impl Queues {
     /// Calls `gather` with an empty scratch buffer, and returns the receipts that it appended. The
     /// buffer is reused between calls.
     #[inline]
-    pub(in crate::machine::queues) fn gather(
+    pub(in crate::machine::queues) fn collect_receipts(
         &mut self,
         gather: impl FnOnce(&mut Queues, &mut Vec<Receipt>),
     ) -> Receipts {

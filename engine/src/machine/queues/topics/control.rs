@@ -2,7 +2,7 @@
 //! other partitions.
 //!
 //! ```text
-//! message:  kind u8 | topic | place u32 | what the kind adds
+//! message:  kind u8 | topic | partition index u32 | what the kind adds
 //! reserve:  attempt u64                                  0x81, to a partition
 //! seal:     attempt u64                                  0x82, to a partition
 //! adopt:    incarnation u64 | version u64 | `Policy`     0x83, to a partition
@@ -14,6 +14,7 @@
 //! changes:  incarnation u64 | a page of changes          0x89, to a partition (`subscriptions/sync.rs`)
 //! ```
 
+use super::{NEVER_SUBSCRIBED, NO_POLICY};
 use crate::level::Level;
 use alloc::vec::Vec;
 use wire::Code;
@@ -37,7 +38,7 @@ const CHANGES: u8 = 0x89;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) struct Control<'a> {
     pub(in crate::machine::queues) topic: &'a [u8],
-    pub(in crate::machine::queues) place: u32,
+    pub(in crate::machine::queues) partition_index: u32,
     pub(in crate::machine::queues) verb: Verb<'a>,
 }
 
@@ -78,7 +79,7 @@ pub fn control_message_level(bytes: &[u8]) -> Option<Level> {
 impl<'a> Control<'a> {
     /// The name of the partition that the message is about.
     pub(in crate::machine::queues) fn partition(&self) -> Vec<u8> {
-        partition::name(self.topic, self.place)
+        partition::name(self.topic, self.partition_index)
     }
 
     fn is_for_coordinator(&self) -> bool {
@@ -100,13 +101,15 @@ impl<'a> Control<'a> {
         name::shard(&self.receiver(), shards)
     }
 
+    /// Encodes the message as its kind, its topic, its partition's index, and the fields of its
+    /// verb.
     pub(in crate::machine) fn encode(&self) -> Vec<u8> {
-        assert!(self.place > 0, "partition 0 sends nothing to itself");
+        assert!(self.partition_index > 0, "partition 0 sends nothing to itself");
 
         // The first byte is the kind, which is filled in below.
         let mut out = alloc::vec![0];
         self.topic.write(&mut out);
-        out.put_u32(self.place);
+        out.put_u32(self.partition_index);
 
         out[0] = match self.verb {
             Verb::Reserve { attempt } => {
@@ -123,7 +126,7 @@ impl<'a> Control<'a> {
                 policy.write(&mut out);
                 // A topic that never had subscriptions uses the older kind, which a shard below
                 // `Level::SUBSCRIPTIONS` accepts too.
-                if subscriptions == 0 {
+                if subscriptions == NEVER_SUBSCRIBED {
                     ADOPT
                 } else {
                     out.put_u64(subscriptions);
@@ -161,20 +164,20 @@ impl<'a> Control<'a> {
         let from = &mut Reader::new(bytes);
         let kind = from.u8().ok()?;
         let topic = <&[u8]>::read(from).ok()?;
-        let place = from.u32().ok()?;
+        let partition_index = from.u32().ok()?;
 
         // A policy in a message must include the partition that the message is about.
         let read_policy = |from: &mut Reader<'_>| {
-            Policy::read(from).ok().filter(|it| it.is_valid() && place < it.partitions)
+            Policy::read(from).ok().filter(|it| it.is_valid() && partition_index < it.partitions)
         };
         let verb = match kind {
             RESERVE => Verb::Reserve { attempt: from.u64().ok()? },
             SEAL => Verb::Seal { attempt: from.u64().ok()? },
             ADOPT | ADOPT_SUBSCRIBED => Verb::Adopt {
                 incarnation: from.u64().ok()?,
-                version: from.u64().ok().filter(|version| *version > 0)?,
+                version: from.u64().ok().filter(|version| *version != NO_POLICY)?,
                 policy: read_policy(from)?,
-                subscriptions: if kind == ADOPT { 0 } else { from.u64().ok()? },
+                subscriptions: if kind == ADOPT { NEVER_SUBSCRIBED } else { from.u64().ok()? },
             },
             FETCH => Verb::Fetch { incarnation: from.u64().ok()?, after: from.u64().ok()? },
             CHANGES => Verb::Changes { incarnation: from.u64().ok()?, page: Row::read(from).ok()? },
@@ -192,15 +195,17 @@ impl<'a> Control<'a> {
         };
 
         // The message must be about a partition other than 0, whose name is valid.
-        let has_valid_name = name::is_valid(topic) && place > 0 && place < partitions_named(topic);
-        (has_valid_name && from.is_empty()).then_some(Control { topic, place, verb })
+        let has_valid_name = name::is_valid(topic)
+            && partition_index > 0
+            && partition_index < partitions_max_for_name(topic);
+        (has_valid_name && from.is_empty()).then_some(Control { topic, partition_index, verb })
     }
 }
 
 /// The maximum number of partitions for a topic with this name. A partition's name is the topic's
 /// name plus the partition's index, and must not exceed the length limit. So a long topic name
 /// leaves room for fewer digits.
-pub(in crate::machine::queues) fn partitions_named(topic: &[u8]) -> u32 {
+pub(in crate::machine::queues) fn partitions_max_for_name(topic: &[u8]) -> u32 {
     let fits = |count: &u32| name::is_valid(&partition::name(topic, count - 1));
     [PARTITIONS_MAX, 100, 10].into_iter().find(fits).unwrap_or(1)
 }
@@ -224,7 +229,7 @@ mod tests {
             Verb::Vote { attempt: 7, refusal: Some(Code::TopicInUse) },
             Verb::Inquire { incarnation: 3, is_empty: true, policy },
         ] {
-            let message = Control { topic: b"mail", place: 5, verb };
+            let message = Control { topic: b"mail", partition_index: 5, verb };
             let bytes = message.encode();
             assert!(control_message_level(&bytes).is_some());
             assert_eq!(Control::decode(&bytes), Some(message));
@@ -234,7 +239,8 @@ mod tests {
 
     #[test]
     fn a_long_name_leaves_room_for_fewer_partitions() {
-        let counts = [508, 509, 510, 511].map(|length| partitions_named(&[b'n'; 511][..length]));
+        let counts =
+            [508, 509, 510, 511].map(|length| partitions_max_for_name(&[b'n'; 511][..length]));
         assert_eq!(counts, [256, 100, 10, 1]);
     }
 }

@@ -28,8 +28,8 @@
 //! - A partition that is held for a change stays held until the result of that same change is
 //!   announced.
 
-use super::control::{Control, Verb, partitions_named};
-use super::{Partition, PolicyId};
+use super::control::{Control, Verb, partitions_max_for_name};
+use super::{NO_POLICY, Partition, PolicyId};
 use crate::limits::{TOPIC_CHANGE_MS_MAX, TOPIC_CHANGES_MAX};
 use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
@@ -44,13 +44,27 @@ use wire::queues::{Policy, SubQueue};
 pub(in crate::machine::queues) struct Change {
     /// Distinguishes this change's votes from those of an earlier change.
     pub(in crate::machine::queues) attempt: u64,
-    pub(in crate::machine::queues) deletes: bool,
+    pub(in crate::machine::queues) kind: ChangeKind,
     /// The indices of the partitions that vote on the change.
-    pub(in crate::machine::queues) places: Range<u32>,
+    pub(in crate::machine::queues) voters: Range<u32>,
     pub(in crate::machine::queues) phase: Phase,
     /// The time of the coordinator's next step: sending the vote requests or, if they were sent,
     /// announcing the result.
     pub(in crate::machine::queues) due: Elapsed,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::machine::queues) enum ChangeKind {
+    /// Creates a topic with several partitions, or grows one.
+    AddPartitions,
+    Delete,
+}
+
+/// A partition that is not empty, and asks whether it still belongs to its topic.
+#[derive(Clone, Copy)]
+pub(in crate::machine::queues) struct Orphan {
+    pub(super) incarnation: u64,
+    pub(super) policy: Policy,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,7 +87,7 @@ impl Queues {
     ) -> Option<(QueueId, &Partition)> {
         let queue =
             self.queues.find(topic).filter(|it| self.queues[*it].subscription().is_none())?;
-        Some((queue, self.queues[queue].partition.as_deref().filter(|it| it.place == 0)?))
+        Some((queue, self.queues[queue].partition.as_deref().filter(|it| it.index == 0)?))
     }
 
     /// Creates a topic, or changes its policy. Returns the new version.
@@ -97,14 +111,14 @@ impl Queues {
         let existing_incarnation = existing.map(|it| it.incarnation);
         let existing_partitions = existing.map(|it| it.policy.partitions);
 
-        if policy.partitions > partitions_named(topic) {
+        if policy.partitions > partitions_max_for_name(topic) {
             return Err(Code::PolicyUnfit);
         }
         if self.awaits_topic_change(topic) {
             return Err(Code::Busy);
         }
         if existing.is_none() {
-            self.validate_partition()?;
+            self.validate_room_for_partition()?;
         }
 
         // New partitions must agree before the policy includes them. Partition 0 is this one, and
@@ -116,8 +130,7 @@ impl Queues {
             self.validate_subscription_partitions(subscriptions * added.len())?;
 
             // This fails with `Busy` until the vote is decided, and the caller retries.
-            let deletes = false;
-            self.poll_change(registry, topic, deletes, added)?;
+            self.start_or_check_vote(registry, topic, ChangeKind::AddPartitions, added)?;
         }
 
         // Any new partitions have agreed, so commit the policy.
@@ -126,7 +139,8 @@ impl Queues {
 
         // A topic keeps its incarnation. That of a new topic is the version of its first policy.
         let incarnation = existing_incarnation.or(orphan_incarnation).unwrap_or(version);
-        self.set_policy(registry, queue, PolicyId { incarnation, version, place: 0 }, policy);
+        let id = PolicyId { incarnation, version, partition_index: 0 };
+        self.set_policy(registry, queue, id, policy);
 
         self.schedule_announcement(registry, queue);
         self.advance(registry, queue, context);
@@ -143,10 +157,11 @@ impl Queues {
         let topic = &self.queues[queue].name;
         let policy = self.queues[queue].policy();
         let announces = policy.partitions > 1 && !self.will_announce(topic);
-        self.set_due(queue, if announces { registry.clock() } else { Elapsed::MAX });
+        self.set_control_due(queue, if announces { registry.clock() } else { Elapsed::MAX });
     }
 
-    /// Deletes a topic whose partitions are all empty.
+    /// Deletes a topic whose partitions are all empty. Returns [`NO_POLICY`], the version of a
+    /// queue without a policy.
     ///
     /// # Errors
     /// [`Code::Busy`] while the other partitions are voting on the deletion, and
@@ -157,38 +172,41 @@ impl Queues {
         request: &QueueConfigure<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
-        let Some((queue, topic)) = self.coordinator(request.name) else { return Ok(0) };
+        // The topic may be gone already, or have been deleted and then created again.
+        let Some((queue, topic)) = self.coordinator(request.name) else { return Ok(NO_POLICY) };
         if topic.is_newer_than(request.version) {
-            return Ok(0);
+            return Ok(NO_POLICY);
         }
 
-        let others = 1..topic.policy.partitions.min(partitions_named(request.name));
+        // Partition 0 is checked here, and the others vote. Below feature level 14, a policy could
+        // include partitions whose names would be too long. Those cannot exist, and so do not vote.
+        let voters = 1..topic.policy.partitions.min(partitions_max_for_name(request.name));
         if self.is_in_use(queue) {
             // Abort a pending deletion, so that the partitions that agreed accept messages again.
-            if self.changes.get(request.name).is_some_and(|change| change.deletes) {
+            if self.changes.get(request.name).is_some_and(|it| it.kind == ChangeKind::Delete) {
                 self.end_change(registry, request.name);
             }
             return Err(Code::TopicInUse);
         }
 
-        if !others.is_empty() {
-            self.poll_change(registry, request.name, true, others)?;
+        if !voters.is_empty() {
+            self.start_or_check_vote(registry, request.name, ChangeKind::Delete, voters)?;
         }
-        self.delete(registry, queue, context)
+        self.delete_partition(registry, queue, context)
     }
 
-    /// Asks the partitions in `places` to vote on a topic change, or checks the vote in progress.
+    /// Asks the partitions in `voters` to vote on a topic change, or checks the vote in progress.
     /// Returns `Ok` once all have agreed; the caller must then commit the change in the same log
     /// entry. If a partition has refused, returns its error code. Until the vote is decided,
     /// returns `Busy`.
-    fn poll_change(
+    fn start_or_check_vote(
         &mut self,
         registry: &mut SessionRegistry,
         topic: &[u8],
-        deletes: bool,
-        places: Range<u32>,
+        kind: ChangeKind,
+        voters: Range<u32>,
     ) -> Result<(), Code> {
-        assert!(places.start > 0 && !places.is_empty(), "other partitions vote");
+        assert!(voters.start > 0 && !voters.is_empty(), "other partitions vote");
 
         // The first call only registers the change, and `drive_change` sends the vote requests. If
         // the table of changes is full, a retry registers it.
@@ -196,8 +214,8 @@ impl Queues {
             if self.changes.len() < TOPIC_CHANGES_MAX {
                 let change = Change {
                     attempt: registry.issue(),
-                    deletes,
-                    places,
+                    kind,
+                    voters,
                     phase: Phase::Unsent,
                     due: registry.clock(),
                 };
@@ -207,7 +225,7 @@ impl Queues {
         };
 
         // A different change of this topic must end first.
-        if change.deletes != deletes || change.places != places {
+        if change.kind != kind || change.voters != voters {
             return Err(Code::Busy);
         }
 
@@ -232,7 +250,8 @@ impl Queues {
     /// for any deletion. Partitions that have agreed to a deletion refuse new messages so that they
     /// stay empty, and an extra announcement would make them accept messages again.
     fn will_announce(&self, topic: &[u8]) -> bool {
-        self.changes.get(topic).is_some_and(|it| it.deletes || it.phase == Phase::Ended)
+        let change = self.changes.get(topic);
+        change.is_some_and(|it| it.kind == ChangeKind::Delete || it.phase == Phase::Ended)
     }
 
     pub(in crate::machine::queues) fn on_vote(
@@ -246,7 +265,7 @@ impl Queues {
             && let Phase::Voting { missing: missing @ 1.. } = change.phase
         {
             change.phase = refusal.map_or(Phase::Voting { missing: missing - 1 }, Phase::Refused);
-            assert!(missing as usize <= change.places.len(), "each partition votes once");
+            assert!(missing as usize <= change.voters.len(), "each partition votes once");
 
             // Each vote extends the timeout, so that a change on a slow cluster is not aborted
             // while it makes progress.
@@ -254,8 +273,8 @@ impl Queues {
         }
     }
 
-    /// Handles a partition's question whether it still belongs to `topic`. `orphan` is the
-    /// partition's incarnation and policy, or `None` if the partition is empty.
+    /// Handles a partition's question whether it still belongs to `topic`. `orphan` is `None` if
+    /// the partition is empty.
     ///
     /// If the partition is outside the topic and is not empty, the topic is recreated or grown to
     /// include it. A topic change takes two calls: one starts the vote, and a later one commits.
@@ -267,12 +286,12 @@ impl Queues {
         &mut self,
         registry: &mut SessionRegistry,
         topic: &[u8],
-        place: u32,
-        orphan: Option<(u64, Policy)>,
+        partition_index: u32,
+        orphan: Option<Orphan>,
         context: &mut ApplyContext<'_>,
     ) -> Option<Verb<'static>> {
         let topic_policy = self.coordinator(topic).map(|(_, it)| it.policy);
-        if topic_policy.is_some_and(|policy| place < policy.partitions) {
+        if topic_policy.is_some_and(|policy| partition_index < policy.partitions) {
             // The partition still belongs to the topic. It needs no reply, because whatever made it
             // ask (a restore, or reaching feature level 14) also makes the coordinator announce its
             // policy.
@@ -306,7 +325,7 @@ impl Queues {
         registry: &mut SessionRegistry,
         topic: &[u8],
         topic_policy: Option<Policy>,
-        (incarnation, orphan_policy): (u64, Policy),
+        orphan: Orphan,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
         let is_name_taken = self.queues.find(topic).is_some_and(|queue| self.is_taken(queue));
@@ -316,11 +335,11 @@ impl Queues {
 
         // Take the orphan's number of partitions, and its other settings only if the topic is
         // missing.
-        let mut policy = topic_policy.unwrap_or(orphan_policy);
-        policy.partitions = orphan_policy.partitions.min(partitions_named(topic));
+        let mut policy = topic_policy.unwrap_or(orphan.policy);
+        policy.partitions = orphan.policy.partitions.min(partitions_max_for_name(topic));
         policy.settled = policy.settled.min(policy.partitions);
 
-        self.configure_topic(registry, topic, policy, Some(incarnation), context)?;
+        self.configure_topic(registry, topic, policy, Some(orphan.incarnation), context)?;
         Ok(())
     }
 
@@ -353,7 +372,7 @@ impl Queues {
 
         let first = self.due_partitions.first_key_value();
         let Some((_, &queue)) = first.filter(|((due, _), _)| *due <= now) else { return false };
-        match self.partition(queue).place {
+        match self.partition(queue).index {
             0 => self.drive_coordinator(registry, queue, send, context),
             _ => self.inquire(now, queue, send),
         }
@@ -366,16 +385,18 @@ impl Queues {
         let change = self.changes.get_mut(topic).expect("the caller found it");
         assert!(change.due <= now, "no change is aborted early");
         let attempt = change.attempt;
-        let places = change.places.clone();
+        let voters = change.voters.clone();
 
         if change.phase == Phase::Unsent {
-            change.phase = Phase::Voting { missing: places.end - places.start };
+            change.phase = Phase::Voting { missing: voters.end - voters.start };
             change.due = now + millis(TOPIC_CHANGE_MS_MAX);
 
-            let verb =
-                if change.deletes { Verb::Seal { attempt } } else { Verb::Reserve { attempt } };
-            for place in places {
-                send(Control { topic, place, verb });
+            let verb = match change.kind {
+                ChangeKind::AddPartitions => Verb::Reserve { attempt },
+                ChangeKind::Delete => Verb::Seal { attempt },
+            };
+            for partition_index in voters {
+                send(Control { topic, partition_index, verb });
             }
             return;
         }
@@ -383,7 +404,7 @@ impl Queues {
         // The change has ended or timed out. Announce the result in either case, so that the
         // partitions that voted accept messages again.
         self.changes.remove(topic);
-        self.announce(topic, places.end, send);
+        self.announce(topic, voters.end, send);
     }
 
     /// Announces the policy of the coordinator in `queue`, which is due, to the topic's other
@@ -397,7 +418,7 @@ impl Queues {
     ) {
         let topic = self.queues[queue].name.clone();
         let partition = self.partition(queue);
-        assert!(partition.place == 0, "only partition 0 announces");
+        assert!(partition.index == 0, "only partition 0 announces");
 
         // Below feature level 14, a client sets the policy, and the coordinator does not manage it.
         if !partition.is_managed {
@@ -405,7 +426,7 @@ impl Queues {
         }
 
         // The coordinator is no longer due.
-        self.set_due(queue, Elapsed::MAX);
+        self.set_control_due(queue, Elapsed::MAX);
 
         self.announce_unless_change_will(&topic, send);
     }
@@ -433,10 +454,10 @@ impl Queues {
 
         // Leave out the partitions whose names would be too long. That also limits `settled`, the
         // number of partitions at the last completed repartitioning.
-        policy.partitions = policy.partitions.min(partitions_named(topic));
+        policy.partitions = policy.partitions.min(partitions_max_for_name(topic));
         policy.settled = policy.settled.min(policy.partitions);
 
-        let id = PolicyId { incarnation, version: registry.issue(), place: 0 };
+        let id = PolicyId { incarnation, version: registry.issue(), partition_index: 0 };
         self.set_policy(registry, queue, id, policy);
         self.advance(registry, queue, context);
     }
@@ -446,16 +467,17 @@ impl Queues {
     fn announce(&self, topic: &[u8], release_below: u32, send: &mut impl FnMut(Control<'_>)) {
         let (queue, current) = self.coordinator(topic).unzip();
         let subscriptions = queue.map_or(0, |queue| self.queues[queue].subscriptions_version());
-        let partitions = current.map_or(1, |it| it.policy.partitions.min(partitions_named(topic)));
+        let partitions =
+            current.map_or(1, |it| it.policy.partitions.min(partitions_max_for_name(topic)));
 
-        for place in 1..release_below.max(partitions) {
-            let verb = match current.filter(|_| place < partitions) {
+        for partition_index in 1..release_below.max(partitions) {
+            let verb = match current.filter(|_| partition_index < partitions) {
                 Some(&Partition { incarnation, version, policy, .. }) => {
                     Verb::Adopt { incarnation, version, policy, subscriptions }
                 }
                 None => Verb::Release,
             };
-            send(Control { topic, place, verb });
+            send(Control { topic, partition_index, verb });
         }
     }
 
@@ -472,12 +494,12 @@ impl Queues {
                 continue;
             };
 
-            if let Some(place) = row.partition.as_ref().map(|it| it.place) {
-                if place == 0 {
+            if let Some(partition_index) = row.partition.as_ref().map(|it| it.index) {
+                if partition_index == 0 {
                     self.partition_mut(queue).version = registry.issue();
                 }
                 self.reconcile_subscriptions(registry, queue);
-                self.set_due(queue, Elapsed::ZERO);
+                self.set_control_due(queue, Elapsed::ZERO);
             }
 
             self.set_held(queue, false);

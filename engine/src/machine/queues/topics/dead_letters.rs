@@ -41,15 +41,15 @@ impl DeadLetters {
         }
     }
 
-    /// True if a group with dead letters here maps to a partition other than `place`, in a topic of
-    /// `partitions` partitions. Also true if there are too many groups to check.
+    /// True if a group with dead letters here maps to a partition other than `partition_index`, in
+    /// a topic of `partitions` partitions. Also true if there are too many groups to check.
     pub(in crate::machine::queues) fn has_unmigrated_keys(
         &self,
-        place: u32,
+        partition_index: u32,
         partitions: u32,
     ) -> bool {
         self.groups.len() > DEAD_GROUPS_SCANNED_MAX
-            || self.groups.keys().any(|group| partition::of(group, partitions) != place)
+            || self.groups.keys().any(|group| partition::of(group, partitions) != partition_index)
     }
 }
 
@@ -63,7 +63,7 @@ impl Queues {
         by: i64,
     ) {
         let row = &self.queues[queue];
-        if let Some(live) = row.side(SubQueue::Live).filter(|_| row.side == SubQueue::Dead) {
+        if let Some(live) = row.sub_queue(SubQueue::Live).filter(|_| row.side == SubQueue::Dead) {
             let partition =
                 self.queues.rows_mut()[live].partition.as_mut().expect("the queue is a partition");
             partition.dead.count(extras, by);

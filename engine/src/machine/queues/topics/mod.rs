@@ -30,6 +30,11 @@ use wire::Code;
 use wire::message::QueueConfigure;
 use wire::queues::{Event, Halt, Policy, PolicyAction, Row, SubQueue, partition};
 
+/// The policy version of a queue that is plain or missing. Every policy has a higher version.
+pub(super) const NO_POLICY: u64 = 0;
+/// The version of the subscriptions of a topic that never had any besides the default.
+const NEVER_SUBSCRIBED: u64 = 0;
+
 /// The additional state of a queue that is a partition of a topic.
 pub(super) struct Partition {
     pub(super) number: u64,
@@ -45,16 +50,16 @@ pub(super) struct Partition {
     pub(super) is_managed: bool,
     /// The time of the next control message: partition 0 announces its policy, and any other
     /// partition asks whether it still belongs to the topic. [`Elapsed::MAX`] = never.
-    pub(super) due: Elapsed,
+    pub(super) control_due: Elapsed,
     /// The partition's index in its topic.
-    pub(super) place: u32,
+    pub(super) index: u32,
     pub(super) policy: Policy,
     pub(super) breaker: Breaker,
     pub(super) unmigrated_keys: UnmigratedKeys,
     /// The longest deduplication window that the partition has ever had, in milliseconds.
     pub(super) dedup_ms_max: u32,
     /// The deadline of the partition's armed timer. This and `is_halted` are derived state.
-    pub(super) armed: Elapsed,
+    pub(super) timer_deadline: Elapsed,
     pub(super) is_halted: bool,
     pub(super) dead: DeadLetters,
     /// Set if the partition belongs to a subscription. `incarnation`, `version` and `policy` are
@@ -67,9 +72,9 @@ pub(super) struct Partition {
 #[derive(Clone, Copy)]
 pub(super) struct UnmigratedKeys {
     /// The highest message id that may have one of these keys.
-    pub(super) upto: u64,
+    pub(super) id_max: u64,
     /// The time by which all their deduplication ids have expired.
-    pub(super) until: Elapsed,
+    pub(super) dedup_ids_expire: Elapsed,
 }
 
 /// Identifies a policy, and the partition that gets it.
@@ -77,26 +82,26 @@ pub(super) struct UnmigratedKeys {
 pub(super) struct PolicyId {
     pub(super) incarnation: u64,
     pub(super) version: u64,
-    pub(super) place: u32,
+    pub(super) partition_index: u32,
 }
 
 impl Partition {
     /// Creates a partition whose policy is not yet managed by a coordinator (the topic's partition
-    /// 0). `due` is zero, so the partition starts to exchange control messages as soon as the shard
-    /// is at feature level 14.
+    /// 0). `control_due` is zero, so the partition starts to exchange control messages as soon as
+    /// the shard is at feature level 14.
     pub(super) fn new(number: u64, id: PolicyId, policy: Policy) -> Partition {
         Partition {
             number,
             incarnation: id.incarnation,
             version: id.version,
             is_managed: false,
-            due: Elapsed::ZERO,
-            place: id.place,
+            control_due: Elapsed::ZERO,
+            index: id.partition_index,
             policy,
             breaker: Breaker::CLOSED,
-            unmigrated_keys: UnmigratedKeys { upto: 0, until: Elapsed::ZERO },
+            unmigrated_keys: UnmigratedKeys { id_max: 0, dedup_ids_expire: Elapsed::ZERO },
             dedup_ms_max: 0,
-            armed: Elapsed::MAX,
+            timer_deadline: Elapsed::MAX,
             is_halted: false,
             dead: DeadLetters::default(),
             subscription: None,
@@ -125,27 +130,37 @@ impl Partition {
 #[derive(Clone, Copy)]
 pub(super) struct Breaker {
     /// The end of the counting window or, while the breaker is open, of the pause.
-    pub(super) until: Elapsed,
+    pub(super) period_end: Elapsed,
     pub(super) is_open: bool,
-    pub(super) ended: u64,
-    pub(super) failed: u64,
+    /// The number of deliveries that have ended in the counting window, and of failures among them.
+    pub(super) deliveries: u64,
+    pub(super) failures: u64,
 }
 
 impl Breaker {
-    const CLOSED: Breaker = Breaker { until: Elapsed::ZERO, is_open: false, ended: 0, failed: 0 };
+    const CLOSED: Breaker =
+        Breaker { period_end: Elapsed::ZERO, is_open: false, deliveries: 0, failures: 0 };
 
     /// True if the window has enough deliveries, and their failure rate exceeds the policy's
     /// threshold.
     fn trips(&self, policy: &Policy) -> bool {
-        let too_many = self.failed * 100 > self.ended * u64::from(policy.breaker_percent);
-        self.ended >= policy.breaker_min.into() && too_many
+        let too_many = self.failures * 100 > self.deliveries * u64::from(policy.breaker_percent);
+        self.deliveries >= policy.breaker_min.into() && too_many
     }
 }
 
 impl Queues {
-    /// Returns the version of a queue's policy, or 0 if the queue has no policy.
-    pub(super) fn version(&self, queue: Option<QueueId>) -> u64 {
-        queue.and_then(|queue| self.queues[queue].partition.as_ref()).map_or(0, |it| it.version)
+    /// Returns the version of a queue's policy, or [`NO_POLICY`].
+    pub(super) fn policy_version(&self, queue: Option<QueueId>) -> u64 {
+        let partition = queue.and_then(|queue| self.queues[queue].partition.as_ref());
+        partition.map_or(NO_POLICY, |it| it.version)
+    }
+
+    /// True if the queue exists and has a policy, which makes it a partition of a topic or of one
+    /// of the topic's subscriptions.
+    #[inline]
+    pub(super) fn is_partition(&self, queue: Option<QueueId>) -> bool {
+        self.policy_version(queue) != NO_POLICY
     }
 
     /// Sets or removes a queue's policy. Returns the policy's version.
@@ -160,19 +175,17 @@ impl Queues {
         }
 
         let found = self.queues.find(request.name);
-        let current_version = self.version(found);
         if found.is_some_and(|queue| self.queues[queue].subscription().is_some()) {
             return Err(Code::SubscriptionUnfit);
         }
 
         // Only the coordinator (partition 0) changes a topic. A request to another partition just
-        // waits for the effect of that change. A `current_version` of 0 means that there is no
-        // policy.
+        // waits for the effect of that change.
         match request.how {
             PolicyAction::Adopt => self.await_policy(request),
             PolicyAction::Delete if request.partition > 0 => self.await_deletion(request),
             PolicyAction::Delete => self.delete_topic(registry, request, context),
-            PolicyAction::Open if current_version > 0 => Ok(current_version),
+            PolicyAction::Open if self.is_partition(found) => Ok(self.policy_version(found)),
             PolicyAction::Open | PolicyAction::Set => {
                 let policy = self.requested_policy(request, found)?;
                 self.configure_topic(registry, request.name, policy, None, context)
@@ -191,7 +204,7 @@ impl Queues {
             self.default_policy(request.name)?
         } else {
             // `Set` brings its own policy, and must name the version that it replaces.
-            if request.version != self.version(found) {
+            if request.version != self.policy_version(found) {
                 return Err(Code::TopicChanged);
             }
             decode_policy(request.policy)?
@@ -209,7 +222,7 @@ impl Queues {
     fn validate_policy_fits(&self, queue: QueueId, policy: &Policy) -> Result<(), Code> {
         let Some(partition) = &self.queues[queue].partition else { return Ok(()) };
 
-        let is_partition_0 = partition.place == 0;
+        let is_partition_0 = partition.index == 0;
         let removes_partitions = policy.partitions < partition.policy.partitions;
         if !is_partition_0 || removes_partitions {
             return Err(Code::PolicyUnfit);
@@ -220,11 +233,10 @@ impl Queues {
     /// Returns the upper bound for the `settled` field of `new_policy`, which is the number of
     /// partitions over which all keys have already been spread.
     fn settled_max(&self, found: Option<QueueId>, new_policy: &Policy) -> u32 {
-        let is_topic = self.version(found) > 0;
         match found {
             // Keys may exist, and none has moved yet to the partitions that the new policy adds. A
             // plain queue counts as 1 partition.
-            Some(queue) if is_topic || self.has_rows(queue) => {
+            Some(queue) if self.is_partition(found) || self.has_rows(queue) => {
                 self.queues[queue].policy().partitions.min(new_policy.partitions)
             }
             // There are no keys to spread.
@@ -296,12 +308,12 @@ impl Queues {
         // From feature level 14 on, every policy comes from the topic's coordinator.
         let is_managed = registry.rules().topic_incarnations;
         if is_managed && !self.partition(queue).is_managed {
-            self.managed += 1;
+            self.managed_partitions += 1;
         }
 
         let partition = self.partition_mut(queue);
         assert!(partition.version <= id.version, "versions rise");
-        assert!(partition.place == id.place, "a partition keeps its place");
+        assert!(partition.index == id.partition_index, "a partition keeps its place");
         partition.incarnation = id.incarnation;
         partition.version = id.version;
         partition.is_managed = is_managed;
@@ -325,9 +337,9 @@ impl Queues {
             self.queues.rows_mut()[side].sub_queues = Some(sub_queues);
         }
 
-        self.managed += usize::from(partition.is_managed);
-        if partition.due != Elapsed::MAX {
-            self.due_partitions.insert((partition.due, partition.number), queue);
+        self.managed_partitions += usize::from(partition.is_managed);
+        if partition.control_due != Elapsed::MAX {
+            self.due_partitions.insert((partition.control_due, partition.number), queue);
         }
 
         self.save_queue(queue);
@@ -337,9 +349,9 @@ impl Queues {
     }
 
     /// Sets the time at which a partition next sends control messages.
-    pub(super) fn set_due(&mut self, queue: QueueId, due: Elapsed) {
+    pub(super) fn set_control_due(&mut self, queue: QueueId, due: Elapsed) {
         let partition = self.partition_mut(queue);
-        let before = core::mem::replace(&mut partition.due, due);
+        let before = core::mem::replace(&mut partition.control_due, due);
         let number = partition.number;
 
         let listed = self.due_partitions.remove(&(before, number));
@@ -349,15 +361,15 @@ impl Queues {
         }
     }
 
-    /// Turns an empty partition back into a plain queue. Returns 0, the policy version of a plain
-    /// queue.
-    pub(super) fn delete(
+    /// Turns an empty partition back into a plain queue. Returns its new policy version, which is
+    /// [`NO_POLICY`].
+    pub(super) fn delete_partition(
         &mut self,
         registry: &mut SessionRegistry,
         queue: QueueId,
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
-        let Some(sub_queues) = self.queues[queue].sub_queues else { return Ok(0) };
+        let Some(sub_queues) = self.queues[queue].sub_queues else { return Ok(NO_POLICY) };
         if self.is_in_use(queue) {
             return Err(Code::TopicInUse);
         }
@@ -369,14 +381,14 @@ impl Queues {
 
         // End the partition's named subscriptions, and cancel its next control message.
         self.end_subscribers(registry, queue);
-        self.set_due(queue, Elapsed::MAX);
+        self.set_control_due(queue, Elapsed::MAX);
 
         // Remove the partition's state and its timer, and subtract it from the shard's counts.
         let partition =
             self.queues.row_mut(queue).partition.take().expect("the queue is a partition");
-        registry.disarm(partition.armed, partition.number);
-        self.halted -= u64::from(partition.is_halted);
-        self.managed -= usize::from(partition.is_managed);
+        registry.disarm(partition.timer_deadline, partition.number);
+        self.halted_partitions -= u64::from(partition.is_halted);
+        self.managed_partitions -= usize::from(partition.is_managed);
         self.partitions -= 1;
 
         // Each sub-queue is now a plain queue, whose row `advance` removes if it is unused.
@@ -384,7 +396,7 @@ impl Queues {
             self.queues.rows_mut()[side].sub_queues = None;
             self.advance(registry, side, context);
         }
-        Ok(0)
+        Ok(NO_POLICY)
     }
 
     pub(super) fn partition(&self, queue: QueueId) -> &Partition {
@@ -398,7 +410,7 @@ impl Queues {
 
     /// The reason, if any, for which a queue has stopped delivering.
     #[inline]
-    pub(super) fn halt(&self, row: &Queue) -> Halt {
+    pub(super) fn halt_reason(&self, row: &Queue) -> Halt {
         let Some(partition) = &row.partition else { return Halt::No };
         let subscription = partition.subscription.as_ref();
         let is_dead_full = |dead: QueueId| is_full(&self.queues[dead], partition);
@@ -407,7 +419,7 @@ impl Queues {
             Halt::Paused
         } else if partition.breaker.is_open {
             Halt::Breaker
-        } else if row.side(SubQueue::Dead).is_some_and(is_dead_full) {
+        } else if row.sub_queue(SubQueue::Dead).is_some_and(is_dead_full) {
             Halt::DeadFull
         } else {
             Halt::No
@@ -434,18 +446,19 @@ impl Queues {
         }
 
         // The previous counting window has ended, so start a new one.
-        if breaker.until <= now {
-            *breaker = Breaker { until: now + millis(policy.breaker_window_ms), ..Breaker::CLOSED };
+        if breaker.period_end <= now {
+            *breaker =
+                Breaker { period_end: now + millis(policy.breaker_window_ms), ..Breaker::CLOSED };
         }
 
         let has_failed = result == DeliveryResult::Failed;
-        breaker.ended += 1;
-        breaker.failed += u64::from(has_failed);
-        assert!(breaker.failed <= breaker.ended, "a delivery fails once");
+        breaker.deliveries += 1;
+        breaker.failures += u64::from(has_failed);
+        assert!(breaker.failures <= breaker.deliveries, "a delivery fails once");
 
         if has_failed && breaker.trips(policy) {
             breaker.is_open = true;
-            breaker.until = now + millis(policy.breaker_pause_ms);
+            breaker.period_end = now + millis(policy.breaker_pause_ms);
         }
         breaker.is_open
     }
@@ -453,7 +466,7 @@ impl Queues {
     /// Returns the sub-queue slot, the id and the retention deadline of a partition's oldest
     /// retained message.
     fn oldest_retained(&self, row: &Queue) -> Option<(QueueId, u64, Elapsed)> {
-        let retained = row.side(SubQueue::Kept)?;
+        let retained = row.sub_queue(SubQueue::Kept)?;
         let first = self.queues[retained].backlog.first()?;
         Some((retained, first.id, first.pushed + millis(row.policy().retain_ms)))
     }
@@ -466,24 +479,24 @@ impl Queues {
         let retained = self.oldest_retained(row).map_or(Elapsed::MAX, |(.., until)| round(until));
         let due = row.subscription().map_or(retained, |it| retained.min(it.work_due));
         let open = row.partition.as_ref().filter(|it| it.breaker.is_open);
-        open.map_or(due, |it| due.min(it.breaker.until))
+        open.map_or(due, |it| due.min(it.breaker.period_end))
     }
 
     /// Updates a partition's timer and halted flag after a change.
     pub(super) fn refresh_partition(&mut self, registry: &mut SessionRegistry, queue: QueueId) {
         let row = &self.queues[queue];
         let due = self.partition_deadline(row);
-        let is_halted = matches!(self.halt(row), Halt::Breaker | Halt::DeadFull);
+        let is_halted = matches!(self.halt_reason(row), Halt::Breaker | Halt::DeadFull);
 
         let partition =
             self.queues.rows_mut()[queue].partition.as_mut().expect("it is a partition");
-        self.halted += u64::from(is_halted);
-        self.halted -= u64::from(partition.is_halted);
+        self.halted_partitions += u64::from(is_halted);
+        self.halted_partitions -= u64::from(partition.is_halted);
         partition.is_halted = is_halted;
 
-        if partition.armed != due {
-            registry.disarm(partition.armed, partition.number);
-            partition.armed = due;
+        if partition.timer_deadline != due {
+            registry.disarm(partition.timer_deadline, partition.number);
+            partition.timer_deadline = due;
             registry.arm(due, partition.number, Timer::Queue(QueueTimer::Partition, queue.0));
         }
     }
@@ -498,13 +511,28 @@ impl Queues {
     ) -> QueueId {
         let now = registry.clock();
         let partition = self.partition_mut(queue);
-        assert!(partition.armed <= now, "it is due");
-        partition.armed = Elapsed::MAX;
+        assert!(partition.timer_deadline <= now, "it is due");
+        partition.timer_deadline = Elapsed::MAX;
 
-        if partition.breaker.is_open && partition.breaker.until <= now {
+        if partition.breaker.is_open && partition.breaker.period_end <= now {
             partition.breaker = Breaker::CLOSED;
         }
 
+        self.drop_expired_retained(registry, queue, now);
+
+        if self.queues[queue].subscription().is_some_and(|it| it.work_due <= now) {
+            self.subscription_due(registry, queue);
+        }
+        queue
+    }
+
+    /// Drops up to `RETAINED_EXPIRED_STEP_MAX` of a partition's messages whose retention has ended.
+    fn drop_expired_retained(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: QueueId,
+        now: Elapsed,
+    ) {
         for _ in 0..RETAINED_EXPIRED_STEP_MAX {
             let oldest = self.oldest_retained(&self.queues[queue]);
             let Some((retained, id, retained_until)) = oldest else { break };
@@ -515,19 +543,14 @@ impl Queues {
             let message = self.message(retained, id);
             self.unlink(registry, &message);
             self.discard(&message);
-            self.record_event(registry, &message, Event::Expired, 0);
+            self.record_event(registry, &message, Event::Expired);
         }
-
-        if self.queues[queue].subscription().is_some_and(|it| it.work_due <= now) {
-            self.subscription_due(registry, queue);
-        }
-        queue
     }
 
     /// True if the topic's policy assigns `key` to a partition other than `queue`.
     pub(super) fn is_assigned_elsewhere(&self, queue: QueueId, key: &[u8]) -> bool {
         let it = self.queues[queue].partition.as_ref();
-        it.is_some_and(|it| partition::of(key, it.policy.partitions) != it.place)
+        it.is_some_and(|it| partition::of(key, it.policy.partitions) != it.index)
     }
 
     /// Called when a message with `key` is accepted. If the policy assigns the key to another
@@ -547,8 +570,8 @@ impl Queues {
     /// policy assigns to another partition.
     fn note_unmigrated_key(&mut self, registry: &SessionRegistry, queue: QueueId) {
         let partition = self.partition_mut(queue);
-        let until = registry.clock() + millis(partition.dedup_ms_max);
-        partition.unmigrated_keys = UnmigratedKeys { upto: registry.issued(), until };
+        let dedup_ids_expire = registry.clock() + millis(partition.dedup_ms_max);
+        partition.unmigrated_keys = UnmigratedKeys { id_max: registry.issued(), dedup_ids_expire };
     }
 }
 
@@ -562,17 +585,17 @@ impl Queues {
     /// assigns to another partition.
     pub(super) fn has_unmigrated_keys(&self, row: &Queue, now: Elapsed) -> bool {
         let Some(partition) = &row.partition else { return false };
-        let UnmigratedKeys { upto, until } = partition.unmigrated_keys;
+        let UnmigratedKeys { id_max, dedup_ids_expire } = partition.unmigrated_keys;
         let Policy { partitions, settled, .. } = partition.policy;
 
         let has_messages = |row: &Queue| {
             let has_dead =
-                |own: &Partition| own.dead.has_unmigrated_keys(partition.place, partitions);
-            row.backlog.first().is_some_and(|first| first.id <= upto)
+                |own: &Partition| own.dead.has_unmigrated_keys(partition.index, partitions);
+            row.backlog.first().is_some_and(|first| first.id <= id_max)
                 || (settled < partitions && row.partition.as_deref().is_some_and(has_dead))
         };
 
-        (now < until && row.memory > 0)
+        (now < dedup_ids_expire && row.memory > 0)
             || has_messages(row)
             || row.subscriptions().iter().any(|queue| has_messages(&self.queues[*queue]))
     }

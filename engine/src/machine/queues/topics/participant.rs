@@ -10,7 +10,8 @@
 //! coordinator whether it belongs to the topic, until it receives a policy or is removed.
 
 use super::control::{Control, Verb};
-use super::{Partition, PolicyId};
+use super::coordinator::Orphan;
+use super::{NO_POLICY, Partition, PolicyId};
 use crate::limits::{ORPHAN_INQUIRY_MS, TOPIC_INQUIRY_MS};
 use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
@@ -31,20 +32,20 @@ impl Queues {
         buffer: &'a mut Vec<u8>,
         context: &mut ApplyContext<'_>,
     ) -> Option<Control<'a>> {
-        let Control { topic, place, verb } = message;
+        let Control { topic, partition_index, verb } = message;
         let name = &message.partition();
 
         let reply = match verb {
             Verb::Reserve { attempt } => {
-                let refusal = self.reserve(name, place).err();
+                let refusal = self.reserve(name, partition_index).err();
                 Some(Verb::Vote { attempt, refusal })
             }
             Verb::Seal { attempt } => {
-                let refusal = self.seal(name, place).err();
+                let refusal = self.seal(name, partition_index).err();
                 Some(Verb::Vote { attempt, refusal })
             }
             Verb::Adopt { incarnation, version, policy, subscriptions } => {
-                let id = PolicyId { incarnation, version, place };
+                let id = PolicyId { incarnation, version, partition_index };
                 self.adopt(registry, name, id, policy, subscriptions, context);
                 None
             }
@@ -59,13 +60,13 @@ impl Queues {
             Verb::Changes { incarnation, page } => {
                 let is_current =
                     |queue: &QueueId| self.partition(*queue).incarnation == incarnation;
-                let queue = self.participant(name, place).filter(is_current)?;
+                let queue = self.participant(name, partition_index).filter(is_current)?;
                 // There is a reply only if the next page must be fetched now.
                 let after = self.apply_changes(registry, queue, page, context)?;
                 Some(Verb::Fetch { incarnation, after })
             }
             Verb::Release => {
-                self.release(registry, name, place, context);
+                self.release(registry, name, partition_index, context);
                 None
             }
             Verb::Vote { attempt, refusal } => {
@@ -74,22 +75,22 @@ impl Queues {
             }
             Verb::Inquire { incarnation, is_empty, policy } => {
                 // The topic is recreated or grown only for an orphan that is not empty.
-                let orphan = (!is_empty).then_some((incarnation, policy));
-                self.on_inquiry(registry, topic, place, orphan, context)
+                let orphan = (!is_empty).then_some(Orphan { incarnation, policy });
+                self.on_inquiry(registry, topic, partition_index, orphan, context)
             }
         };
 
-        reply.map(|verb| Control { topic, place, verb })
+        reply.map(|verb| Control { topic, partition_index, verb })
     }
 
-    /// Returns the slot of the queue `name` if that queue is a topic partition with index `place`.
+    /// Returns the slot of the queue `name` if that queue is a topic partition with this index.
     /// Returns `None` for any other queue.
-    fn participant(&self, name: &[u8], place: u32) -> Option<QueueId> {
-        assert!(place > 0, "partition 0 is the coordinator");
+    fn participant(&self, name: &[u8], partition_index: u32) -> Option<QueueId> {
+        assert!(partition_index > 0, "partition 0 is the coordinator");
 
         let queue = self.queues.find(name)?;
         let partition = self.queues[queue].partition.as_ref()?;
-        (partition.place == place && partition.subscription.is_none()).then_some(queue)
+        (partition.index == partition_index && partition.subscription.is_none()).then_some(queue)
     }
 
     /// True if this queue's name is unavailable for a new partition: the queue is already a
@@ -99,12 +100,12 @@ impl Queues {
         self.queues[queue].partition.is_some() || self.is_in_use(queue)
     }
 
-    fn reserve(&mut self, name: &[u8], place: u32) -> Result<(), Code> {
-        if self.participant(name, place).is_none() {
+    fn reserve(&mut self, name: &[u8], partition_index: u32) -> Result<(), Code> {
+        if self.participant(name, partition_index).is_none() {
             if self.queues.find(name).is_some_and(|queue| self.is_taken(queue)) {
                 return Err(Code::PolicyUnfit);
             }
-            self.validate_partition()?;
+            self.validate_room_for_partition()?;
         }
 
         let queue = self.find_or_create_queue(name, SubQueue::Live);
@@ -112,8 +113,8 @@ impl Queues {
         Ok(())
     }
 
-    fn seal(&mut self, name: &[u8], place: u32) -> Result<(), Code> {
-        let Some(queue) = self.participant(name, place) else { return Ok(()) };
+    fn seal(&mut self, name: &[u8], partition_index: u32) -> Result<(), Code> {
+        let Some(queue) = self.participant(name, partition_index) else { return Ok(()) };
         if self.is_in_use(queue) {
             return Err(Code::TopicInUse);
         }
@@ -132,16 +133,19 @@ impl Queues {
         name: &[u8],
         id: PolicyId,
         policy: Policy,
-        subscriptions: u64,
+        subscriptions_version: u64,
         context: &mut ApplyContext<'_>,
     ) {
-        assert!((1..policy.partitions).contains(&id.place), "the policy has this partition");
+        assert!(
+            (1..policy.partitions).contains(&id.partition_index),
+            "the policy has this partition"
+        );
 
         let queue = self.find_or_create_queue(name, SubQueue::Live);
         let before = self.queues[queue].partition.as_ref();
 
         // A partition with this name but another index belongs to a different topic.
-        let is_in_other_topic = before.is_some_and(|it| it.place != id.place);
+        let is_in_other_topic = before.is_some_and(|it| it.index != id.partition_index);
         if is_in_other_topic {
             return;
         }
@@ -154,7 +158,7 @@ impl Queues {
             if starts_new_topic {
                 self.drop_predecessor_state(registry, queue);
             }
-            self.join_topic(registry, queue, id, policy, subscriptions);
+            self.join_topic(registry, queue, id, policy, subscriptions_version);
         }
 
         self.resume_after_change(registry, queue, context);
@@ -175,11 +179,11 @@ impl Queues {
         queue: QueueId,
         id: PolicyId,
         policy: Policy,
-        subscriptions: u64,
+        subscriptions_version: u64,
     ) {
         self.set_policy(registry, queue, id, policy);
         self.stop_inquiring(queue);
-        self.expect_subscriptions(registry, queue, subscriptions);
+        self.expect_subscriptions(registry, queue, subscriptions_version);
     }
 
     /// Lets a partition accept messages again once its topic's change is decided. A `Reserve` or
@@ -198,22 +202,22 @@ impl Queues {
         &mut self,
         registry: &mut SessionRegistry,
         name: &[u8],
-        place: u32,
+        partition_index: u32,
         context: &mut ApplyContext<'_>,
     ) {
         let Some(queue) = self.queues.find(name) else { return };
         self.set_held(queue, false);
 
-        if self.participant(name, place).is_none() {
+        if self.participant(name, partition_index).is_none() {
             self.prune_queue(queue);
             return;
         }
 
         // An orphaned partition that still has messages keeps them, and asks the coordinator again
         // later.
-        let deleted = self.delete(registry, queue, context);
+        let deleted = self.delete_partition(registry, queue, context);
         if deleted.is_err() {
-            self.set_due(queue, registry.clock() + millis(ORPHAN_INQUIRY_MS));
+            self.set_control_due(queue, registry.clock() + millis(ORPHAN_INQUIRY_MS));
         }
     }
 
@@ -225,27 +229,30 @@ impl Queues {
         queue: QueueId,
         send: &mut impl FnMut(Control<'_>),
     ) {
-        let &Partition { place, due, .. } = self.partition(queue);
-        assert!(place > 0 && due <= now, "another partition than the first is due");
+        let &Partition { index: partition_index, control_due, .. } = self.partition(queue);
+        assert!(
+            partition_index > 0 && control_due <= now,
+            "another partition than the first is due"
+        );
 
         // The topic's name is derived from the partition's name. That can fail, because below
         // feature level 14 a client could turn a queue of any name into a partition. There is then
         // no coordinator to ask, so stop inquiring.
         let name = &self.queues[queue].name;
-        let topic = partition::topic(name, place);
+        let topic = partition::topic(name, partition_index);
         let has_topic = !topic.is_empty() && topic.len() < name.len();
         if !has_topic {
             return self.stop_inquiring(queue);
         }
 
         // The question is repeated until an answer sets another due time.
-        send(Control { topic, place, verb: self.question_for_coordinator(queue) });
-        self.set_due(queue, now + millis(TOPIC_INQUIRY_MS));
+        send(Control { topic, partition_index, verb: self.question_for_coordinator(queue) });
+        self.set_control_due(queue, now + millis(TOPIC_INQUIRY_MS));
     }
 
     /// Cancels the partition's next question to the coordinator.
     fn stop_inquiring(&mut self, queue: QueueId) {
-        self.set_due(queue, Elapsed::MAX);
+        self.set_control_due(queue, Elapsed::MAX);
     }
 
     /// Returns `Fetch` if the partition lacks changes of subscriptions, and otherwise `Inquire`.
@@ -268,15 +275,15 @@ impl Queues {
         request: &QueueConfigure<'_>,
     ) -> Result<u64, Code> {
         let Some(row) = self.queues.find(request.name).map(|queue| &self.queues[queue]) else {
-            return Ok(0);
+            return Ok(NO_POLICY);
         };
 
         match &row.partition {
-            Some(found) if found.place != request.partition || found.place == 0 => {
+            Some(found) if found.index != request.partition || found.index == 0 => {
                 Err(Code::PolicyUnfit)
             }
             Some(found) if found.version >= request.version => Ok(found.version),
-            None if !row.awaits_topic_change => Ok(0),
+            None if !row.awaits_topic_change => Ok(NO_POLICY),
             _ => Err(Code::Busy),
         }
     }
@@ -290,10 +297,10 @@ impl Queues {
         request: &QueueConfigure<'_>,
     ) -> Result<u64, Code> {
         match self.participant(request.name, request.partition) {
-            Some(queue) if self.partition(queue).is_newer_than(request.version) => Ok(0),
+            Some(queue) if self.partition(queue).is_newer_than(request.version) => Ok(NO_POLICY),
             Some(queue) if self.queues[queue].awaits_topic_change => Err(Code::Busy),
             Some(queue) if self.is_in_use(queue) => Err(Code::TopicInUse),
-            _ => Ok(0),
+            _ => Ok(NO_POLICY),
         }
     }
 

@@ -36,9 +36,9 @@ use wire::queues::subscription::Headers;
 use wire::queues::{Body, Draft, Event, Row, SubQueue};
 
 /// The maximum number of copies that one `BACKFILL` entry lists.
-const SORTED_MAX: usize = 256;
+const ENTRY_COPIES_MAX: usize = 256;
 /// The `next` of a backfill's last `BACKFILL` entry.
-const ALL_SORTED: u64 = u64::MAX;
+const ALL_FILTERED: u64 = u64::MAX;
 /// The delay before copying continues, when the shard has no memory for more copies, in
 /// milliseconds.
 const NO_ROOM_RETRY_MS: u32 = 1_000;
@@ -46,16 +46,15 @@ const NO_ROOM_RETRY_MS: u32 = 1_000;
 /// The progress of a backfill.
 #[derive(Clone, Copy)]
 pub(super) struct Backfill {
-    /// The topic's sub-queue that is being copied, or `None` while the copies are being sorted.
+    /// The topic's sub-queue that is being copied, or `None` while the copies are being filtered.
     pub(super) source: Option<SubQueue>,
-    /// The id at which copying or sorting continues.
-    pub(super) from: u64,
-    /// The id for the next copy.
-    pub(super) next: u64,
-    /// The reserved ids are those above `mark` and up to `last`. The messages to copy have ids up
-    /// to `mark`.
-    pub(super) mark: u64,
-    pub(super) last: u64,
+    /// The id at which copying or filtering continues.
+    pub(super) cursor: u64,
+    pub(super) next_copy_id: u64,
+    /// The last id that was issued before the backfill began. Only messages up to it are copied.
+    pub(super) original_id_max: u64,
+    /// The ids above `original_id_max` and up to this one are reserved for the copies.
+    pub(super) copy_id_max: u64,
 }
 
 /// A position in the order in which a shard's backfills take turns.
@@ -79,20 +78,43 @@ pub struct BackfillCopy {
     pub original: u64,
 }
 
+/// A row of a `BACKFILL` entry: the filter's result for one copy, and the name of the copy's group.
+struct FilterResult<'a> {
+    id: u64,
+    is_selected: bool,
+    group: &'a [u8],
+}
+
+impl<'a> FilterResult<'a> {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.id.write(out);
+        self.is_selected.write(out);
+        self.group.write(out);
+    }
+
+    fn read(from: &mut Reader<'a>) -> Result<FilterResult<'a>, WireError> {
+        Ok(FilterResult {
+            id: from.u64()?,
+            is_selected: bool::read(from)?,
+            group: Row::read(from)?,
+        })
+    }
+}
+
 impl Backfill {
     pub(super) fn is_copying(&self) -> bool {
         self.source.is_some()
     }
 
     /// Begins the phase that follows the copying of `finished`. The phases are: copy the live
-    /// messages, copy the retained ones, and sort the copies.
+    /// messages, copy the retained ones, and filter the copies.
     fn finish_source(&mut self, finished: SubQueue) {
         self.source = if finished == SubQueue::Live { Some(SubQueue::Kept) } else { None };
-        self.from = 0;
+        self.cursor = 0;
 
         // The live copies took the upper reserved ids, so the retained ones start at the lowest.
-        // Sorting takes no ids.
-        self.next = self.mark + 1;
+        // Filtering takes no ids.
+        self.next_copy_id = self.original_id_max + 1;
     }
 }
 
@@ -106,23 +128,23 @@ impl Queues {
         let [live, retained] = [SubQueue::Live, SubQueue::Kept]
             .map(|side| self.queues[self.side_of(topic, side)].counts.messages());
 
-        let mark = registry.issued();
-        registry.skip_to(mark + retained + live);
-        let last = registry.issued();
+        let original_id_max = registry.issued();
+        registry.skip_to(original_id_max + retained + live);
+        let copy_id_max = registry.issued();
 
         // The live messages are copied first, but the lower ids are left for the retained ones.
-        let next = mark + retained + 1;
-        (last > mark).then_some(Backfill {
+        let next_copy_id = original_id_max + retained + 1;
+        (copy_id_max > original_id_max).then_some(Backfill {
             source: Some(SubQueue::Live),
-            from: 0,
-            next,
-            mark,
-            last,
+            cursor: 0,
+            next_copy_id,
+            original_id_max,
+            copy_id_max,
         })
     }
 
     fn side_of(&self, topic: QueueId, side: SubQueue) -> QueueId {
-        self.queues[topic].side(side).expect("it is a partition")
+        self.queues[topic].sub_queue(side).expect("it is a partition")
     }
 
     fn backfill_mut(&mut self, queue: QueueId) -> &mut Backfill {
@@ -134,13 +156,14 @@ impl Queues {
     pub(super) fn continue_copying(&mut self, registry: &mut SessionRegistry, queue: QueueId) {
         for _ in 0..MESSAGES_PER_STEP {
             let &Subscriber { topic, backfill, .. } = self.subscriber(queue);
-            let Some(Backfill { source: Some(side), from, mark, .. }) = backfill else { return };
+            let Some(Backfill { source: Some(side), cursor, original_id_max, .. }) = backfill
+            else {
+                return;
+            };
 
-            // `mark` is the last id that was issued before the backfill began. Only messages up to
-            // it are copied, and the ids that are reserved for their copies follow it.
             let source_queue = self.side_of(topic, side);
-            let next_message = self.queues[source_queue].backlog.from(from).next();
-            match next_message.filter(|it| it.id <= mark) {
+            let next_message = self.queues[source_queue].backlog.from(cursor).next();
+            match next_message.filter(|it| it.id <= original_id_max) {
                 None => self.backfill_mut(queue).finish_source(side),
                 // Without memory for another copy, try again later.
                 Some(_) if self.validate_memory(Some(queue)).is_err() => {
@@ -150,7 +173,7 @@ impl Queues {
                 }
                 Some(original) => {
                     self.copy(registry, &self.message_of(source_queue, original), queue);
-                    self.backfill_mut(queue).from = original.id + 1;
+                    self.backfill_mut(queue).cursor = original.id + 1;
                 }
             }
         }
@@ -167,7 +190,8 @@ impl Queues {
         let topic = message.queue;
         let id = message.handle.id;
         let lacks = |backfill: Backfill| {
-            backfill.source == Some(SubQueue::Live) && (backfill.from..=backfill.mark).contains(&id)
+            backfill.source == Some(SubQueue::Live)
+                && (backfill.cursor..=backfill.original_id_max).contains(&id)
         };
 
         let all = self.backfills.range((topic, 0)..=(topic, u64::MAX)).map(|(_, queue)| *queue);
@@ -184,7 +208,7 @@ impl Queues {
         // The id was reserved earlier, so a snapshot in progress would mistake the copy for a
         // message that existed when the snapshot began.
         let id = self.take_reserved_id(queue);
-        self.omit_from_snapshot((queue, id));
+        self.omit_from_snapshot(queue, id);
 
         let handle = MessageHandle { id, pushed: registry.clock(), group: NIL, ..original.handle };
         let mut message = self.insert(queue, handle);
@@ -215,9 +239,9 @@ impl Queues {
     /// Takes the id for a subscription's next copy from those that its backfill has reserved.
     fn take_reserved_id(&mut self, queue: QueueId) -> u64 {
         let backfill = self.backfill_mut(queue);
-        let id = backfill.next;
-        assert!(id <= backfill.last, "each copy has a reserved id");
-        backfill.next += 1;
+        let id = backfill.next_copy_id;
+        assert!(id <= backfill.copy_id_max, "each copy has a reserved id");
+        backfill.next_copy_id += 1;
         id
     }
 
@@ -261,8 +285,8 @@ impl Queues {
     pub(in crate::machine::queues) fn is_unfiltered_copy(&self, message: &QueueMessage) -> bool {
         let backfill = self.queues[message.queue].subscription().and_then(|it| it.backfill);
         backfill.is_some_and(|it| {
-            let first_unfiltered = if it.is_copying() { 0 } else { it.from };
-            (first_unfiltered..=it.last).contains(&message.handle.id)
+            let first_unfiltered = if it.is_copying() { 0 } else { it.cursor };
+            (first_unfiltered..=it.copy_id_max).contains(&message.handle.id)
         })
     }
 
@@ -294,15 +318,20 @@ impl Queues {
 
         let mut out = (&self.queues[queue].name[..]).to_bytes();
         self.partition(queue).number.write(&mut out);
-        backfill.from.write(&mut out);
+        backfill.cursor.write(&mut out);
         next.write(&mut out);
         out.extend(rows);
         Ok(out)
     }
 
     /// Applies a subscription's filter to its next copies. Returns their encoded rows, and the id
-    /// at which the following entry continues, or [`ALL_SORTED`] if no copy remains. `sealed` and
-    /// the error are as in [`Self::backfill_entry`].
+    /// at which the following entry continues, or [`ALL_FILTERED`] if no copy remains.
+    ///
+    /// The filter tests headers, which are in the bodies. `sealed` returns a body from a sealed
+    /// page, if that page is in memory.
+    ///
+    /// # Errors
+    /// The number of the page to load, if the first copy's body is not in memory.
     fn filter_next_copies<'a>(
         &'a self,
         queue: QueueId,
@@ -310,7 +339,7 @@ impl Queues {
         sealed: &impl Fn(BodyAt) -> Option<Body<'a>>,
     ) -> Result<(Vec<u8>, u64), u64> {
         let backlog = &self.queues[queue].backlog;
-        let copies = backlog.from(backfill.from).take_while(|it| it.id <= backfill.last);
+        let copies = backlog.from(backfill.cursor).take_while(|it| it.id <= backfill.copy_id_max);
 
         let mut rows = Vec::new();
         for (rows_written, copy) in copies.enumerate() {
@@ -318,16 +347,14 @@ impl Queues {
                 // The entry ends before this copy. If it would be empty, ask for the page instead.
                 return if rows.is_empty() { Err(copy.body.page()) } else { Ok((rows, copy.id)) };
             };
-            if rows_written == SORTED_MAX {
+            if rows_written == ENTRY_COPIES_MAX {
                 return Ok((rows, copy.id));
             }
 
             let is_selected = Headers::new(body.headers).satisfy(&self.subscriber(queue).filter);
-            copy.id.write(&mut rows);
-            is_selected.write(&mut rows);
-            body.group.write(&mut rows);
+            FilterResult { id: copy.id, is_selected, group: body.group }.write(&mut rows);
         }
-        Ok((rows, ALL_SORTED))
+        Ok((rows, ALL_FILTERED))
     }
 
     /// Returns a body with a copy's headers and group, or `None` if its page is not in memory.
@@ -344,7 +371,9 @@ impl Queues {
         }
     }
 
-    /// Applies a `BACKFILL` entry, unless an earlier one has covered its copies.
+    /// Applies a `BACKFILL` entry, in which the leader reports which of the messages that were
+    /// copied to a new subscription pass its filter. The entry is ignored if an earlier one has
+    /// covered the same copies.
     pub(in crate::machine) fn apply_backfill(
         &mut self,
         registry: &mut SessionRegistry,
@@ -352,19 +381,20 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) {
         let mut from = Reader::new(payload);
-        let Some((queue, next)) = self.read_backfill_head(&mut from) else { return };
+        let Some((queue, next_cursor)) = self.read_backfill_head(&mut from) else { return };
 
-        let mut row =
-            || Ok::<_, WireError>((from.u64()?, bool::read(&mut from)?, Row::read(&mut from)?));
-        while let Ok((id, is_selected, group)) = row() {
+        while let Ok(FilterResult { id, is_selected, group }) = FilterResult::read(&mut from) {
+            // The copy may have expired or been removed since the leader proposed the entry.
             if let Some(handle) = self.queues[queue].backlog.get(id) {
-                self.sort_copy(registry, self.message_of(queue, handle), is_selected, group);
+                let copy = self.message_of(queue, handle);
+                self.apply_filter_result(registry, copy, is_selected, group);
             }
         }
 
-        self.backfill_mut(queue).from = next;
-        // After the last entry, the partition delivers.
-        if next == ALL_SORTED {
+        self.backfill_mut(queue).cursor = next_cursor;
+
+        // The last entry ends the backfill, which lets the subscription deliver messages.
+        if next_cursor == ALL_FILTERED {
             self.backfills.remove(&(self.subscriber(queue).topic, self.partition(queue).number));
             self.subscriber_mut(queue).backfill = None;
         }
@@ -380,13 +410,13 @@ impl Queues {
         let number = from.u64().ok()?;
         let first = from.u64().ok()?;
         let next = from.u64().ok()?;
-        let is_next = number == self.partition(queue).number && first == backfill.from;
+        let is_next = number == self.partition(queue).number && first == backfill.cursor;
         is_next.then_some((queue, next))
     }
 
     /// Applies the leader's result for one copy: removes the copy if the filter has not selected
     /// it, and otherwise puts it into its group, if it has one.
-    fn sort_copy(
+    fn apply_filter_result(
         &mut self,
         registry: &mut SessionRegistry,
         mut message: QueueMessage,
@@ -404,7 +434,7 @@ impl Queues {
         }
 
         self.link(registry, &message);
-        self.record_event(registry, &message, Event::Pushed, 0);
+        self.record_event(registry, &message, Event::Pushed);
     }
 
     /// Puts an unlinked copy into the subscription's message group `name`.

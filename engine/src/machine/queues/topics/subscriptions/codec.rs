@@ -4,7 +4,8 @@
 //! subscribers:  0 u8, or 1 u8 | default u8 | version u64 | cursor u64 | announced u64
 //! subscriber:   position u32 | ended u8 | from retained u8 | drops oldest u8 | temporary u8 | owner, or empty | filter
 //!                 | work due u64 | backfill, if it is loading
-//! backfill:     source sub-queue u8, or 255 while sorting | from u64 | next u64 | mark u64 | last u64
+//! backfill:     source sub-queue u8, or 255 while filtering | cursor u64 | next copy id u64
+//!                 | original id max u64 | copy id max u64
 //! ```
 //!
 //! A subscription's partition finds its topic's by name.
@@ -40,11 +41,12 @@ pub(in crate::machine::queues) fn put_subscriber(out: &mut Vec<u8>, subscriber: 
     put_bytes(out, &subscriber.filter);
     out.put_u64(subscriber.work_due.0);
 
-    if let Some(Backfill { source, from, next, mark, last }) = subscriber.backfill {
-        out.put_u8(source.map_or(u8::MAX, SubQueue::number));
-        for number in [from, next, mark, last] {
-            out.put_u64(number);
-        }
+    if let Some(backfill) = subscriber.backfill {
+        out.put_u8(backfill.source.map_or(u8::MAX, SubQueue::number));
+        out.put_u64(backfill.cursor);
+        out.put_u64(backfill.next_copy_id);
+        out.put_u64(backfill.original_id_max);
+        out.put_u64(backfill.copy_id_max);
     }
 }
 
@@ -85,10 +87,10 @@ impl Queues {
         if from.left() > 0 {
             subscriber.backfill = Some(Backfill {
                 source: SubQueue::from_number(from.u8()?),
-                from: from.u64()?,
-                next: from.u64()?,
-                mark: from.u64()?,
-                last: from.u64()?,
+                cursor: from.u64()?,
+                next_copy_id: from.u64()?,
+                original_id_max: from.u64()?,
+                copy_id_max: from.u64()?,
             });
         }
 

@@ -22,8 +22,6 @@ use wire::{Code, Detail};
 
 /// A subscription that crowds its shard drops one of this many waiting messages at once.
 const CROWDING_DROPS_ONE_IN: usize = 8;
-/// The new id to pass to `record_event` for an event that does not move its message.
-const NOT_MOVED: u64 = 0;
 
 /// The body that all copies of a message share.
 struct SharedBody<'a> {
@@ -53,8 +51,9 @@ impl Queue {
     /// True if this partition knows its topic's subscriptions, and no change of its
     /// topic is in progress.
     #[inline]
-    fn has_settled_subscriptions(&self) -> bool {
-        self.subscriptions_version() > 0 && !self.awaits_topic_change
+    fn has_stable_subscriptions(&self) -> bool {
+        let has_fetched_subscriptions = self.subscriptions_version() > 0;
+        has_fetched_subscriptions && !self.awaits_topic_change
     }
 
     /// True for the partition of a topic without a default subscription that retains its messages
@@ -82,18 +81,19 @@ impl Queues {
         let row = &self.queues[topic];
         total.copies = total.count * row.subscriptions().len();
 
-        // The flag is set only while a batch is applied, when its writes have passed these checks.
-        let is_already_validated = self.is_in_write_batch;
-        if is_already_validated {
+        // A batch of writes that is being applied has already passed these checks.
+        if self.is_in_write_batch {
             return Ok(());
         }
 
         if total.copies > FAN_OUT_MAX {
             return Err(Code::SendTooWide.into());
         }
-        if !row.has_settled_subscriptions() {
+        if !row.has_stable_subscriptions() {
             return Err(Code::Busy.into());
         }
+
+        // Filters are costly, so first assume that every subscription gets every message.
         if !self.fits_without_filters(topic, total) {
             let loads = self.filtered_loads(topic, earlier_writes, drafts);
             self.validate_loads(topic, |subscription| loads[subscription])?;
@@ -167,16 +167,16 @@ impl Queues {
         }
 
         // A send that adds nothing to the count passes, even if the quota is already exceeded.
-        if new_messages > 0
-            && (used_messages + new_messages > quota.messages_max
-                || used_bytes + new_bytes > quota.bytes_max)
-        {
+        let exceeds_quota = used_messages + new_messages > quota.messages_max
+            || used_bytes + new_bytes > quota.bytes_max;
+        if new_messages > 0 && exceeds_quota {
             return Err(self.when_full(topic, Code::NamespaceFull).into());
         }
         Ok(())
     }
 
-    /// Checks that each subscription's load fits in its capacity. A refusal names the first
+    /// Checks that each subscription has room for its load. `load(nth)` is the number and size of
+    /// the messages for the nth of [`Queues::with_subscriptions`]. A refusal names the first
     /// subscription that is full.
     #[inline]
     fn validate_each_load(
@@ -193,7 +193,7 @@ impl Queues {
                 continue;
             }
 
-            let used_bytes = self.sum_sub_queues(Some(queue), |side| side.counts.bytes);
+            let used_bytes = self.sum_sub_queues(Some(queue), |it| it.counts.bytes);
             let (messages_max, bytes_max) = self.capacity(queue);
             if row.counts.messages() + count as u64 > messages_max || used_bytes + bytes > bytes_max
             {
@@ -321,7 +321,7 @@ impl Queues {
         if row.drops_oldest() && row.waiting() > 0 {
             let most = (row.waiting() as usize).div_ceil(CROWDING_DROPS_ONE_IN);
             self.drop_oldest(registry, queue, most.min(MESSAGES_SCANNED_MAX), |_, _| true);
-            self.update_unserved(registry, queue);
+            self.update_serving_job(registry, queue);
             return Code::Busy;
         }
 
@@ -335,7 +335,7 @@ impl Queues {
     /// If a unique message conflicts with an undelivered one in every subscription that selects it,
     /// returns the first of those. Otherwise the message is queued, and each subscription resolves
     /// its own conflict.
-    pub(in crate::machine::queues) fn conflict_in_all(
+    pub(in crate::machine::queues) fn conflict_in_all_subscriptions(
         &self,
         topic: QueueId,
         draft: &Draft<'_>,
@@ -407,14 +407,14 @@ impl Queues {
         draft: &Draft<'_>,
         shared: &mut SharedBody<'_>,
     ) {
-        let retained = self.queues[topic].side(SubQueue::Kept).expect("it is a partition");
+        let retained = self.queues[topic].sub_queue(SubQueue::Kept).expect("it is a partition");
         let packed = MessageHandle::pack(shared.body.bytes(), draft.priority);
         let body = self.store_shared_body(shared);
         let handle = MessageHandle { id, body, pushed: registry.clock(), group: NIL, packed };
 
         let message = self.insert(retained, handle);
         self.link(registry, &message);
-        self.record_event(registry, &message, Event::Pushed, NOT_MOVED);
+        self.record_event(registry, &message, Event::Pushed);
     }
 
     /// Returns the location of the body for one more copy of a message. The first copy stores the
@@ -460,7 +460,7 @@ impl Queues {
     ) {
         for at in 0..self.queues[topic].subscriptions().len() {
             let queue = self.queues[topic].subscriptions()[at];
-            if self.queues[queue].is_awaited() {
+            if self.queues[queue].has_waiters() {
                 self.advance(registry, queue, context);
             }
 
@@ -514,7 +514,7 @@ impl Queues {
             // Drop the message. The trace shows it as expired.
             self.unlink(registry, &message);
             self.discard(&message);
-            self.record_event(registry, &message, Event::Expired, NOT_MOVED);
+            self.record_event(registry, &message, Event::Expired);
             dropped += 1;
         }
 

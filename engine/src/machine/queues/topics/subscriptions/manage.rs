@@ -3,9 +3,11 @@
 
 use super::Definition;
 use crate::budget::node::Shortage;
+use crate::ids::SessionId;
 use crate::limits::{SESSION_SUBSCRIPTIONS_MAX, SHARD_PARTITIONS_MAX};
 use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
+use crate::machine::queues::topics::NO_POLICY;
 use crate::machine::sessions::{QueueId, SessionRegistry};
 use wire::Code;
 use wire::limits::SUBSCRIPTIONS_MAX;
@@ -22,7 +24,7 @@ struct Change<'a> {
     settings: Subscription<'a>,
     /// The id of the requesting session, if the request is for a temporary subscription.
     owner: Option<[u8; 16]>,
-    /// The version that the request replaces, or 0 to create the subscription.
+    /// The version that the request replaces, or [`NO_POLICY`] to create the subscription.
     replaced_version: u64,
 }
 
@@ -90,7 +92,7 @@ impl Queues {
         }
 
         self.end_subscription(registry, queue);
-        Ok(self.note_change(registry, change.topic))
+        Ok(self.version_and_announce_change(registry, change.topic))
     }
 
     /// Updates the subscription whose partition 0 is `queue`. Returns its new version.
@@ -108,12 +110,12 @@ impl Queues {
         if self.subscriber(queue).owner != owner {
             return Err(Code::SubscriptionOwned);
         }
-        if replaced_version != self.version(Some(queue)) {
+        if replaced_version != self.policy_version(Some(queue)) {
             return Err(Code::TopicChanged);
         }
 
         let position = self.subscriber(queue).position;
-        let version = self.note_change(registry, topic);
+        let version = self.version_and_announce_change(registry, topic);
         let incarnation = self.partition(queue).incarnation;
         let definition = Definition { position, incarnation, version, name, settings };
         self.update_subscription(registry, queue, &definition, context);
@@ -131,20 +133,21 @@ impl Queues {
         let Change { topic, name, settings, owner, replaced_version } = change;
 
         // A request with a version expects a subscription, which does not exist.
-        if replaced_version != 0 {
+        if replaced_version != NO_POLICY {
             return Err(Code::TopicChanged);
         }
         let position = self.validate_creation(topic, queue_name, owner)?;
 
         // A subscription's incarnation is the version at which it was created.
-        let version = self.note_change(registry, topic);
+        let version = self.version_and_announce_change(registry, topic);
         let definition = Definition { position, incarnation: version, version, name, settings };
         self.create_subscription(registry, topic, &definition, owner, context);
         Ok(version)
     }
 
     /// Checks that a topic can have one more subscription, whose partition 0 is `name`. Returns a
-    /// free position.
+    /// free position, which is the subscription's number in its topic. `owner` is the session that
+    /// a temporary subscription ends with.
     fn validate_creation(
         &self,
         topic: QueueId,
@@ -158,17 +161,24 @@ impl Queues {
             _ => {}
         }
 
-        let all = self.queues[topic].subscriptions();
-        let owned = owner.map_or(0, |it| self.temporary.range((it, 0)..=(it, u64::MAX)).count());
-        if all.len() >= SUBSCRIPTIONS_MAX || owned >= SESSION_SUBSCRIPTIONS_MAX {
+        let in_topic = self.queues[topic].subscriptions().len();
+        let in_session = owner.map_or(0, |id| self.temporary_of(SessionId(id)).count());
+        if in_topic >= SUBSCRIPTIONS_MAX || in_session >= SESSION_SUBSCRIPTIONS_MAX {
             return Err(Code::SubscriptionsFull);
         }
-        self.validate_subscription_partitions(self.partition(topic).policy.partitions as usize)?;
 
+        // The subscription gets one partition for each of the topic's.
+        self.validate_subscription_partitions(self.partition(topic).policy.partitions as usize)?;
+        Ok(self.lowest_free_position(topic))
+    }
+
+    /// The lowest position that none of a topic's subscriptions has.
+    fn lowest_free_position(&self, topic: QueueId) -> u32 {
         // The list is ordered by position, so the first gap is the lowest free position.
-        let taken =
-            (0..).zip(all).take_while(|(at, queue)| self.subscriber(**queue).position == *at);
-        Ok(taken.count() as u32)
+        let listed = (0..).zip(self.queues[topic].subscriptions());
+        let before_gap =
+            listed.take_while(|(nth, queue)| self.subscriber(**queue).position == *nth);
+        before_gap.count() as u32
     }
 
     /// Checks that the shard has room for `count` more partitions of subscriptions. The other
@@ -199,12 +209,16 @@ impl Queues {
         }
 
         self.subscribers_mut(topic).has_default = exists;
-        Ok(self.note_change(registry, topic))
+        Ok(self.version_and_announce_change(registry, topic))
     }
 
     /// Gives a change of the coordinator's subscriptions a version, and announces it to the other
     /// partitions.
-    fn note_change(&mut self, registry: &mut SessionRegistry, topic: QueueId) -> u64 {
+    fn version_and_announce_change(
+        &mut self,
+        registry: &mut SessionRegistry,
+        topic: QueueId,
+    ) -> u64 {
         let version = registry.issue();
         let subscribers = self.subscribers_mut(topic);
         subscribers.version = version;
@@ -236,10 +250,12 @@ impl Queues {
         session: u32,
     ) {
         let id = registry.session_id(session).0;
-        while let Some((_, &queue)) = self.temporary.range((id, 0)..=(id, u64::MAX)).next() {
+        while let Some((_, &queue)) =
+            self.temporary_subscriptions.range((id, 0)..=(id, u64::MAX)).next()
+        {
             let topic = self.subscriber(queue).topic;
             self.end_subscription(registry, queue);
-            self.note_change(registry, topic);
+            self.version_and_announce_change(registry, topic);
         }
     }
 
@@ -255,7 +271,7 @@ impl Queues {
             return;
         }
 
-        if self.partition(topic).place > 0 {
+        if self.partition(topic).index > 0 {
             let subscribers = self.subscribers_mut(topic);
             subscribers.announced = subscribers.version;
             return;
@@ -264,6 +280,6 @@ impl Queues {
         for queue in self.queues[topic].subscriptions().to_vec() {
             self.partition_mut(queue).version = registry.issue();
         }
-        self.note_change(registry, topic);
+        self.version_and_announce_change(registry, topic);
     }
 }

@@ -177,7 +177,7 @@ impl Queues {
     /// True for each sub-queue of a subscription that ends with a session.
     #[inline(never)]
     pub(in crate::machine::queues) fn is_temporary(&self, queue: QueueId) -> bool {
-        let live = self.queues[queue].side(SubQueue::Live);
+        let live = self.queues[queue].sub_queue(SubQueue::Live);
         live.and_then(|it| self.queues[it].subscription()).is_some_and(|it| it.is_temporary)
     }
 
@@ -215,8 +215,8 @@ impl Queues {
     }
 
     /// The name that a subscription's partition has beside the topic's partition in slot `topic`.
-    fn name_beside(&self, topic: QueueId, subscription: &[u8]) -> Vec<u8> {
-        let partition = self.partition(topic).place;
+    fn subscription_partition_name(&self, topic: QueueId, subscription: &[u8]) -> Vec<u8> {
+        let partition = self.partition(topic).index;
         let topic = partition::topic(&self.queues[topic].name, partition);
         Address { topic, subscription, partition }.name()
     }
@@ -232,14 +232,13 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) {
         // Find or create the plain queue that becomes the partition.
-        let queue =
-            self.find_or_create_queue(&self.name_beside(topic, definition.name), SubQueue::Live);
+        let name = self.subscription_partition_name(topic, definition.name);
+        let queue = self.find_or_create_queue(&name, SubQueue::Live);
 
-        let partition_index = self.partition(topic).place;
         let policy_id = PolicyId {
             incarnation: definition.incarnation,
             version: definition.version,
-            place: partition_index,
+            partition_index: self.partition(topic).index,
         };
 
         let Subscription { policy, from_retained, is_temporary, .. } = definition.settings;
@@ -250,10 +249,10 @@ impl Queues {
             ..Subscriber::new(definition.position)
         };
 
-        // This partition is never due, because only the topic's partition sends control messages.
+        // Only the topic's partition sends control messages, so none is ever due here.
         let partition = Partition {
             is_managed: true,
-            due: Elapsed::MAX,
+            control_due: Elapsed::MAX,
             subscription: Some(Box::new(subscriber)),
             ..Partition::new(registry.issue(), policy_id, policy)
         };
@@ -276,9 +275,12 @@ impl Queues {
         definition: &Definition<'_>,
         context: &mut ApplyContext<'_>,
     ) {
-        let place = self.partition(queue).place;
-        let id =
-            PolicyId { incarnation: definition.incarnation, version: definition.version, place };
+        let partition_index = self.partition(queue).index;
+        let id = PolicyId {
+            incarnation: definition.incarnation,
+            version: definition.version,
+            partition_index,
+        };
         self.set_policy(registry, queue, id, definition.settings.policy);
 
         let subscriber = self.subscriber_mut(queue);
@@ -301,7 +303,7 @@ impl Queues {
         let is_loading = subscriber.backfill.is_some();
 
         if let Some(owner) = owner {
-            self.temporary.insert((owner, number), queue);
+            self.temporary_subscriptions.insert((owner, number), queue);
         }
         if is_loading {
             self.backfills.insert((topic, number), queue);
@@ -315,22 +317,25 @@ impl Queues {
         queue: QueueId,
     ) {
         let &Subscriber { topic, position, owner, .. } = self.subscriber(queue);
-        let at = self.find_position(topic, position).expect("its topic lists it");
-        self.subscribers_mut(topic).queues.remove(at);
 
+        // Remove the partition from its topic's list, and from the shard's indexes.
+        let listed_at = self.find_position(topic, position).expect("its topic lists it");
+        self.subscribers_mut(topic).queues.remove(listed_at);
         let number = self.partition(queue).number;
         if let Some(owner) = owner {
-            self.temporary.remove(&(owner, number));
+            self.temporary_subscriptions.remove(&(owner, number));
         }
         self.backfills.remove(&(topic, number));
 
+        // A subscription without a topic has ended. Make its timer due, to remove its messages.
         let subscriber = self.subscriber_mut(queue);
         subscriber.topic = QueueId::NIL;
         subscriber.owner = None;
         subscriber.backfill = None;
         subscriber.work_due = registry.clock();
 
-        self.update_unserved(registry, queue);
+        // The partition delivers nothing more, so cancel the job that would serve its waiters.
+        self.update_serving_job(registry, queue);
         self.refresh_partition(registry, queue);
     }
 
@@ -413,7 +418,10 @@ impl Queues {
                 continue;
             }
 
-            assert_eq!(*row.name, *self.name_beside(subscriber.topic, row.address().subscription));
+            assert_eq!(
+                *row.name,
+                *self.subscription_partition_name(subscriber.topic, row.address().subscription)
+            );
             let is_live = |id| registry.find_session(crate::ids::SessionId(id)).is_some();
             assert!(subscriber.owner.is_none_or(is_live), "a subscription ends with its session");
 
@@ -428,6 +436,6 @@ impl Queues {
 
         let lists = self.queues.iter().flat_map(|(_, row)| row.subscriptions());
         assert!(lists.eq(listed.values()), "a topic lists its subscriptions by position");
-        assert_eq!((&temporary, &backfills), (&self.temporary, &self.backfills));
+        assert_eq!((&temporary, &backfills), (&self.temporary_subscriptions, &self.backfills));
     }
 }

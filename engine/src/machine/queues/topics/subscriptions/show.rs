@@ -27,7 +27,7 @@ impl Queues {
         &self,
         session: SessionId,
     ) -> impl Iterator<Item = &[u8]> {
-        let owned = self.temporary.range((session.0, 0)..=(session.0, u64::MAX));
+        let owned = self.temporary_subscriptions.range((session.0, 0)..=(session.0, u64::MAX));
         owned.map(|(_, queue)| self.name_of(*queue))
     }
 
@@ -37,7 +37,7 @@ impl Queues {
         let is_live =
             |queue: &QueueId| self.queues[*queue].subscription().is_some_and(|it| !it.has_ended());
         let queue = self.queues.find(request.name).filter(is_live)?;
-        if self.version(Some(queue)) != request.version {
+        if self.policy_version(Some(queue)) != request.version {
             return None;
         }
 
@@ -68,6 +68,8 @@ impl Queues {
         state.map_or_else(Vec::new, |it| it.to_bytes())
     }
 
+    /// Encodes one page of the states of the subscriptions' partitions whose names have a prefix.
+    /// Returns the cursor for the next page, and the rows.
     pub(in crate::machine) fn list_subscriptions(
         &self,
         registry: &SessionRegistry,
@@ -75,7 +77,10 @@ impl Queues {
         at: ReadAt,
     ) -> (u64, Vec<u8>) {
         let is_listed = |row: &Queue| {
-            (row.subscribers.is_some() || row.subscription().is_some())
+            // A topic's own partition is its default subscription. It is listed only if the topic
+            // has had other subscriptions too.
+            let is_subscription = row.subscription().is_some() || row.subscribers.is_some();
+            is_subscription
                 && row.name.starts_with(list.prefix)
                 && !registry.is_foreign_row(&row.name)
         };
@@ -93,7 +98,7 @@ impl Queues {
     }
 
     /// The state of a subscription's partition, or of the default subscription in a topic's
-    /// partition.
+    /// partition. Returns `None` for a plain queue, and for a subscription that was deleted.
     fn subscription_state(
         &self,
         registry: &SessionRegistry,
@@ -115,7 +120,7 @@ impl Queues {
             _ => return None,
         };
 
-        let state = self.standing(registry, row, now);
+        let state = self.summarize(registry, row, now);
         let subscription = Subscription { policy: state.policy, ..settings };
         Some(SubscriptionState { subscription, is_loading, dropped, refused, state })
     }

@@ -17,6 +17,7 @@
 use super::Definition;
 use crate::limits::TOPIC_INQUIRY_MS;
 use crate::machine::ApplyContext;
+use crate::machine::queues::topics::NEVER_SUBSCRIBED;
 use crate::machine::queues::{Queue, Queues};
 use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::time::{Elapsed, millis};
@@ -99,22 +100,21 @@ impl Queue {
 }
 
 impl Queues {
-    /// Handles the coordinator's announcement that its subscriptions have this version; 0 = it
-    /// never had any.
+    /// Handles the coordinator's announcement that its subscriptions have this version.
     pub(in crate::machine::queues) fn expect_subscriptions(
         &mut self,
         registry: &mut SessionRegistry,
         topic: QueueId,
         version: u64,
     ) {
-        if version == 0 {
+        if version == NEVER_SUBSCRIBED {
             return self.end_subscribers(registry, topic);
         }
 
         let subscribers = self.subscribers_mut(topic);
         subscribers.announced = subscribers.announced.max(version);
         if self.queues[topic].changes_missing_after().is_some() {
-            self.set_due(topic, registry.clock());
+            self.set_control_due(topic, registry.clock());
         }
     }
 
@@ -195,7 +195,7 @@ impl Queues {
                 // Its name is still taken, so fetch again later. A fetch starts after the cursor,
                 // and must include this definition.
                 self.subscribers_mut(topic).cursor = definition.version - 1;
-                self.set_due(topic, registry.clock() + millis(NAME_TAKEN_RETRY_MS));
+                self.set_control_due(topic, registry.clock() + millis(NAME_TAKEN_RETRY_MS));
                 return None;
             }
         }
@@ -225,7 +225,7 @@ impl Queues {
             Some(_) => registry.clock() + millis(TOPIC_INQUIRY_MS),
             None => Elapsed::MAX,
         };
-        self.set_due(topic, due);
+        self.set_control_due(topic, due);
         fetch_after
     }
 
@@ -267,7 +267,9 @@ impl Queues {
     /// An ended subscription still takes its name, until a timer removes its partition. A plain
     /// queue with only waiting consumers does not, because it becomes the new partition.
     fn vacate_name(&mut self, registry: &mut SessionRegistry, topic: QueueId, name: &[u8]) -> bool {
-        let Some(queue) = self.queues.find(&self.name_beside(topic, name)) else { return true };
+        let Some(queue) = self.queues.find(&self.subscription_partition_name(topic, name)) else {
+            return true;
+        };
         if self.topic_of(queue) == topic {
             self.end_subscription(registry, queue);
         }
