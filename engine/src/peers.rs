@@ -74,7 +74,7 @@ pub(crate) struct Peers {
     /// The time at which the next pulse (heartbeat) is sent to the peers.
     pulse_at: Option<Time>,
     /// The time until which lease reads are disabled because of clock drift.
-    distrust_until: Option<Time>,
+    leases_distrusted_until: Option<Time>,
     /// The time until which no further slow link is reported.
     slow_link_muted_until: Option<Time>,
 }
@@ -118,7 +118,7 @@ impl Peer {
     /// Records whether the latest round trip was slow relative to the minimum election timeout. If
     /// the last `SLOW_ROUND_TRIPS_MIN` round trips were all slow, returns their median, which
     /// single outliers do not affect. Otherwise returns `None`.
-    fn slow_round_trip(&mut self, timeout_min: Duration) -> Option<Duration> {
+    fn track_slow_round_trips(&mut self, timeout_min: Duration) -> Option<Duration> {
         let Some(slow) = self.round_trip.filter(|it| *it * ROUND_TRIPS_MIN > timeout_min) else {
             self.slow_count = 0;
             return None;
@@ -193,7 +193,8 @@ impl Peers {
         self.by_node.get(&node).and_then(|peer| peer.full_until).is_none_or(|until| until <= now)
     }
 
-    /// Updates a peer's failure detector, round-trip time and clock drift from its pulse.
+    /// Updates a peer's failure detector, round-trip time and clock drift from its *pulse*: a
+    /// periodic message with the peer's timestamp, and an echo of this node's.
     pub fn on_pulse(
         &mut self,
         now: Time,
@@ -213,7 +214,7 @@ impl Peers {
         peer.round_trip = Some(Duration::from_nanos(round_trip_ns));
 
         // Report a slow link, unless one was reported recently.
-        let slow_median = peer.slow_round_trip(timeout_min);
+        let slow_median = peer.track_slow_round_trips(timeout_min);
         if let Some(round_trip) = slow_median
             && self.slow_link_muted_until.is_none_or(|until| until <= now)
         {
@@ -225,10 +226,10 @@ impl Peers {
         let Some(ppm) = peer.drift.exceeds(DRIFT_PPM_MAX) else { return };
 
         // Too much drift starts or extends the distrust of leases. Only its start is reported.
-        if self.distrust_until.is_none_or(|until| until < now) {
+        if self.leases_distrusted_until.is_none_or(|until| until < now) {
             effects.notes.push(Note::ClockDrift { node, ppm });
         }
-        self.distrust_until = Some(now + DISTRUST);
+        self.leases_distrusted_until = Some(now + DISTRUST);
     }
 
     /// If a pulse (heartbeat) is due, sends it to the peers and updates the set of suspected peers.
@@ -281,7 +282,7 @@ impl Peers {
 
     /// The read mode in effect: `configured`, or ReadIndex while clocks are not trusted.
     pub fn reads(&self, now: Time, configured: ReadMode) -> ReadMode {
-        let drifts = self.distrust_until.is_some_and(|until| now < until);
+        let drifts = self.leases_distrusted_until.is_some_and(|until| now < until);
         if drifts { ReadMode::ReadIndex } else { configured }
     }
 
@@ -362,7 +363,7 @@ mod tests {
         let mut peer = Peer::default();
         let reports = [40, 900].into_iter().chain([80; 18]).map(|ms| {
             peer.round_trip = Some(Duration::from_millis(ms));
-            peer.slow_round_trip(Duration::from_millis(150))
+            peer.track_slow_round_trips(Duration::from_millis(150))
         });
         assert!(reports.flatten().eq([Duration::from_millis(80)]));
     }

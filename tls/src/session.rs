@@ -144,7 +144,7 @@ impl Session {
         // The very first byte shows whether the other side uses TLS at all.
         let is_first_input = self.handshake_bytes == 0;
         if is_first_input && !matches!(ciphertext[0], HANDSHAKE_RECORD | ALERT_RECORD) {
-            return Err(self.plain_text());
+            return Err(self.not_tls_error());
         }
 
         let bytes_read = self.buffer_ciphertext(ciphertext)?;
@@ -219,7 +219,7 @@ impl Session {
         Ok(())
     }
 
-    fn plain_text(&self) -> Error {
+    fn not_tls_error(&self) -> Error {
         let text = match self.state {
             State::Accepting { .. } => {
                 "the client sent plain text to a TLS port. Connect with tercets:// or https://"

@@ -316,9 +316,9 @@ pub enum Part<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
     Head,
-    Section,
+    SectionHeader,
     Bytes { left: u64 },
-    Sum,
+    Checksum,
     Trailer,
     Nothing,
 }
@@ -333,9 +333,9 @@ pub struct Parser {
     /// The number of bytes received, including buffered bytes.
     at: u64,
     /// The checksum of the bytes already parsed.
-    file_sum: u32,
+    file_checksum: u32,
     /// The checksum of the current snapshot's bytes so far.
-    snapshot_sum: u32,
+    snapshot_checksum: u32,
     /// The Raft group whose section comes next.
     next_group: u32,
     /// The total number of groups.
@@ -349,8 +349,8 @@ impl Default for Parser {
             kept: [0; HEAD_BYTES],
             kept_bytes: 0,
             at: 0,
-            file_sum: 0,
-            snapshot_sum: 0,
+            file_checksum: 0,
+            snapshot_checksum: 0,
             next_group: 0,
             group_count: 0,
         }
@@ -370,9 +370,9 @@ impl Parser {
         while !bytes.is_empty() {
             bytes = match self.next {
                 Next::Head => self.feed_fixed(HEAD_BYTES, bytes, each)?,
-                Next::Section => self.feed_fixed(SECTION_BYTES, bytes, each)?,
+                Next::SectionHeader => self.feed_fixed(SECTION_BYTES, bytes, each)?,
                 Next::Bytes { left } => self.feed_snapshot(left, bytes, each),
-                Next::Sum => self.feed_fixed(SUM_BYTES, bytes, each)?,
+                Next::Checksum => self.feed_fixed(SUM_BYTES, bytes, each)?,
                 Next::Trailer => self.feed_fixed(END_BYTES, bytes, each)?,
                 Next::Nothing => {
                     return Err(damaged(self.at, "there is data after the end marker"));
@@ -406,8 +406,8 @@ impl Parser {
         let (chunk, rest) = bytes.split_at(count);
 
         self.at += chunk.len() as u64;
-        self.file_sum = crate::crc::append(self.file_sum, chunk);
-        self.snapshot_sum = crate::crc::append(self.snapshot_sum, chunk);
+        self.file_checksum = crate::crc::append(self.file_checksum, chunk);
+        self.snapshot_checksum = crate::crc::append(self.snapshot_checksum, chunk);
         each(Part::Bytes(chunk));
 
         self.next = Parser::next_in_section(left - chunk.len() as u64);
@@ -441,7 +441,7 @@ impl Parser {
     /// The element to expect when `left` bytes of a snapshot remain: those bytes, or else the
     /// snapshot's checksum.
     fn next_in_section(left: u64) -> Next {
-        if left == 0 { Next::Sum } else { Next::Bytes { left } }
+        if left == 0 { Next::Checksum } else { Next::Bytes { left } }
     }
 
     /// Parses the complete header, checksum or trailer that `self.next` expects, and moves on to
@@ -454,27 +454,27 @@ impl Parser {
         // The file's checksum covers everything but itself, which is the end of the trailer.
         let covered =
             if self.next == Next::Trailer { END_BYTES - SUM_BYTES } else { element.len() };
-        self.file_sum = crate::crc::append(self.file_sum, &element[..covered]);
+        self.file_checksum = crate::crc::append(self.file_checksum, &element[..covered]);
 
         match self.next {
             Next::Head => {
                 let head = Head::decode(element)?;
                 // The meta shard has a group too.
                 self.group_count = head.shards + 1;
-                self.next = Next::Section;
+                self.next = Next::SectionHeader;
                 each(Part::Head(head));
             }
-            Next::Section => {
+            Next::SectionHeader => {
                 let section = Section::decode(element, self.next_group, self.at)?;
                 self.next_group += 1;
-                self.snapshot_sum = 0;
+                self.snapshot_checksum = 0;
                 self.next = Parser::next_in_section(section.length);
                 each(Part::Section(section));
             }
-            Next::Sum => {
-                self.check_snapshot_sum(element)?;
+            Next::Checksum => {
+                self.verify_snapshot_checksum(element)?;
                 let was_last_section = self.next_group == self.group_count;
-                self.next = if was_last_section { Next::Trailer } else { Next::Section };
+                self.next = if was_last_section { Next::Trailer } else { Next::SectionHeader };
                 each(Part::SectionEnd);
             }
             Next::Trailer => {
@@ -487,8 +487,8 @@ impl Parser {
     }
 
     /// Compares the checksum that follows a snapshot with that of the bytes received.
-    fn check_snapshot_sum(&self, stored: &[u8]) -> Result<(), BackupError> {
-        if u32_at(stored, 0) != self.snapshot_sum {
+    fn verify_snapshot_checksum(&self, stored: &[u8]) -> Result<(), BackupError> {
+        if u32_at(stored, 0) != self.snapshot_checksum {
             return Err(damaged(self.at, "the checksum of a group's snapshot does not match"));
         }
         Ok(())
@@ -499,7 +499,7 @@ impl Parser {
         let magic = &trailer[..8];
         let length = u64_at(trailer, 8);
         let sum = u32_at(trailer, 16);
-        if *magic != *MAGIC_END || length != self.at || sum != self.file_sum {
+        if *magic != *MAGIC_END || length != self.at || sum != self.file_checksum {
             return Err(damaged(self.at, "its end does not match what stands before it"));
         }
         Ok(())

@@ -80,10 +80,14 @@ mod x86 {
         features::get()
     }
 
+    /// Extends the CRC-32C checksum `sum` over `bytes`, in pieces of decreasing size.
     #[inline]
     #[target_feature(enable = "sse4.2,pclmulqdq")]
     pub fn append(sum: u32, mut bytes: &[u8]) -> u32 {
+        // A checksum is the complement of the CRC register.
         let mut state = !sum;
+
+        // Long inputs run in three parallel lanes, which hides the latency of the instruction.
         if bytes.len() >= 3 * LANE_BYTES {
             let (blocks, rest) = bytes.as_chunks();
             state = in_lanes(state, blocks);
@@ -119,7 +123,10 @@ mod x86 {
             state = _mm_crc32_u16(state, u16_at(first, 0));
             bytes = rest;
         }
-        !bytes.first().map_or(state, |last| _mm_crc32_u8(state, *last))
+        if let Some(last) = bytes.first() {
+            state = _mm_crc32_u8(state, *last);
+        }
+        !state
     }
 
     #[inline]

@@ -92,9 +92,7 @@ impl Identity {
     }
 
     /// Appends to `out` the hello for the link from this node's `engine` to a peer's `peer_engine`.
-    /// `peer_engines` is the number of engines that this node believes the peer to have. If that
-    /// differs from this node's own count, the frame header carries `peer_engine` in its `shard`
-    /// field and `peer_engines` in its `epoch` field.
+    /// `peer_engines` is the number of engines that this node believes the peer to have.
     pub fn write_hello_to(
         &self,
         engine: u32,
@@ -102,6 +100,9 @@ impl Identity {
         peer_engines: u32,
         out: &mut Vec<u8>,
     ) {
+        // With equal engine counts, an engine links to the peer's engine of the same number.
+        // Otherwise the peer must be told which one is meant. `PeerHello` has no fields for that,
+        // so two fields of the frame header carry it to `dialled_engine`.
         let mut header = Header::new(PeerHello::KIND, 0);
         if peer_engines != self.engines {
             header.shard = peer_engine;
@@ -147,7 +148,8 @@ impl Identity {
         write_announcement(cluster, shards, cache_bytes_max, &self.initial_members, &nodes, out);
     }
 
-    /// Checks another node's hello.
+    /// Decides from another node's hello whether this node links to it. The sender must be a listed
+    /// member, with the data directory (incarnation) that the cluster knows.
     pub fn check_hello(&self, hello: &PeerHello) -> Admission {
         let node = NodeId(hello.node);
         if hello.version != VERSION {
@@ -155,13 +157,13 @@ impl Identity {
             return Admission::Refused(Code::WrongVersion, text);
         }
 
-        // A twin has this node's id in this cluster, so one of the two may be a copy.
+        // The sender has this node's id in this cluster, so one of the two may be a copy.
         if node == self.node && hello.cluster == self.cluster.0 {
             return Admission::Twin;
         }
 
-        // The peers are the listed nodes other than this one. A node that has this node's id and is
-        // no twin is therefore refused, like an unlisted one.
+        // Only another listed node is a peer. A sender that has this node's id but names a
+        // different cluster is refused, like an unlisted one.
         let peer = if node == self.node { None } else { self.nodes.node(node) };
         let Some(incarnation) = peer.map(|it| it.incarnation) else {
             let text = format!(
@@ -180,9 +182,11 @@ impl Identity {
             );
         }
 
-        if hello.cluster != self.cluster.0 && hello.cluster != ClusterId::NONE.0 {
-            let other = ClusterId(hello.cluster);
-            let text = format!("node {node} belongs to cluster {other}, not {}", self.cluster);
+        // A new member names no cluster until it has received the cluster's announcement.
+        let cluster = ClusterId(hello.cluster);
+        let knows_cluster = cluster != ClusterId::NONE;
+        if knows_cluster && cluster != self.cluster {
+            let text = format!("node {node} belongs to cluster {cluster}, not {}", self.cluster);
             return Admission::Refused(Code::WrongCluster, text);
         }
 
@@ -194,10 +198,7 @@ impl Identity {
             return Admission::Refused(Code::BadMessage, text);
         }
 
-        if hello.cluster == ClusterId::NONE.0 {
-            return Admission::Uninformed(node);
-        }
-        Admission::Welcome(node)
+        if knows_cluster { Admission::Welcome(node) } else { Admission::Uninformed(node) }
     }
 }
 

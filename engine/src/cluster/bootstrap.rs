@@ -179,9 +179,17 @@ pub enum BootstrapError {
     },
 }
 
-/// Maps each peer that was asked in a round to its answer and roll call reply, or to `None` until
-/// it has answered.
-type Answers = BTreeMap<NodeId, Option<(PeerAnswer, Option<RollCallReply>)>>;
+/// One peer's response in a round of questions.
+#[derive(Debug)]
+struct PeerReport {
+    node: NodeId,
+    /// The peer's answer to the greeting.
+    answer: PeerAnswer,
+    roll_call_reply: Option<RollCallReply>,
+}
+
+/// Maps each peer that was asked in a round to its report, or to `None` until it has answered.
+type Answers = BTreeMap<NodeId, Option<PeerReport>>;
 
 /// The state machine of a starting node.
 #[derive(Debug)]
@@ -189,7 +197,7 @@ pub struct Bootstrap {
     config: BootstrapConfig,
     record: NodeRecord,
     /// This node's original engine count, before it adopted another node's count.
-    engines_own: u32,
+    original_engines: u32,
     origin: Origin,
     discovery: Discovery,
     /// The address that the cluster has stored for this node, until it is known that no original
@@ -207,7 +215,7 @@ impl Bootstrap {
         let NodeDisk { record, origin, halt } = disk;
         let mut bootstrap = Bootstrap {
             config,
-            engines_own: record.engines,
+            original_engines: record.engines,
             record,
             origin,
             discovery: Discovery::default(),
@@ -233,7 +241,7 @@ impl Bootstrap {
         // A member first checks whether its address has changed. Any other node looks for a cluster
         // to join or to found.
         match bootstrap.record.has_cluster() {
-            true => bootstrap.check_move(),
+            true => bootstrap.check_address_change(),
             false => bootstrap.start_discovery(now),
         }
         bootstrap
@@ -249,13 +257,14 @@ impl Bootstrap {
         self.record.hello()
     }
 
-    /// Handles the result of a [`BootstrapAction::Ask`].
+    /// Records a peer's response to a [`BootstrapAction::Ask`]. The last response ends the round of
+    /// questions.
     pub fn on_answer(
         &mut self,
         now: Time,
         node: NodeId,
         answer: PeerAnswer,
-        reply: Option<RollCallReply>,
+        roll_call_reply: Option<RollCallReply>,
     ) {
         if self.is_finished {
             return;
@@ -263,18 +272,17 @@ impl Bootstrap {
 
         let slot = self.answers.get_mut(&node).expect("only peers that were asked answer");
         assert!(slot.is_none(), "a question is answered once");
-        *slot = Some((answer, reply));
-        if self.answers.values().any(Option::is_none) {
+        *slot = Some(PeerReport { node, answer, roll_call_reply });
+        let awaits_answers = self.answers.values().any(Option::is_none);
+        if awaits_answers {
             return;
         }
 
-        // Every peer has answered, which ends the round.
-        let answers = core::mem::take(&mut self.answers).into_iter();
-        let answers =
-            answers.filter_map(|(node, slot)| slot.map(|(answer, reply)| (node, answer, reply)));
+        // A member has asked in order to check its restart, and any other node to find a cluster.
+        let reports = core::mem::take(&mut self.answers).into_values().flatten().collect();
         match self.record.has_cluster() {
-            true => self.end_restart(answers.collect()),
-            false => self.end_round(now, answers.map(|(node, answer, _)| (node, answer)).collect()),
+            true => self.end_restart(reports),
+            false => self.end_round(now, reports),
         }
     }
 
@@ -327,24 +335,10 @@ impl Bootstrap {
     fn succeed(&mut self) {
         assert!(self.record.has_cluster(), "engines need a cluster");
 
-        // Check the nodes in `--peers` that are not members.
-        let members = self.record.members();
-        let unknown = self.config.peers.keys().filter(|node| members.node(**node).is_none());
-        for node in Vec::from_iter(unknown.copied()) {
-            // Without a saved member list, this node knows only the initial members, and `--peers`
-            // may name no others.
-            if self.record.nodes.is_empty() {
-                let cluster = self.record.cluster;
-                self.finish(Err(BootstrapError::UnknownPeer { node, cluster }));
-                return;
-            }
-
-            // `--peers` names a node that is not in the saved member list. Only warn: that node may
-            // have been removed, may be about to be added, or may have been added while this node
-            // was down.
-            self.act(BootstrapAction::Warn(alloc::format!(
-                "--peers names node {node}, which is none of the cluster's nodes as far as this one knows. To add it, `tercet cluster add-node`; if it was removed, leave it out"
-            )));
+        let checked = self.check_configured_peers();
+        if let Err(error) = checked {
+            self.finish(Err(error));
+            return;
         }
 
         let mut record = self.record.clone();
@@ -354,6 +348,27 @@ impl Bootstrap {
             }
         }
         self.finish(Ok(record));
+    }
+
+    /// Warns of each node in `--peers` that is not a member, or fails if that must be a mistake.
+    fn check_configured_peers(&mut self) -> Result<(), BootstrapError> {
+        let members = self.record.members();
+        let unknown = self.config.peers.keys().filter(|node| members.node(**node).is_none());
+        for node in Vec::from_iter(unknown.copied()) {
+            // Without a saved member list, this node knows only the initial members, and `--peers`
+            // may name no others.
+            let has_saved_members = !self.record.nodes.is_empty();
+            if !has_saved_members {
+                return Err(BootstrapError::UnknownPeer { node, cluster: self.record.cluster });
+            }
+
+            // Otherwise only warn: that node may have been removed, may be about to be added, or
+            // may have been added while this node was down.
+            self.act(BootstrapAction::Warn(alloc::format!(
+                "--peers names node {node}, which is none of the cluster's nodes as far as this one knows. To add it, `tercet cluster add-node`; if it was removed, leave it out"
+            )));
+        }
+        Ok(())
     }
 
     fn finish(&mut self, result: Result<NodeRecord, BootstrapError>) {

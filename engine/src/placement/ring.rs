@@ -48,7 +48,8 @@ pub fn meta_voters(level: Level, nodes: usize, replication: usize) -> usize {
 }
 
 /// Assigns `groups` Raft groups to `nodes`, starting with the meta group. Each group gets
-/// `replication` nodes, or all nodes if there are fewer. `level` is the cluster's feature level.
+/// `replication` nodes from a consistent-hash ring, or all nodes if there are fewer. `level` is the
+/// cluster's feature level.
 pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) -> Vec<Replicas> {
     assert!(!nodes.is_empty(), "a cluster has at least one node");
     assert!(replication > 0, "a group has at least one replica");
@@ -57,26 +58,27 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
     nodes.sort_unstable();
     let ring = ring(&nodes);
     let replication = replication.min(nodes.len());
-    let load_max = bound(groups as usize * replication, nodes.len());
+    let load_max = replicas_per_node_max(groups as usize * replication, nodes.len());
 
     // The numbers of replicas and of leaderships of each node, by its position in `nodes`.
     let mut load = alloc::vec![0usize; nodes.len()];
-    let mut leads = alloc::vec![0usize; nodes.len()];
+    let mut leaderships = alloc::vec![0usize; nodes.len()];
     let mut placed = Vec::with_capacity(groups as usize);
     for group in 0..groups {
-        let chosen = choose(&ring, group, replication, &load, load_max);
+        let chosen = choose_nodes(&ring, group, replication, &load, load_max);
         for node in &chosen {
             load[*node] += 1;
         }
 
-        let preferred = chosen.iter().copied().min_by_key(|node| leads[*node]);
+        // The preferred leader is the chosen node that leads the fewest groups so far.
+        let preferred = chosen.iter().copied().min_by_key(|node| leaderships[*node]);
         let preferred = preferred.expect("a group has at least one replica");
         assert!(chosen.contains(&preferred), "the preferred leader has a replica");
 
         // The meta group has almost no load, so it does not count when leaders are balanced across
         // nodes.
         if group != GroupId::META.0 {
-            leads[preferred] += 1;
+            leaderships[preferred] += 1;
         }
 
         let replicas = chosen.iter().map(|node| nodes[*node]).collect();
@@ -89,14 +91,15 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
 
     // The meta group's additional voters come last, so that they affect no shard's placement.
     let voters = meta_voters(level, nodes.len(), replication).min(nodes.len());
-    widen(&mut placed[GroupId::META.0 as usize], voters, &ring, &nodes);
+    add_meta_voters(&mut placed[GroupId::META.0 as usize], voters, &ring, &nodes);
     assert_eq!(placed[GroupId::META.0 as usize].nodes.len(), voters, "the ring has all nodes");
     assert_eq!(placed.len(), groups as usize, "each group has its place");
     placed
 }
 
-/// Returns the positions of the `replication` nodes that get a replica of `group`.
-fn choose(
+/// Chooses `replication` distinct nodes, by walking the hash ring from the point of `group`.
+/// Nodes are given by their positions, and `load` has each node's number of replicas so far.
+fn choose_nodes(
     ring: &[Point],
     group: u32,
     replication: usize,
@@ -129,7 +132,7 @@ fn walk(ring: &[Point], group: u32) -> impl Iterator<Item = usize> {
 }
 
 /// Adds successive nodes of the hash ring to the meta group until the group has `voters` members.
-fn widen(meta: &mut Replicas, voters: usize, ring: &[Point], nodes: &[NodeId]) {
+fn add_meta_voters(meta: &mut Replicas, voters: usize, ring: &[Point], nodes: &[NodeId]) {
     for at in walk(ring, GroupId::META.0) {
         if meta.nodes.len() >= voters {
             return;
@@ -155,7 +158,7 @@ fn ring(nodes: &[NodeId]) -> Vec<Point> {
 }
 
 /// The maximum number of replicas per node: 1.1 times the mean, rounded up.
-fn bound(replicas: usize, nodes: usize) -> usize {
+fn replicas_per_node_max(replicas: usize, nodes: usize) -> usize {
     assert!(nodes > 0, "there is at least one node");
     (replicas * 11).div_ceil(nodes * 10)
 }
@@ -182,8 +185,8 @@ mod tests {
             let placed = place(1 + shards, &nodes(3), 3, Level::NEWEST);
             assert!(placed.iter().all(|r| r.nodes.len() == 3));
             for node in nodes(3) {
-                let leads = placed.iter().skip(1).filter(|r| r.preferred == node).count();
-                assert_eq!(leads, shards as usize / 3, "of {shards}");
+                let leaderships = placed.iter().skip(1).filter(|r| r.preferred == node).count();
+                assert_eq!(leaderships, shards as usize / 3, "of {shards}");
             }
         }
     }
@@ -193,7 +196,7 @@ mod tests {
         let placed = place(48, &nodes(7), 3, Level::NEWEST);
         for node in nodes(7) {
             let load = placed.iter().skip(1).filter(|r| r.nodes.contains(&node)).count();
-            assert!(load <= bound(48 * 3, 7), "node {node} keeps {load}");
+            assert!(load <= replicas_per_node_max(48 * 3, 7), "node {node} keeps {load}");
         }
         for replicas in &placed[1..] {
             let mut distinct = replicas.nodes.clone();

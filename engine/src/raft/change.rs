@@ -142,7 +142,8 @@ impl Raft {
         let Role::Leader(leader) = &self.role else { return Err(ChangeError::NotLeader) };
         self.check_internal_room().map_err(|_| ChangeError::Busy)?;
 
-        // These two rules keep the majorities of all configurations in use overlapping.
+        // Change one member at a time, so that the majorities of all configurations in use overlap.
+        // Until it commits in its own term, a leader cannot rule out an earlier leader's change.
         if !self.has_committed_in_term(leader) {
             return Err(ChangeError::Unopened);
         }
@@ -150,7 +151,7 @@ impl Raft {
             return Err(ChangeError::InFlight { index });
         }
 
-        let next = self.changed(change)?;
+        let next = self.configuration_after(change)?;
 
         // A change without a majority of reachable voters could be neither committed nor undone.
         let reachable_voters = self.reachable_voters(&next);
@@ -174,7 +175,7 @@ impl Raft {
         {
             // Restart the quorum timeout. As the only voter, the leader needed no replies, so the
             // time before this change must not count as time without a quorum.
-            leader.since = self.now;
+            leader.quorum_needed_since = self.now;
         }
         Ok(index)
     }
@@ -205,13 +206,13 @@ impl Raft {
 
         if let Role::Leader(leader) = &mut self.role {
             leader.stickiness_index = index;
-            leader.leased = None;
+            leader.confirmed_for_lease = None;
         }
         Ok(index)
     }
 
     /// Returns the configuration after `change`, or the reason why the change is invalid.
-    fn changed(&self, change: MemberChange) -> Result<Configuration, ChangeError> {
+    fn configuration_after(&self, change: MemberChange) -> Result<Configuration, ChangeError> {
         let (MemberChange::AddLearner { node, incarnation }
         | MemberChange::Promote { node, incarnation }
         | MemberChange::Remove { node, incarnation }) = change;
@@ -287,7 +288,7 @@ impl Raft {
     fn rebuild_followers(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let next = self.log.last_index();
-        let stamp = leader.stamp;
+        let stamp = leader.last_stamp;
         let before = core::mem::take(&mut leader.followers);
 
         let progress_of = |member: &Member| match before.iter().find(|f| f.is_of(member)) {
@@ -328,12 +329,17 @@ impl Raft {
         if term > self.term && self.is_outside(from, incarnation) {
             self.adopt_term(term, out);
         } else {
-            self.dismiss(from, incarnation, out);
+            self.send_leave_if_excluded(from, incarnation, out);
         }
     }
 
     /// Sends `Leave` to a replica if the committed configuration excludes it.
-    pub(super) fn dismiss(&self, node: NodeId, incarnation: Incarnation, out: &mut Output) {
+    pub(super) fn send_leave_if_excluded(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+        out: &mut Output,
+    ) {
         if self.is_outside(node, incarnation) {
             let leave = peer::Leave { term: self.term.0, incarnation: incarnation.0 };
             out.send(node, Hold::Now, Body::Leave(leave));

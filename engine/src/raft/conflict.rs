@@ -23,6 +23,15 @@ use crate::entry;
 use crate::ids::{Index, NodeId, Term};
 use wire::peer;
 
+/// The result of checking a leader's message for a conflict.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Screening {
+    /// The replica handles the message as usual.
+    Pass,
+    /// The replica drops the message without a reply.
+    Ignore,
+}
+
 impl Raft {
     /// The leader that was last found to lack committed entries of this replica, until the conflict
     /// has ended.
@@ -35,43 +44,49 @@ impl Raft {
         self.conflict = Some(leader);
     }
 
-    /// True if an append that may repeat or contradict entries of this log must be ignored.
+    /// Checks an append for a *conflict*: a leader that lacks committed entries of this replica.
+    /// Such a leader is ignored. Also records the beginning or the end of a conflict.
     #[cold]
     pub(super) fn screen_append(
         &mut self,
         from: NodeId,
         m: &peer::Append<'_>,
         out: &mut Output,
-    ) -> bool {
+    ) -> Screening {
         let prev = Index(m.prev_index);
         let prev_term = Term(m.prev_term);
         if self.contradicts(prev, prev_term) || self.contradicts_entries(m.entries) {
             self.begin_conflict(from, out);
-            return true;
-        }
-        if self.conflict == Some(from) {
-            return true;
+            return Screening::Ignore;
         }
 
-        let has_committed = m.prev_index + u64::from(m.count) >= self.commit.0;
-        if has_committed && self.matches_at(prev, prev_term) {
+        let is_known_to_conflict = self.conflict == Some(from);
+        if is_known_to_conflict {
+            return Screening::Ignore;
+        }
+
+        // A leader whose log matches this one up to the commit index has all committed entries.
+        // That ends any conflict with an earlier leader.
+        let last_in_message = Index(m.prev_index + u64::from(m.count));
+        if last_in_message >= self.commit && self.matches_at(prev, prev_term) {
             self.end_conflict(out);
         }
-        false
+        Screening::Pass
     }
 
-    /// True if a snapshot must be ignored, because it may replace committed entries with others.
-    pub(super) fn ignores_snapshot(
+    /// Checks whether a snapshot may replace committed entries with others, and must therefore be
+    /// ignored. Also records the beginning of a conflict.
+    pub(super) fn screen_snapshot(
         &mut self,
         from: NodeId,
         m: &peer::Snapshot<'_>,
         out: &mut Output,
-    ) -> bool {
+    ) -> Screening {
         if self.contradicts(Index(m.index), Term(m.index_term)) {
             self.begin_conflict(from, out);
-            return true;
+            return Screening::Ignore;
         }
-        self.conflict.is_some()
+        if self.conflict.is_some() { Screening::Ignore } else { Screening::Pass }
     }
 
     /// True if a log whose entry at `index` has this term must lack one of this replica's committed

@@ -134,7 +134,7 @@ impl Raft {
         }
 
         // Restart the election timer, to give the candidate time to win.
-        self.campaign_at = self.now + self.timeout;
+        self.campaign_at = self.now + self.election_timeout;
         let body = self.vote_reply(term, REAL_VOTE, GRANTED);
         out.send(from, Hold::AfterSync, Body::VoteReply(body));
     }
@@ -381,9 +381,9 @@ impl Raft {
     }
 
     fn draw_timeout(&mut self) {
-        self.timeout =
+        self.election_timeout =
             draw_timeout(&mut self.random, self.election_timeout_min, self.election_timeout_max);
-        self.campaign_at = self.now + self.timeout;
+        self.campaign_at = self.now + self.election_timeout;
     }
 
     fn own_vote(&self) -> VoterSet {

@@ -1,30 +1,35 @@
 //! The follower's side of log replication.
 
+use super::conflict::Screening;
 use super::output::{Body, Hold, Output, Persist};
 use super::role::{Answer, Role};
 use super::{Configuration, Follower, Raft};
-use crate::entry::{self, kind};
+use crate::entry::{self, Entry, kind};
 use crate::ids::{Index, NodeId, Term};
 use crate::level::Level;
 use wire::peer;
+
+/// The value of the `reject` field in a reply that acknowledges an append.
+pub(super) const ACKNOWLEDGED: u8 = 0;
+/// The value of the `reject` field in a rejection.
+const REJECTED: u8 = 1;
 
 impl Raft {
     /// Handles a leader's entries or heartbeat. The reply is noted in `Follower::due`, and the next
     /// flush sends it.
     pub(super) fn on_append(&mut self, from: NodeId, m: &peer::Append<'_>, out: &mut Output) {
         if Term(m.term) < self.term {
-            self.send_term(from, out);
+            self.reject_deposed_leader(from, out);
             return;
         }
-        if !self.validate(m) {
+        if !self.has_valid_entries(m) {
             return;
         }
 
         // A leader that lacks committed entries of this replica is ignored (see `conflict.rs`).
         if self.needs_screening(m) {
-            // This also records the beginning or the end of a conflict.
-            let is_ignored = self.screen_append(from, m, out);
-            if is_ignored {
+            let screening = self.screen_append(from, m, out);
+            if screening == Screening::Ignore {
                 return;
             }
         }
@@ -60,48 +65,59 @@ impl Raft {
     #[inline]
     fn accept_append(&mut self, m: &peer::Append<'_>, out: &mut Output) {
         // Once it has the entries, this log matches the leader's up to the end of the message.
-        let appended = self.take_entries(m.entries, out);
+        let appended = self.append_missing_entries(m.entries, out);
         let last_in_message = Index(m.prev_index + u64::from(m.count));
         let follower = self.follower();
-        follower.agreed = follower.agreed.max(last_in_message);
+        follower.last_matching = follower.last_matching.max(last_in_message);
 
         // Heartbeats and duplicates are acknowledged immediately, and new entries once they are
         // durable.
         follower.due.acknowledge |= !appended;
 
         // Commit only entries known to match the leader's log. Later ones may still be truncated.
-        let agreed = follower.agreed;
+        let agreed = follower.last_matching;
         self.commit = self.commit.max(Index(m.commit).min(agreed));
         assert!(self.commit <= self.log.last_index(), "committed entries are in the log");
     }
 
-    /// Validates a message's entries. They must be complete, intact, in order and of this group,
-    /// and must not raise the feature level above what this build supports.
-    fn validate(&self, m: &peer::Append<'_>) -> bool {
-        let Some(last) = m.prev_index.checked_add(u64::from(m.count)) else { return false };
+    /// True if a message has as many entries as it announces, and they are intact, in order and
+    /// acceptable to this replica.
+    fn has_valid_entries(&self, m: &peer::Append<'_>) -> bool {
+        let Some(announced_last) = m.prev_index.checked_add(u64::from(m.count)) else {
+            return false;
+        };
 
-        let mut bytes = m.entries;
+        // `index` and `term` follow the last entry read, starting with the one before the message.
+        let mut unread = m.entries;
         let mut index = m.prev_index;
         let mut term = Term(m.prev_term);
-        while !bytes.is_empty() {
-            let Ok(e) = entry::read(bytes) else { return false };
+        while !unread.is_empty() {
+            let Ok(entry) = entry::read(unread) else { return false };
             index += 1;
 
-            let in_order = e.header.index == Index(index) && e.header.term >= term;
-            let is_supported = match e.header.kind {
-                kind::MEMBERS => Configuration::decode(e.payload).is_some(),
-                kind::LEVEL => Level::decode(e.payload).is_some_and(|it| it <= self.level_max),
-                _ => true,
-            };
-            if e.header.group != self.group || !in_order || index > last || !is_supported {
+            let is_in_order = entry.header.index == Index(index) && entry.header.term >= term;
+            let is_valid = is_in_order && index <= announced_last && self.is_acceptable(&entry);
+            if !is_valid {
                 return false;
             }
 
-            term = e.header.term;
-            bytes = &bytes[e.bytes.len()..];
+            term = entry.header.term;
+            unread = &unread[entry.bytes.len()..];
         }
 
-        index == last && term <= Term(m.term)
+        index == announced_last && term <= Term(m.term)
+    }
+
+    /// True if an entry is of this group, and has neither an unreadable configuration nor a feature
+    /// level above what this build supports.
+    #[inline]
+    fn is_acceptable(&self, entry: &Entry<'_>) -> bool {
+        let is_supported = match entry.header.kind {
+            kind::MEMBERS => Configuration::decode(entry.payload).is_some(),
+            kind::LEVEL => Level::decode(entry.payload).is_some_and(|it| it <= self.level_max),
+            _ => true,
+        };
+        entry.header.group == self.group && is_supported
     }
 
     /// Becomes a follower of `from`, after a message shows that `from` leads the current term or a
@@ -116,23 +132,28 @@ impl Raft {
     ) -> bool {
         assert!(term >= self.term, "a deposed leader is not followed");
         if term > self.term {
+            // Enter the new term, and store it with no vote.
             self.become_follower(term, Some(from));
             self.set_vote(term, None, out);
         }
 
         match &mut self.role {
             Role::PreCandidate(_) | Role::Candidate(_) => self.become_follower(term, Some(from)),
-            Role::Follower(f) if f.leader.is_none_or(|l| l == from) => f.leader = Some(from),
+            Role::Follower(follower) if follower.leader.is_none_or(|known| known == from) => {
+                follower.leader = Some(from);
+            }
             Role::Follower(_) | Role::Leader(_) => {
                 self.report_second_leader(from, out);
                 return false;
             }
         }
 
+        // The leader is alive, so put off campaigning and voting. It may also disprove an outage.
         self.renew_stickiness();
-        self.review_pause();
+        self.drop_pause_if_disproved();
+
         let follower = self.follower();
-        follower.echo = follower.echo.max(stamp);
+        follower.stamp_to_echo = follower.stamp_to_echo.max(stamp);
         true
     }
 
@@ -164,23 +185,28 @@ impl Raft {
         prev <= self.commit || self.log.term_at(prev) == Some(prev_term)
     }
 
+    /// True if this replica already has the leader's entry with this index and term. A committed
+    /// entry counts, even if it is no longer in memory.
+    #[inline]
+    pub(super) fn has_entry(&self, index: Index, term: Term) -> bool {
+        index <= self.commit || self.log.term_at(index) == Some(term)
+    }
+
     /// Appends the entries of `run` that the log lacks, and returns true if there were any. `run`
     /// must have passed validation and the consistency check.
     ///
     /// The log is truncated only at a conflicting entry. For example, a delayed message with
     /// entries 5 and 6 must not remove entry 7, which a later message has already delivered.
-    fn take_entries(&mut self, mut run: &[u8], out: &mut Output) -> bool {
-        // Skip the entries that the log already has. A committed entry counts as present, even if
-        // it is no longer in memory.
+    fn append_missing_entries(&mut self, mut run: &[u8], out: &mut Output) -> bool {
+        // Skip the entries that the log already has.
         let first_missing = loop {
             if run.is_empty() {
                 return false;
             }
-            let e = entry::read_unchecked(run).expect("the run was verified");
-            let index = e.header.index;
-            let length = e.bytes.len();
-            let is_present = index <= self.commit || self.log.term_at(index) == Some(e.header.term);
-            if !is_present {
+            let entry = entry::read_unchecked(run).expect("the run was verified");
+            let index = entry.header.index;
+            let length = entry.bytes.len();
+            if !self.has_entry(index, entry.header.term) {
                 break index;
             }
             run = &run[length..];
@@ -192,7 +218,7 @@ impl Raft {
         }
 
         self.log.extend(run);
-        self.emit_entries(out);
+        self.emit_entries_to_wal(out);
 
         // The new entries may include a configuration with another stickiness period, and the
         // newest of them carries the time to which this replica sets its replicated clock.
@@ -218,7 +244,7 @@ impl Raft {
     }
 
     /// Emits the new entries to the WAL, with one record for each contiguous run.
-    pub(super) fn emit_entries(&mut self, out: &mut Output) {
+    pub(super) fn emit_entries_to_wal(&mut self, out: &mut Output) {
         self.log.seal();
 
         let last = self.log.last_index();
@@ -244,45 +270,49 @@ impl Raft {
             term: self.term.0,
             index: 0,
             index_term: 0,
-            sent_at: follower.echo,
+            sent_at: follower.stamp_to_echo,
             incarnation: self.incarnation.0,
-            reject: 0,
+            reject: ACKNOWLEDGED,
         };
         if let Some((index, term)) = due.reject {
-            let rejection =
-                peer::AppendReply { index: index.0, index_term: term.0, reject: 1, ..template };
+            let rejection = peer::AppendReply {
+                index: index.0,
+                index_term: term.0,
+                reject: REJECTED,
+                ..template
+            };
             out.send(leader, hold, Body::AppendReply(rejection));
         }
 
         if due.acknowledge {
             // Acknowledge only entries that are both durable and known to match the leader's log.
-            let index = durable.min(follower.agreed);
+            let index = durable.min(follower.last_matching);
             follower.acknowledged = follower.acknowledged.max(index);
             assert!(index <= self.log.last_index(), "acknowledged entries are in the log");
             let acknowledgement = peer::AppendReply { index: index.0, ..template };
             out.send(leader, hold, Body::AppendReply(acknowledgement));
         }
 
-        if let Some((index, received)) = due.received {
+        if let Some((index, received)) = due.snapshot_progress {
             let reply = peer::SnapshotReply {
                 term: self.term.0,
                 index: index.0,
                 received,
-                sent_at: follower.echo,
+                sent_at: follower.stamp_to_echo,
             };
             out.send(leader, hold, Body::SnapshotReply(reply));
         }
     }
 
     /// Tells a deposed leader that there is a higher term.
-    pub(super) fn send_term(&self, to: NodeId, out: &mut Output) {
+    pub(super) fn reject_deposed_leader(&self, to: NodeId, out: &mut Output) {
         let reply = peer::AppendReply {
             term: self.term.0,
             index: self.commit.0,
             index_term: 0,
             sent_at: 0,
             incarnation: self.incarnation.0,
-            reject: 1,
+            reject: REJECTED,
         };
         out.send(to, self.reply_hold(), Body::AppendReply(reply));
     }

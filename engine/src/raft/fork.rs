@@ -74,7 +74,7 @@ impl Raft {
 
         self.reach_term(Term(term), out);
         let piece = Snapshot { term, index, index_term: term, sent_at: 0, offset, total, bytes };
-        let install = self.follower().take_piece(now, &piece)?;
+        let install = self.follower().accept_piece(now, &piece)?;
 
         if offset + bytes.len() as u64 == total {
             self.installing = Some((install.index, install.term));
@@ -165,13 +165,13 @@ impl Raft {
         assert!(self.commit <= self.log.last_index(), "the commit index never falls");
 
         self.reach_term(self.log.last_term(), out);
-        self.emit_entries(out);
+        self.emit_entries_to_wal(out);
         self.commit = self.log.last_index();
 
         // Mark the entries copied from the parent as matching the leader's log, because every
         // leader of the child shard has them. The follower then acknowledges them, which tells the
         // leader that no snapshot is needed.
-        self.follower().agreed = self.commit;
+        self.follower().last_matching = self.commit;
         self.check();
     }
 }

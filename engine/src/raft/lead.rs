@@ -1,5 +1,6 @@
 //! The leader's logic: proposals, append replies, commit and leadership transfer.
 
+use super::follow::ACKNOWLEDGED;
 use super::output::{Body, Hold, Output};
 use super::progress::{Due, Progress, ProgressState, Sending};
 use super::role::{Leader, Role, Transfer};
@@ -148,24 +149,24 @@ impl Raft {
         assert_eq!(self.vote, Some(self.node), "a leader voted for itself");
         assert!(self.durability.vote_is_durable(), "a leader's vote is durable");
 
-        let next = self.log.last_index().next();
+        let term_first_index = self.log.last_index().next();
         let others = self.configuration().members().iter().filter(|m| m.node != self.node);
-        let followers = others.map(|member| Progress::new(member, next)).collect();
+        let followers = others.map(|member| Progress::new(member, term_first_index)).collect();
         self.role = Role::Leader(Leader {
             followers,
-            term_first_index: next,
-            since: self.now,
+            term_first_index,
+            quorum_needed_since: self.now,
             confirmed: None,
-            stickiness_index: next,
-            leased: None,
-            stamp: Time::ZERO,
-            beat_at: self.next_beat(),
+            stickiness_index: term_first_index,
+            confirmed_for_lease: None,
+            last_stamp: Time::ZERO,
+            heartbeat_at: self.next_heartbeat_at(),
             is_heartbeat_due: true,
             lease_given_up: false,
             transfer: None,
             offer: None,
             snapshot_asked_at: None,
-            making: None,
+            snapshot_begun_index: None,
         });
 
         self.open_term();
@@ -188,49 +189,53 @@ impl Raft {
         self.may_have_lost = false;
     }
 
-    fn next_beat(&self) -> Time {
-        next_beat(self.now, self.heartbeat)
+    fn next_heartbeat_at(&self) -> Time {
+        next_heartbeat_at(self.now, self.heartbeat)
     }
 
     /// Handles a leader's timers: for its quorum, heartbeats, a leadership transfer, and stalled
     /// snapshot transfers.
     pub(super) fn tick_leader(&mut self, out: &mut Output) {
         let now = self.now;
-        let next_beat = self.next_beat();
+        let next_heartbeat_at = self.next_heartbeat_at();
 
         let Role::Leader(leader) = &self.role else { return };
         if !self.is_sole_voter() && now >= self.quorum_lost_at(leader) {
-            // The quorum is lost, and a new leader may be elected. Step down so that clients look
-            // for it. The group may have been unable to serve since a majority last replied, so
-            // note that time as the start of a possible pause (see `Pause`).
-            self.suspect_pause(self.heard_majority_at(leader));
-            self.become_follower(self.term, None);
-            self.report_leader(out);
+            self.step_down_without_quorum(self.heard_majority_at(leader), out);
             return;
         }
 
         let Role::Leader(leader) = &mut self.role else { return };
-        if now >= leader.beat_at {
-            leader.beat_at = next_beat;
+        if now >= leader.heartbeat_at {
+            leader.heartbeat_at = next_heartbeat_at;
             leader.is_heartbeat_due = true;
         }
 
-        if leader.transfer.is_some_and(|t| now >= t.until) {
+        if leader.transfer.is_some_and(|transfer| now >= transfer.expires_at) {
             leader.transfer = None;
         }
 
         let snapshot_bytes = leader.offer.map_or(0, |offer| offer.total);
         for follower in &mut leader.followers {
-            follower.retry_snapshot(now, self.election_timeout_max, snapshot_bytes);
+            follower.retry_stalled_snapshot(now, self.election_timeout_max, snapshot_bytes);
         }
     }
 
+    /// Steps down because a majority has not replied since `heard_majority_at`. A new leader may be
+    /// elected, and clients must look for it.
+    fn step_down_without_quorum(&mut self, heard_majority_at: Time, out: &mut Output) {
+        // The group may have been unable to serve since that reply (see `pauses.rs`).
+        self.suspect_pause(heard_majority_at);
+        self.become_follower(self.term, None);
+        self.report_leader(out);
+    }
+
     pub(super) fn deadline_leader(&self, leader: &Leader) -> Time {
-        let mut at = leader.beat_at;
+        let mut at = leader.heartbeat_at;
         if !self.is_sole_voter() {
             at = at.min(self.quorum_lost_at(leader));
         }
-        leader.transfer.map_or(at, |t| at.min(t.until))
+        leader.transfer.map_or(at, |transfer| at.min(transfer.expires_at))
     }
 
     /// Updates a follower's progress from its acknowledgement or rejection.
@@ -241,11 +246,7 @@ impl Raft {
         out: &mut Output,
     ) {
         if !self.configuration().has_replica(from, Incarnation(m.incarnation)) {
-            // The sender's incarnation is not a member. A node has at most one replica per group,
-            // so if the configuration lists another incarnation on that node, the listed replica no
-            // longer exists. Treat this reply as a "no such replica" reply about the listed one.
-            self.on_absent(from, Time(m.sent_at));
-            self.dismiss(from, Incarnation(m.incarnation), out);
+            self.on_reply_from_non_member(from, m, out);
             return;
         }
 
@@ -265,18 +266,26 @@ impl Raft {
         let follower = follower.expect("every other member is followed");
 
         // Even a rejection echoes a timestamp of this leader, and so helps to confirm that it still
-        // leads. That is why both branches below call `confirm`.
-        follower.on_echo(self.now, m.sent_at, leader.stamp);
+        // leads.
+        follower.on_echo(self.now, m.sent_at, leader.last_stamp);
 
-        let is_acknowledgement = m.reject == 0;
-        if is_acknowledgement {
-            follower.on_agreed(index, Time(m.sent_at), self.log.first_index());
-            self.confirm();
+        if m.reject == ACKNOWLEDGED {
+            follower.on_acknowledged(index, Time(m.sent_at), self.log.first_index());
+            self.update_confirmation();
             self.advance_commit(out);
         } else {
             self.on_append_rejected(from, m, out);
-            self.confirm();
+            self.update_confirmation();
         }
+    }
+
+    /// Handles an append reply from an incarnation that is not in the configuration.
+    fn on_reply_from_non_member(&mut self, from: NodeId, m: &peer::AppendReply, out: &mut Output) {
+        // A node has at most one replica per group. So if the configuration lists another
+        // incarnation on that node, the listed replica no longer exists, and this reply counts as a
+        // "no such replica" reply about it.
+        self.on_absent(from, Time(m.sent_at));
+        self.send_leave_if_excluded(from, Incarnation(m.incarnation), out);
     }
 
     /// Chooses what to send next to a follower that has rejected an append of this leader's term.
@@ -286,26 +295,25 @@ impl Raft {
         let follower = leader.followers.iter_mut().find(|f| f.node == from);
         let follower = follower.expect("every other member is followed");
 
-        // The follower's `floor` is the time at which the leader last changed what it sends to it.
-        // Ignore a rejection of an older message, and any rejection while the follower is getting a
-        // snapshot anyway.
-        let is_stale = Time(m.sent_at) < follower.floor;
-        if is_stale || matches!(follower.state, ProgressState::Snapshot(_)) {
+        // Ignore a rejection of a message from before the leader last changed what it sends, and
+        // any rejection while the follower is getting a snapshot anyway.
+        let is_stale = Time(m.sent_at) < follower.stale_before;
+        if is_stale || follower.needs_snapshot() {
             return;
         }
 
-        // The messages in flight will be rejected too, and must not restart the probing. So move
-        // the floor just past `stamp`, the newest timestamp that the leader has sent.
-        follower.floor = leader.stamp + Duration::from_nanos(1);
+        // The messages in flight will be rejected too, and must not restart the probing. So mark
+        // everything sent so far as stale.
+        follower.stale_before = leader.last_stamp + Duration::from_nanos(1);
 
         // `index` is where the follower suggests to retry. From it and its term, find the last
         // index at which the logs can still match.
         let index = Index(m.index);
         let match_max = self.log.last_with_term_at_most(index, Term(m.index_term));
 
-        // The follower had acknowledged the entries up to `promised` before the rejected message
-        // was sent. So a suggestion below `promised` proves that it has lost some of them.
-        let has_lost_entries = index < follower.promised;
+        // The follower had acknowledged the entries up to `matched_at_rejection` before the
+        // rejected message was sent. So a lower suggestion proves that it has lost some of them.
+        let has_lost_entries = index < follower.matched_at_rejection;
         if has_lost_entries {
             self.on_reverted(from, match_max.unwrap_or(index), out);
         } else {
@@ -445,7 +453,7 @@ impl Raft {
             ProgressState::Snapshot(Sending::Pieces { index, .. }) if is_kept(&index) => {
                 Some(index)
             }
-            ProgressState::Snapshot(_) => leader.making,
+            ProgressState::Snapshot(_) => leader.snapshot_begun_index,
         };
 
         let chosen = leader.followers.iter().filter(|f| is_chosen(f));
@@ -469,12 +477,12 @@ impl Raft {
     pub fn transfer(&mut self, now: Time, to: NodeId, out: &mut Output) {
         self.advance(now);
 
-        let until = now + self.election_timeout_max;
+        let expires_at = now + self.election_timeout_max;
         let known = self.configuration().voters().any(|m| m.node == to) && to != self.node;
         if let Role::Leader(leader) = &mut self.role
             && known
         {
-            leader.transfer = Some(Transfer { to, until, asked: false });
+            leader.transfer = Some(Transfer { to, expires_at, asked: false });
         }
 
         self.report_leader(out);
@@ -540,20 +548,20 @@ impl Raft {
 
 /// The time of the next heartbeat. It is a multiple of the interval, so that the heartbeats of all
 /// groups of an engine share one network write.
-pub(super) fn next_beat(now: Time, heartbeat: Duration) -> Time {
+pub(super) fn next_heartbeat_at(now: Time, heartbeat: Duration) -> Time {
     let every = u64::try_from(heartbeat.as_nanos()).expect("a heartbeat is short");
     assert!(every > 0, "the heartbeat interval is positive");
     Time((now.0 / every + 1) * every)
 }
 
 impl Progress {
-    fn on_agreed(&mut self, index: Index, echo: Time, first: Index) {
+    fn on_acknowledged(&mut self, index: Index, echo: Time, first: Index) {
         self.on_matched(index);
         match self.state {
             // Leave the `Probe` state only on a reply to the probe itself. `echo` is the send time
-            // of the message being answered. If it is before `floor`, that message was sent before
-            // the probe.
-            ProgressState::Probe(_) if echo >= self.floor => self.replicate(),
+            // of the message being answered. If it is stale, that message was sent before the
+            // probe.
+            ProgressState::Probe(_) if echo >= self.stale_before => self.replicate(),
             ProgressState::Snapshot(_) if self.matched.next() >= first => {
                 self.probe(self.matched.next(), Due::Now);
             }
@@ -564,7 +572,7 @@ impl Progress {
     /// Chooses what to send after a rejection. `agreed` is the last index at which the logs can
     /// still match, and `first` is the leader's first index in memory.
     fn on_rejected(&mut self, agreed: Option<Index>, first: Index) {
-        self.promised = self.matched;
+        self.matched_at_rejection = self.matched;
         match agreed {
             Some(agreed) if agreed >= self.matched => self.probe(agreed.next(), Due::NowWithEntry),
             _ if self.matched >= first.prev() => self.probe(self.matched.next(), Due::Now),
@@ -574,7 +582,7 @@ impl Progress {
 
     /// Resumes a stalled snapshot transfer from the last acknowledged byte. If the follower has the
     /// whole snapshot but has not reported installing it, resends the last byte to prompt a reply.
-    fn retry_snapshot(&mut self, now: Time, timeout: Duration, total: u64) {
+    fn retry_stalled_snapshot(&mut self, now: Time, timeout: Duration, total: u64) {
         if let ProgressState::Snapshot(Sending::Pieces { received, sent, moved_at, .. }) =
             &mut self.state
             && now.since(*moved_at) > timeout

@@ -8,10 +8,10 @@
 //!  [ gone           ][ chunk 7      ][ chunk 8      ][ chunk 9 ..... free ]
 //! ```
 //!
-//! `places` maps each index to a chunk and an offset, so finding an entry takes one lookup. A range
-//! of entries within one chunk is a single slice, which is copied unchanged into messages and WAL
-//! records. Applied entries are dropped from the front and their chunks are reused, so the steady
-//! state allocates nothing.
+//! `locations` maps each index to a chunk and an offset, so finding an entry takes one lookup. A
+//! range of entries within one chunk is a single slice, which is copied unchanged into messages and
+//! WAL records. Applied entries are dropped from the front and their chunks are reused, so the
+//! steady state allocates nothing.
 //!
 //! # Invariants
 //!
@@ -42,18 +42,18 @@ pub struct Log {
     chunks: VecDeque<Chunk>,
     /// The number of the chunk at the front. Numbers rise by one and wrap around.
     chunk_first: u32,
-    places: VecDeque<Location>,
+    locations: VecDeque<Location>,
     base: Mark,
     last: Mark,
-    /// The cumulative size of all entries before the first one in memory, in bytes. `last_end` is
-    /// the cumulative size up to the last entry, so their difference is the size of the entries in
-    /// memory.
-    base_end: u64,
-    last_end: u64,
+    /// The cumulative size of all entries before the first one in memory, in bytes. `bytes_to_last`
+    /// is the cumulative size up to the last entry, so their difference is the size of the entries
+    /// in memory.
+    bytes_to_base: u64,
+    bytes_to_last: u64,
     /// The offset of the open entry in the last chunk.
     open_at: Option<usize>,
     /// The index of the last request that was too large for a run.
-    last_large: Index,
+    last_large_request: Index,
     spare: Vec<Vec<u8>>,
     configurations: Configurations,
 }
@@ -99,13 +99,13 @@ impl Log {
             chunk_bytes,
             chunks: VecDeque::new(),
             chunk_first: 0,
-            places: VecDeque::new(),
+            locations: VecDeque::new(),
             base: Mark::default(),
             last: Mark::default(),
-            base_end: 0,
-            last_end: 0,
+            bytes_to_base: 0,
+            bytes_to_last: 0,
             open_at: None,
-            last_large: Index::ZERO,
+            last_large_request: Index::ZERO,
             spare: Vec::new(),
             configurations: Configurations::new(),
         }
@@ -230,9 +230,9 @@ impl Log {
     /// The size of the in-memory entries after `after`, in bytes.
     pub fn bytes_after(&self, after: Index) -> u64 {
         if after < self.base.index {
-            return self.last_end - self.base_end;
+            return self.bytes_to_last - self.bytes_to_base;
         }
-        self.last_end - self.end(after.min(self.last.index))
+        self.bytes_to_last - self.end(after.min(self.last.index))
     }
 
     /// The size of the in-memory entries after `after` and up to `upto`, in bytes.
@@ -244,8 +244,8 @@ impl Log {
     /// stay in memory. If the log is smaller than `bytes`, returns the index before its first
     /// entry.
     pub(super) fn kept_from(&self, bytes: usize) -> Index {
-        let keep = self.last_end.saturating_sub(bytes as u64);
-        let count = self.places.partition_point(|p| p.begin <= keep);
+        let keep = self.bytes_to_last.saturating_sub(bytes as u64);
+        let count = self.locations.partition_point(|p| p.begin <= keep);
         // The first `count` entries in memory begin at or before byte `keep`. Keep the last of
         // them, because it may extend past `keep`.
         Index(self.base.index.0 + (count as u64).saturating_sub(1))
@@ -253,7 +253,7 @@ impl Log {
 
     /// True if a large request was appended after `index`.
     pub(super) fn has_large_after(&self, index: Index) -> bool {
-        self.last_large > index
+        self.last_large_request > index
     }
 
     /// Exposes `append` to `cargo bench`.
@@ -339,7 +339,7 @@ impl Log {
 
         entry::set_length(&mut chunk.bytes[at..]);
         let added = chunk.bytes.len() - before;
-        self.last_end += added as u64;
+        self.bytes_to_last += added as u64;
         added
     }
 
@@ -404,10 +404,10 @@ impl Log {
         let Some(place) = self.place(from) else { return };
 
         self.last = self.mark(from.prev());
-        self.last_end = place.begin;
+        self.bytes_to_last = place.begin;
         self.open_at = None;
         self.configurations.truncate(from);
-        self.places.truncate(self.slot(from));
+        self.locations.truncate(self.slot(from));
 
         while self.chunk_last() != place.chunk {
             let chunk = self.chunks.pop_back().expect("the entry's chunk is there");
@@ -427,8 +427,8 @@ impl Log {
         // The entry at `upto` becomes the base. Change `base` last, because entries are found by
         // their distance from it.
         let new_base = self.mark(upto);
-        self.base_end = self.end(upto);
-        self.places.drain(..=self.slot(upto));
+        self.bytes_to_base = self.end(upto);
+        self.locations.drain(..=self.slot(upto));
         self.base = new_base;
         self.configurations.drop_to(upto);
 
@@ -437,7 +437,7 @@ impl Log {
 
     /// Recycles the chunks at the front whose entries have all been dropped.
     fn recycle_dropped_chunks(&mut self) {
-        if let Some(first_needed) = self.places.front().map(|place| place.chunk) {
+        if let Some(first_needed) = self.locations.front().map(|place| place.chunk) {
             while self.chunk_first != first_needed {
                 self.recycle_first_chunk();
             }
@@ -462,14 +462,14 @@ impl Log {
     /// Discards all entries. The new base is (`index`, `term`), with `configuration` in effect.
     pub(super) fn reset(&mut self, index: Index, term: Term, configuration: Configuration) {
         let time = self.last.time;
-        self.places.clear();
+        self.locations.clear();
         while let Some(chunk) = self.chunks.pop_back() {
             self.recycle(chunk);
         }
 
         self.base = Mark { index, term, time };
         self.last = self.base;
-        self.base_end = self.last_end;
+        self.bytes_to_base = self.bytes_to_last;
         self.configurations.reset(index, configuration);
     }
 
@@ -479,6 +479,8 @@ impl Log {
         self.last.time = self.last.time.max(time);
     }
 
+    /// Registers the log's new last entry, which takes `length` bytes at `offset` of the chunk with
+    /// the number `chunk`. The caller stores the bytes.
     #[inline]
     fn index_entry(
         &mut self,
@@ -492,16 +494,18 @@ impl Log {
             let configuration = Configuration::decode(payload).expect("the entry was verified");
             self.configurations.push(header.index, configuration);
         }
-        if payload.len() > RUN_BODY_BYTES_MAX
+
+        // While the log has recent large requests, more of it stays in memory for followers.
+        let is_large_request = payload.len() > RUN_BODY_BYTES_MAX
             && header.kind != kind::RUN
-            && !entry::is_internal(header.kind)
-        {
-            self.last_large = header.index;
+            && !entry::is_internal(header.kind);
+        if is_large_request {
+            self.last_large_request = header.index;
         }
 
         let offset = u32::try_from(offset).expect("a chunk is far below 4 GiB");
-        self.places.push_back(Location { begin: self.last_end, chunk, offset });
-        self.last_end += length as u64;
+        self.locations.push_back(Location { begin: self.bytes_to_last, chunk, offset });
+        self.bytes_to_last += length as u64;
 
         let time = header.time.max(self.last.time);
         self.last = Mark { index: header.index, term: header.term, time };
@@ -549,15 +553,15 @@ impl Log {
         if index <= self.base.index || index > self.last.index {
             return None;
         }
-        self.places.get(self.slot(index)).copied()
+        self.locations.get(self.slot(index)).copied()
     }
 
     /// The cumulative size of all entries up to and including `index`, in bytes.
     fn end(&self, index: Index) -> u64 {
         if index == self.base.index {
-            return self.base_end;
+            return self.bytes_to_base;
         }
-        self.place(index.next()).map_or(self.last_end, |p| p.begin)
+        self.place(index.next()).map_or(self.bytes_to_last, |p| p.begin)
     }
 
     #[inline]

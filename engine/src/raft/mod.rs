@@ -248,7 +248,7 @@ pub struct Raft {
     /// voting.
     sticky_until: Time,
     /// The current election timeout, randomized again for each campaign.
-    timeout: Duration,
+    election_timeout: Duration,
     campaign_at: Time,
     /// The index and term of a fully received snapshot that is being saved and restored.
     installing: Option<(Index, Term)>,
@@ -356,11 +356,6 @@ impl Limits {
 
 impl Raft {
     /// Creates a replica from its restored state.
-    ///
-    /// A replica that has never known a leader (term zero, empty log) may vote immediately. Any
-    /// other replica first refuses votes for one stickiness period, as if it had just heard from a
-    /// leader. It may have replied to a leader just before the restart, and that leader's read
-    /// lease relies on it not voting.
     pub fn new(config: RaftConfig, restored: PersistentState, now: Time) -> Raft {
         assert!(config.election_timeout_min <= config.election_timeout_max);
         assert!(config.heartbeat > Duration::ZERO);
@@ -371,7 +366,7 @@ impl Raft {
         restored.check().expect("the caller checked what it restored");
 
         let mut random = replica_random(&config);
-        let timeout = election::draw_timeout(
+        let election_timeout = election::draw_timeout(
             &mut random,
             config.election_timeout_min,
             config.election_timeout_max,
@@ -380,8 +375,7 @@ impl Raft {
         let restored_term = restored.term;
         let PersistentState { vote, commit, applied, snapshot, .. } = restored;
         let log = restored_log(restored, config.initial_members);
-        let configuration = log.configuration();
-        let knows_members = *configuration != Configuration::UNKNOWN;
+        let knows_members = *log.configuration() != Configuration::UNKNOWN;
         assert!(knows_members || snapshot == Index::ZERO, "a snapshot names the members");
 
         // If a log entry has a later term than the stored one, the stored vote does not apply to
@@ -389,25 +383,7 @@ impl Raft {
         let term = restored_term.max(log.last_term());
         let vote = if term == restored_term { vote } else { None };
 
-        // The stickiness period is this node's minimum election timeout, or the period in the
-        // group's configuration if that is longer.
-        let last = log.last_index();
-        let stickiness = stickiness(config.election_timeout_min, configuration);
-        let sticky_for = if may_vote_at_once(term, last) { Duration::ZERO } else { stickiness };
-
-        let is_sole_voter = knows_members && configuration.voters().all(|m| m.node == config.node);
-        let campaign_delay = if is_sole_voter {
-            // A sole voter needs no election timeout, but still waits for `sticky_for`. The
-            // previous leader may have just removed itself from the group, and may still serve
-            // reads under its lease.
-            sticky_for
-        } else {
-            // A replica must not campaign sooner than it would vote. So the random timeout is
-            // shifted to a range that starts at the stickiness period.
-            timeout + (stickiness - config.election_timeout_min)
-        };
-
-        Raft {
+        let mut raft = Raft {
             group: config.group,
             node: config.node,
             incarnation: config.incarnation,
@@ -421,15 +397,15 @@ impl Raft {
             clock: Clock::new(log.last_time(), now),
             term,
             vote,
+            durability: Durability::new(log.last_index()),
             log,
             commit,
             applied,
             snapshot,
-            durability: Durability::new(last),
             role: Role::Follower(Follower::new(None, commit)),
-            sticky_until: now + sticky_for,
-            timeout,
-            campaign_at: now + campaign_delay,
+            sticky_until: now,
+            election_timeout,
+            campaign_at: now,
             installing: None,
             split_needs_after: None,
             may_have_lost: false,
@@ -441,7 +417,30 @@ impl Raft {
             reported: (Term::ZERO, None),
             now,
             limits: Limits::of(config.append_bytes_max, config.uncommitted_bytes_max),
-        }
+        };
+        raft.delay_first_vote_and_campaign();
+        raft
+    }
+
+    /// Sets the times from which a replica that has just started may vote and campaign.
+    ///
+    /// A replica that has never known a leader (term zero, empty log) may vote immediately. Any
+    /// other replica first refuses votes for one stickiness period, as if it had just heard from a
+    /// leader. It may have replied to a leader just before the restart, and that leader's read
+    /// lease relies on it not voting.
+    fn delay_first_vote_and_campaign(&mut self) {
+        let is_new = may_vote_at_once(self.term, self.log.last_index());
+        let vote_delay = if is_new { Duration::ZERO } else { self.stickiness() };
+        self.sticky_until = self.now + vote_delay;
+
+        // A sole voter needs no election timeout, but still waits for `vote_delay`. The previous
+        // leader may have just removed itself from the group, and may still serve reads under its
+        // lease.
+        let configuration = self.configuration();
+        let is_sole_voter = *configuration != Configuration::UNKNOWN
+            && configuration.voters().all(|voter| voter.node == self.node);
+        let campaign_delay = if is_sole_voter { vote_delay } else { self.campaign_delay() };
+        self.campaign_at = self.now + campaign_delay;
     }
 
     /// Reports that the restored log may lack its last entries, although they were durable. If this
@@ -492,7 +491,7 @@ impl Raft {
     /// Starts a pre-vote. If this replica cannot become leader now, only restarts the timer.
     fn on_election_timeout(&mut self, now: Time, out: &mut Output) {
         if !self.may_campaign() {
-            self.campaign_at = now + self.timeout;
+            self.campaign_at = now + self.election_timeout;
             match &mut self.role {
                 Role::Follower(follower) => follower.leader = None,
                 // This is a learner whose campaign (see `must_campaign_as_learner`) has timed out.
@@ -501,7 +500,7 @@ impl Raft {
             }
         } else if self.installing.is_some() {
             // A replica must not become leader while it installs a snapshot.
-            self.campaign_at = now + self.timeout;
+            self.campaign_at = now + self.election_timeout;
         } else {
             self.start_pre_vote(out);
         }
@@ -566,9 +565,11 @@ impl Raft {
         stickiness(self.election_timeout_min, self.configuration())
     }
 
-    /// The time from a leader's last message until this replica campaigns.
+    /// The time from a leader's last message until this replica campaigns. A replica must not
+    /// campaign sooner than it would vote, so the random timeout is shifted to a range that starts
+    /// at the stickiness period.
     fn campaign_delay(&self) -> Duration {
-        self.timeout + (self.stickiness() - self.election_timeout_min)
+        self.election_timeout + (self.stickiness() - self.election_timeout_min)
     }
 
     /// The time of the next campaign, which is never within the stickiness period.
@@ -613,7 +614,7 @@ impl Raft {
             Role::Leader(_) => self.advance_commit(out),
             Role::Candidate(_) => self.count_own_vote(out),
             Role::Follower(follower) => {
-                let index = self.durability.durable().min(follower.agreed);
+                let index = self.durability.durable().min(follower.last_matching);
                 follower.due.acknowledge |= index > follower.acknowledged;
             }
             Role::PreCandidate(_) => {}

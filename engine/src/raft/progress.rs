@@ -49,14 +49,14 @@ pub struct Progress {
     /// connection.
     pub(super) advanced_at: Option<Time>,
     /// A rejection from the follower is ignored if it answers a message sent before this time. The
-    /// leader raises `floor` when it changes what it sends, for example after a rejection. Messages
+    /// leader raises it when it changes what it sends, for example after a rejection. Messages
     /// already in flight will be rejected for the same reason, and must not restart the probing.
-    pub(super) floor: Time,
+    pub(super) stale_before: Time,
     /// The number of consecutive "no such replica" replies from the follower's node.
     pub(super) absences: u8,
-    /// The value of `matched` when a rejection last raised `floor`. Any later rejection must still
-    /// have this index.
-    pub(super) promised: Index,
+    /// The value of `matched` when a rejection last raised `stale_before`. Any later rejection must
+    /// still have this index.
+    pub(super) matched_at_rejection: Index,
     /// True if the follower has lost entries that it acknowledged, and is to be replaced.
     pub(super) is_reverted: bool,
     /// True if the follower has said that it must not lead.
@@ -117,9 +117,9 @@ impl Progress {
             echoed: None,
             heard_at: None,
             advanced_at: None,
-            floor: Time::ZERO,
+            stale_before: Time::ZERO,
             absences: 0,
-            promised: Index::ZERO,
+            matched_at_rejection: Index::ZERO,
             is_reverted: false,
             is_barred: false,
         }
@@ -129,13 +129,17 @@ impl Progress {
     /// timestamp that the leader has put in a message. A reply that echoes `stamp` or an older
     /// timestamp is stale: it answers a message sent to an earlier replica on the same node.
     pub(super) fn joining(member: &Member, next: Index, stamp: Time) -> Progress {
-        let floor = stamp + Duration::from_nanos(1);
-        Progress { state: ProgressState::Probe(Due::Now), floor, ..Progress::new(member, next) }
+        let stale_before = stamp + Duration::from_nanos(1);
+        Progress {
+            state: ProgressState::Probe(Due::Now),
+            stale_before,
+            ..Progress::new(member, next)
+        }
     }
 
     /// Counts a "no such replica" reply, unless it is stale.
     pub(super) fn on_absent(&mut self, sent_at: Time) {
-        if sent_at >= self.floor {
+        if sent_at >= self.stale_before {
             self.absences = self.absences.saturating_add(1);
         }
     }
@@ -145,6 +149,11 @@ impl Progress {
     /// it acknowledged entries.
     pub fn is_absent(&self) -> bool {
         self.absences >= ABSENT_AFTER || self.is_reverted
+    }
+
+    /// True if the follower is waiting for a snapshot or receiving one.
+    pub(super) fn needs_snapshot(&self) -> bool {
+        matches!(self.state, ProgressState::Snapshot(_))
     }
 
     /// The state's display name.
@@ -168,9 +177,9 @@ impl Progress {
     }
 
     /// Returns the time since the follower's last reply. If it has never replied, returns the time
-    /// since `floor`, which is set when the follower is added.
+    /// since `stale_before`, which is set when the follower is added.
     pub fn silence(&self, now: Time) -> Duration {
-        now.since(self.heard_at.unwrap_or(self.floor))
+        now.since(self.heard_at.unwrap_or(self.stale_before))
     }
 
     /// Whether the follower has replied within the last `timeout`.

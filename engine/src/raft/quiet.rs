@@ -15,6 +15,7 @@
 //!   committed and applied.
 
 use super::Raft;
+use super::follow::ACKNOWLEDGED;
 use super::progress::ProgressState;
 use super::role::{Follower, Leader, Role};
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Term};
@@ -36,29 +37,29 @@ pub enum Quiet {
 pub struct QuietFollower {
     leader: NodeId,
     /// The end of this follower's log. The leader's log ends at the same entry.
-    log: End,
+    log: LogEnd,
     incarnation: Incarnation,
     /// The newest timestamp received from the leader.
-    echo: u64,
+    stamp_to_echo: u64,
     heard_at: Option<Time>,
-    timeout: Duration,
+    campaign_delay: Duration,
     campaign_at: Time,
 }
 
 /// The state with which a suspended leader sends heartbeats and counts the replies.
 pub struct QuietLeader {
-    log: End,
+    log: LogEnd,
     /// The newest timestamp that the leader has put on a message to its followers.
-    stamp: Time,
-    beat_at: Time,
+    last_stamp: Time,
+    heartbeat_at: Time,
     heartbeat: Duration,
-    followers: Vec<Echo>,
+    followers: Vec<Replies>,
     /// The number of followers that form a majority together with the leader.
-    needed: usize,
+    followers_needed: usize,
     /// The leader steps down if a majority has not replied for this long.
     quorum_timeout: Duration,
     /// The time at which the leader steps down, unless a majority replies before then.
-    lost_at: Time,
+    step_down_at: Time,
     /// The send time of the newest heartbeat that a majority has acknowledged while the replica was
     /// suspended.
     pub(super) confirmed: Time,
@@ -66,14 +67,15 @@ pub struct QuietLeader {
 
 /// The index and term of a group's last entry, and the leader's term.
 #[derive(Clone, Copy)]
-struct End {
+struct LogEnd {
     group: GroupId,
     term: Term,
     index: Index,
     index_term: Term,
 }
 
-struct Echo {
+/// A suspended leader's record of one follower's heartbeat replies.
+struct Replies {
     node: NodeId,
     incarnation: Incarnation,
     /// True for a voter. A learner's replies do not count towards the quorum.
@@ -88,35 +90,35 @@ impl Quiet {
     pub fn deadline(&self) -> Time {
         match self {
             Quiet::Follows(quiet) => quiet.campaign_at,
-            Quiet::Leads(quiet) => quiet.lost_at,
+            Quiet::Leads(quiet) => quiet.step_down_at,
         }
     }
 }
 
 impl QuietFollower {
-    /// Answers a heartbeat. Returns `None` for any other append, which the replica itself must
-    /// handle.
+    /// Answers a heartbeat in place of the suspended replica. Returns `None` for any other append,
+    /// for which the caller must wake the replica.
     pub fn on_append(&mut self, now: Time, from: NodeId, m: &Append<'_>) -> Option<AppendReply> {
-        let End { term, index, index_term, .. } = self.log;
-        let is_unchanged = Term(m.term) == term
-            && Index(m.prev_index) == index
-            && Term(m.prev_term) == index_term
-            && Index(m.commit) <= index;
-        if from != self.leader || !is_unchanged || m.count > 0 || !m.entries.is_empty() {
+        let LogEnd { term, index, index_term, .. } = self.log;
+        let is_from_leader = from == self.leader && Term(m.term) == term;
+        let starts_at_log_end = Index(m.prev_index) == index && Term(m.prev_term) == index_term;
+        let brings_nothing_new = m.count == 0 && m.entries.is_empty() && Index(m.commit) <= index;
+        let is_idle_heartbeat = is_from_leader && starts_at_log_end && brings_nothing_new;
+        if !is_idle_heartbeat {
             return None;
         }
 
-        self.echo = self.echo.max(m.sent_at);
+        self.stamp_to_echo = self.stamp_to_echo.max(m.sent_at);
         self.heard_at = Some(now);
-        self.campaign_at = now + self.timeout;
+        self.campaign_at = now + self.campaign_delay;
 
         Some(AppendReply {
             term: term.0,
             index: index.0,
             index_term: 0,
-            sent_at: self.echo,
+            sent_at: self.stamp_to_echo,
             incarnation: self.incarnation.0,
-            reject: 0,
+            reject: ACKNOWLEDGED,
         })
     }
 }
@@ -134,21 +136,21 @@ impl QuietLeader {
 
     /// The time at which the next heartbeats are due.
     pub fn beat_at(&self) -> Time {
-        self.beat_at
+        self.heartbeat_at
     }
 
     /// Returns the next heartbeat and its recipients.
     pub fn beat(&mut self, now: Time) -> (Append<'static>, impl Iterator<Item = NodeId>) {
-        self.stamp = now.max(self.stamp + Duration::from_nanos(1));
-        self.beat_at = super::lead::next_beat(now, self.heartbeat);
+        self.last_stamp = now.max(self.last_stamp + Duration::from_nanos(1));
+        self.heartbeat_at = super::lead::next_heartbeat_at(now, self.heartbeat);
 
-        let End { term, index, index_term, .. } = self.log;
+        let LogEnd { term, index, index_term, .. } = self.log;
         let heartbeat = Append {
             term: term.0,
             prev_index: index.0,
             prev_term: index_term.0,
             commit: index.0,
-            sent_at: self.stamp.0,
+            sent_at: self.last_stamp.0,
             count: 0,
             entries: &[],
         };
@@ -163,8 +165,9 @@ impl QuietLeader {
         };
         let is_unchanged = Term(m.term) == self.log.term && Index(m.index) == self.log.index;
         let is_same_incarnation = follower.incarnation == Incarnation(m.incarnation);
-        let echoes_unsent_stamp = Time(m.sent_at) > self.stamp;
-        if !is_unchanged || !is_same_incarnation || m.reject != 0 || echoes_unsent_stamp {
+        let echoes_unsent_stamp = Time(m.sent_at) > self.last_stamp;
+        if !is_unchanged || !is_same_incarnation || m.reject != ACKNOWLEDGED || echoes_unsent_stamp
+        {
             return false;
         }
 
@@ -175,12 +178,13 @@ impl QuietLeader {
         }
 
         self.confirmed = self.newest_stamp_echoed_by_majority();
-        self.lost_at = self.lost_at.max(quorum_lost_at(self.confirmed, self.quorum_timeout));
+        self.step_down_at =
+            self.step_down_at.max(quorum_lost_at(self.confirmed, self.quorum_timeout));
         true
     }
 
     /// Returns the newest timestamp that a majority has echoed. With the leader's own vote, that
-    /// takes `needed` followers.
+    /// takes `followers_needed` followers.
     #[inline]
     fn newest_stamp_echoed_by_majority(&self) -> Time {
         let mut echoes = [0; VOTERS_MAX];
@@ -189,10 +193,10 @@ impl QuietLeader {
             *echo = voter.echoed;
         }
         echoes.sort_unstable_by_key(|echo| Reverse(*echo));
-        assert!(self.needed > 0, "a sole voter gets no voter's reply");
-        assert!(self.needed <= self.followers.len(), "there are enough followers");
+        assert!(self.followers_needed > 0, "a sole voter gets no voter's reply");
+        assert!(self.followers_needed <= self.followers.len(), "there are enough followers");
 
-        Time(echoes[self.needed - 1])
+        Time(echoes[self.followers_needed - 1])
     }
 }
 
@@ -214,7 +218,7 @@ impl Raft {
         }
 
         let log =
-            End { group: self.group, term: self.term, index, index_term: self.log.last_term() };
+            LogEnd { group: self.group, term: self.term, index, index_term: self.log.last_term() };
         match &self.role {
             Role::Follower(follower) => self.quiet_follower(follower, log).map(Quiet::Follows),
             Role::Leader(leader) => self.quiet_leader(leader, log).map(Quiet::Leads),
@@ -222,9 +226,9 @@ impl Raft {
         }
     }
 
-    fn quiet_follower(&self, follower: &Follower, log: End) -> Option<QuietFollower> {
+    fn quiet_follower(&self, follower: &Follower, log: LogEnd) -> Option<QuietFollower> {
         let leader = follower.leader?;
-        let is_acknowledged = follower.agreed == log.index
+        let is_acknowledged = follower.last_matching == log.index
             && follower.acknowledged == log.index
             && follower.due.is_nothing();
         if !is_acknowledged || follower.receiving.is_some() {
@@ -235,35 +239,30 @@ impl Raft {
             leader,
             log,
             incarnation: self.incarnation,
-            echo: follower.echo,
+            stamp_to_echo: follower.stamp_to_echo,
             heard_at: None,
-            timeout: self.campaign_delay(),
+            campaign_delay: self.campaign_delay(),
             campaign_at: self.campaign_at,
         })
     }
 
-    /// Returns the stand-in for a leader that has nothing to do but send heartbeats, and `None` for
-    /// any other leader.
-    fn quiet_leader(&self, leader: &Leader, log: End) -> Option<QuietLeader> {
+    /// Returns the small state that sends heartbeats and counts their replies while this leader is
+    /// suspended, or `None` if the leader has anything else to do.
+    fn quiet_leader(&self, leader: &Leader, log: LogEnd) -> Option<QuietLeader> {
         let has_entry_of_term = leader.term_first_index <= log.index;
-        let is_heartbeat_due = leader.is_heartbeat_due;
-        let is_idle = self.is_voter()
-            && has_entry_of_term
-            && !is_heartbeat_due
-            && leader.transfer.is_none()
-            // No snapshot is on offer to followers, and none has been requested for them.
-            && leader.offer.is_none()
-            && leader.snapshot_asked_at.is_none();
+        let is_serving_snapshot = leader.offer.is_some() || leader.snapshot_asked_at.is_some();
+        let has_work = leader.is_heartbeat_due || leader.transfer.is_some() || is_serving_snapshot;
         let all_caught_up = leader.followers.iter().all(|follower| {
             follower.state == ProgressState::Replicate
                 && follower.matched == log.index
                 && follower.next == log.index.next()
         });
-        if !is_idle || !all_caught_up {
+        let may_suspend = self.is_voter() && has_entry_of_term && all_caught_up && !has_work;
+        if !may_suspend {
             return None;
         }
 
-        let followers = leader.followers.iter().map(|follower| Echo {
+        let followers = leader.followers.iter().map(|follower| Replies {
             node: follower.node,
             incarnation: follower.incarnation,
             is_voter: follower.is_voter(),
@@ -273,17 +272,21 @@ impl Raft {
 
         // The leader is part of each majority. A sole voter needs no follower, and so never loses
         // its quorum.
-        let needed = self.configuration().majority() - 1;
+        let followers_needed = self.configuration().majority() - 1;
         Some(QuietLeader {
             log,
-            stamp: leader.stamp,
-            beat_at: leader.beat_at,
+            last_stamp: leader.last_stamp,
+            heartbeat_at: leader.heartbeat_at,
             heartbeat: self.heartbeat,
             followers: followers.collect(),
-            needed,
+            followers_needed,
             confirmed: Time::ZERO,
             quorum_timeout: self.election_timeout_max,
-            lost_at: if needed == 0 { Time::MAX } else { self.quorum_lost_at(leader) },
+            step_down_at: if followers_needed == 0 {
+                Time::MAX
+            } else {
+                self.quorum_lost_at(leader)
+            },
         })
     }
 
@@ -298,23 +301,26 @@ impl Raft {
     pub fn wake(&mut self, quiet: Quiet) {
         match (quiet, &mut self.role) {
             (Quiet::Follows(quiet), Role::Follower(follower)) => {
-                follower.echo = quiet.echo;
-                if let Some(at) = quiet.heard_at {
-                    self.sticky_until = at + self.stickiness();
-                    self.campaign_at = at + self.campaign_delay();
+                follower.stamp_to_echo = quiet.stamp_to_echo;
+
+                // The last heartbeat restarts the timers that keep it from voting and campaigning.
+                if let Some(heard_at) = quiet.heard_at {
+                    self.sticky_until = heard_at + self.stickiness();
+                    self.campaign_at = heard_at + self.campaign_delay();
                 }
             }
             (Quiet::Leads(quiet), Role::Leader(leader)) => {
-                leader.stamp = quiet.stamp;
-                leader.beat_at = quiet.beat_at;
+                leader.last_stamp = quiet.last_stamp;
+                leader.heartbeat_at = quiet.heartbeat_at;
 
-                for (follower, echo) in leader.followers.iter_mut().zip(&quiet.followers) {
-                    assert_eq!(follower.node, echo.node, "the members did not change meanwhile");
-                    if let Some(at) = echo.heard_at {
-                        follower.on_echo(at, echo.echoed, quiet.stamp);
+                // Apply each follower's last reply, as if the earlier ones had been lost.
+                for (follower, replies) in leader.followers.iter_mut().zip(&quiet.followers) {
+                    assert_eq!(follower.node, replies.node, "the members did not change meanwhile");
+                    if let Some(heard_at) = replies.heard_at {
+                        follower.on_echo(heard_at, replies.echoed, quiet.last_stamp);
                     }
                 }
-                self.confirm();
+                self.update_confirmation();
             }
             _ => panic!("a suspended replica keeps its role"),
         }

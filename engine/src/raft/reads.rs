@@ -94,7 +94,7 @@ impl Raft {
         if self.is_sole_voter() {
             return self.confirmed_at();
         }
-        leader.leased.filter(|_| self.has_committed_in_term(leader))
+        leader.confirmed_for_lease.filter(|_| self.has_committed_in_term(leader))
     }
 
     pub(super) fn lease_from(&self, confirmed: Option<Time>) -> Option<Time> {
@@ -147,13 +147,13 @@ impl Raft {
         if self.is_sole_voter() {
             self.now
         } else {
-            leader.confirmed.unwrap_or(leader.since).max(leader.since)
+            leader.confirmed.unwrap_or(leader.quorum_needed_since).max(leader.quorum_needed_since)
         }
     }
 
     /// Recomputes the newest timestamps that a majority has echoed, for ReadIndex and for the
     /// lease.
-    pub(super) fn confirm(&mut self) {
+    pub(super) fn update_confirmation(&mut self) {
         if self.is_sole_voter() {
             // A sole voter needs no replies, so leave `leader.confirmed` unchanged. The code below
             // would store `Time::MAX`, and the leader would then stay confirmed even after another
@@ -177,8 +177,8 @@ impl Raft {
         let voters = leader.followers.iter().filter(|f| f.is_voter());
         let echoes = voters.map(|f| if f.matched >= stickiness_index { f.echoed } else { None });
         let leased = self.log.configuration().majority_reaches(echoes.chain(leader_if_voter));
-        leader.leased = leader.leased.max(leased);
-        assert!(leader.leased <= leader.confirmed, "a lease implies confirmation");
+        leader.confirmed_for_lease = leader.confirmed_for_lease.max(leased);
+        assert!(leader.confirmed_for_lease <= leader.confirmed, "a lease implies confirmation");
     }
 
     pub(super) fn quorum_lost_at(&self, leader: &Leader) -> Time {

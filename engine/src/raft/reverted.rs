@@ -35,7 +35,7 @@ impl Raft {
             follower.probe(follower.matched.next(), Due::Later);
         } else {
             follower.is_reverted = false;
-            follower.promised = Index::ZERO;
+            follower.matched_at_rejection = Index::ZERO;
             follower.matched = Index::ZERO;
             follower.probe(kept.next(), Due::NowWithEntry);
         }

@@ -22,9 +22,9 @@ pub(super) struct Follower {
     pub leader: Option<NodeId>,
     /// The last index known to match the leader's log. It is at least the commit index, because
     /// every leader has the committed entries.
-    pub agreed: Index,
+    pub last_matching: Index,
     /// The newest timestamp received from this leader, which the follower echoes in its replies.
-    pub echo: u64,
+    pub stamp_to_echo: u64,
     /// The last index that was acknowledged to this leader.
     pub acknowledged: Index,
     pub due: Answer,
@@ -38,12 +38,12 @@ pub(super) struct Answer {
     /// A rejection, with the index and term that the leader should probe next.
     pub reject: Option<(Index, Term)>,
     /// A snapshot's index, and the number of its bytes received so far.
-    pub received: Option<(Index, u64)>,
+    pub snapshot_progress: Option<(Index, u64)>,
 }
 
 impl Answer {
     pub fn is_nothing(&self) -> bool {
-        !self.acknowledge && self.reject.is_none() && self.received.is_none()
+        !self.acknowledge && self.reject.is_none() && self.snapshot_progress.is_none()
     }
 }
 
@@ -55,15 +55,15 @@ pub(super) struct Receiving {
     pub total: u64,
     pub received: u64,
     /// The arrival time of the most recent piece.
-    pub at: Time,
+    pub last_piece_at: Time,
 }
 
 impl Follower {
     pub fn new(leader: Option<NodeId>, commit: Index) -> Follower {
         Follower {
             leader,
-            agreed: commit,
-            echo: 0,
+            last_matching: commit,
+            stamp_to_echo: 0,
             acknowledged: Index::ZERO,
             due: Answer::default(),
             receiving: None,
@@ -72,8 +72,8 @@ impl Follower {
 
     /// Asserts the follower's invariants. `last` is the log's last index.
     pub fn check(&self, last: Index) {
-        assert!(self.agreed <= last, "what agrees with the leader's log is here");
-        assert!(self.acknowledged <= self.agreed, "nothing else is acknowledged");
+        assert!(self.last_matching <= last, "what agrees with the leader's log is here");
+        assert!(self.acknowledged <= self.last_matching, "nothing else is acknowledged");
         if let Some(receiving) = &self.receiving {
             assert!(receiving.received <= receiving.total, "pieces stay within the snapshot");
         }
@@ -97,7 +97,9 @@ pub(super) struct Leader {
     pub followers: Vec<Progress>,
     /// The index of the term's first entry. Once that entry is committed, so are all earlier ones.
     pub term_first_index: Index,
-    pub since: Time,
+    /// The time of the election, or of the change that ended this leader's time as the sole voter.
+    /// The quorum timeout counts from no earlier than this.
+    pub quorum_needed_since: Time,
     /// The newest leader timestamp that a majority has echoed in its replies.
     pub confirmed: Option<Time>,
     /// A log index at or after the entry that set the stickiness period, for which followers refuse
@@ -106,10 +108,11 @@ pub(super) struct Leader {
     pub stickiness_index: Index,
     /// Like `confirmed`, but counts only the followers whose match index has reached
     /// `stickiness_index`. The leader lease is based on this time.
-    pub leased: Option<Time>,
+    pub confirmed_for_lease: Option<Time>,
     /// The newest timestamp issued. Timestamps come from this node's clock, and strictly increase.
-    pub stamp: Time,
-    pub beat_at: Time,
+    pub last_stamp: Time,
+    /// The time at which the next round of heartbeats is due.
+    pub heartbeat_at: Time,
     /// True if the next flush must send a round of heartbeats.
     pub is_heartbeat_due: bool,
     /// True once this leader has sent `TimeoutNow`. Voters may then elect the transfer's target
@@ -123,14 +126,14 @@ pub(super) struct Leader {
     pub snapshot_asked_at: Option<Time>,
     /// The index of the snapshot being created. Its recipients will need the entries after that
     /// index.
-    pub making: Option<Index>,
+    pub snapshot_begun_index: Option<Index>,
 }
 
 /// A leadership transfer in progress.
 #[derive(Clone, Copy)]
 pub(super) struct Transfer {
     pub to: NodeId,
-    pub until: Time,
+    pub expires_at: Time,
     pub asked: bool,
 }
 
@@ -148,8 +151,8 @@ impl Leader {
     /// Issues a timestamp that is greater than all earlier ones.
     pub fn take_stamp(&mut self, now: Time) -> Time {
         let stamp = self.next_stamp(now);
-        assert!(stamp > self.stamp, "no stamp is given out twice");
-        self.stamp = stamp;
+        assert!(stamp > self.last_stamp, "no stamp is given out twice");
+        self.last_stamp = stamp;
         stamp
     }
 
@@ -157,7 +160,7 @@ impl Leader {
     pub fn check(&self, last: Index) {
         assert!(self.term_first_index <= last, "a term begins with an entry");
         assert!(self.stickiness_index <= last, "the stickiness entry is in the log");
-        assert!(self.confirmed <= Some(self.stamp), "no echo is newer than what was sent");
+        assert!(self.confirmed <= Some(self.last_stamp), "no echo is newer than what was sent");
 
         for follower in &self.followers {
             assert!(follower.matched < follower.next, "what is matched is not sent again");
@@ -167,6 +170,6 @@ impl Leader {
 
     /// A lower bound on the next timestamp.
     pub fn next_stamp(&self, now: Time) -> Time {
-        now.max(Time(self.stamp.0 + 1))
+        now.max(Time(self.last_stamp.0 + 1))
     }
 }

@@ -27,7 +27,7 @@ impl Raft {
     /// Hands the new entries to the WAL, sends each follower what it needs, and asks the caller for
     /// a snapshot if a follower waits for one.
     pub(super) fn flush_leader(&mut self, out: &mut Output) {
-        self.emit_entries(out);
+        self.emit_entries_to_wal(out);
 
         let now = self.now;
         let timeout = self.election_timeout_max;
@@ -42,14 +42,13 @@ impl Raft {
             limits: self.limits,
         };
 
-        // This becomes the first follower that needs a snapshot which does not exist yet.
+        // Serve each follower, and note the first one that waits for a snapshot to be created.
         let mut snapshot_wanted_by = None;
         for follower in &mut leader.followers {
-            round.send(follower, out);
+            round.replicate_to(follower, out);
 
             // A snapshot costs CPU and memory, so none is created for an unresponsive follower.
-            let needs_snapshot = matches!(follower.state, ProgressState::Snapshot(_));
-            if needs_snapshot && follower.is_heard(now, timeout) {
+            if follower.needs_snapshot() && follower.is_heard(now, timeout) {
                 round.send_snapshot(follower, now, out);
                 if round.usable_offer().is_none() {
                     snapshot_wanted_by.get_or_insert(follower.node);
@@ -64,12 +63,12 @@ impl Raft {
             out.snapshot_wanted = snapshot_wanted_by;
         }
 
-        self.send_timeout_now(out);
+        self.advance_leadership_transfer(out);
     }
 
     /// Sends `TimeoutNow` to the target of a leadership transfer, once the target has the whole
     /// log.
-    fn send_timeout_now(&mut self, out: &mut Output) {
+    fn advance_leadership_transfer(&mut self, out: &mut Output) {
         let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
@@ -89,36 +88,18 @@ impl Raft {
 
 impl Round<'_> {
     /// Sends a follower the probe, entries or heartbeat that its state calls for.
-    fn send(&self, follower: &mut Progress, out: &mut Output) {
+    fn replicate_to(&self, follower: &mut Progress, out: &mut Output) {
         // An append names the term of the entry before it. If that entry is no longer in memory,
         // only a snapshot can bring the follower up to date.
         let is_prev_gone = self.log.term_at(follower.next.prev()).is_none();
-        if is_prev_gone && !matches!(follower.state, ProgressState::Snapshot(_)) {
+        if is_prev_gone && !follower.needs_snapshot() {
             follower.state = ProgressState::Snapshot(Sending::Wanted);
             self.send_bare_heartbeat(follower, out);
             return;
         }
 
         match follower.state {
-            // The logs seem to match at the entry before `next`. Repeat that entry, so that the
-            // follower can compare it. The guard tests that the entry is still in memory; if it is
-            // not, the next arm sends an empty probe.
-            ProgressState::Probe(Due::NowWithEntry) if follower.next > self.log.first_index() => {
-                follower.state = ProgressState::Probe(Due::Later);
-                let repeated = follower.next.prev();
-
-                // Like any append, this one names the entry before the first that it carries.
-                let prev_index = repeated.prev();
-                let prev_term = self.log.term_at(prev_index).expect("the entry is in memory");
-                self.send_range(follower, prev_index, prev_term, repeated, out);
-            }
-            // An empty probe is sent when it is due, and again in place of each heartbeat.
-            ProgressState::Probe(due) => {
-                if self.is_heartbeat_due || due != Due::Later {
-                    follower.state = ProgressState::Probe(Due::Later);
-                    self.send_empty_append(follower, out);
-                }
-            }
+            ProgressState::Probe(due) => self.send_probe(follower, due, out),
             // Here the heartbeat names the last entry sent. A follower that lacks that entry
             // rejects it, which reveals a lost append.
             ProgressState::Replicate => {
@@ -133,6 +114,27 @@ impl Round<'_> {
                     self.send_bare_heartbeat(follower, out);
                 }
             }
+        }
+    }
+
+    /// Asks whether the logs match at the entry before `follower.next`. The probe is sent when it
+    /// is due, and again in place of each heartbeat.
+    fn send_probe(&self, follower: &mut Progress, due: Due, out: &mut Output) {
+        if due == Due::Later && !self.is_heartbeat_due {
+            return;
+        }
+        follower.state = ProgressState::Probe(Due::Later);
+
+        let is_probed_in_memory = follower.next > self.log.first_index();
+        if due == Due::NowWithEntry && is_probed_in_memory {
+            // Send the probed entry itself, so that the follower can compare it with its own. Like
+            // any append, this one names the entry before the first that it carries.
+            let probed = follower.next.prev();
+            let prev_index = probed.prev();
+            let prev_term = self.log.term_at(prev_index).expect("the entry is in memory");
+            self.send_range(follower, prev_index, prev_term, probed, out);
+        } else {
+            self.send_empty_append(follower, out);
         }
     }
 
@@ -218,7 +220,7 @@ impl Round<'_> {
 
         let sending = Sending::Pieces { index: offer.index, received: 0, sent: 0, moved_at: now };
         follower.state = ProgressState::Snapshot(sending);
-        follower.floor = self.stamp;
+        follower.stale_before = self.stamp;
         true
     }
 

@@ -1,5 +1,6 @@
 //! Snapshots: how one is offered, sent piece by piece, and installed.
 
+use super::conflict::Screening;
 use super::output::{Install, Output, Persist};
 use super::progress::{Due, Progress, ProgressState, Sending};
 use super::role::{Follower, Offer, Receiving, Role};
@@ -18,7 +19,7 @@ impl Raft {
     pub fn on_snapshot_begun(&mut self, index: Index) {
         assert!(index <= self.applied, "a snapshot holds what was applied");
         if let Role::Leader(leader) = &mut self.role {
-            leader.making = Some(index);
+            leader.snapshot_begun_index = Some(index);
         }
     }
 
@@ -37,7 +38,7 @@ impl Raft {
 
         leader.offer = Some(Offer { index, term, total, needed_at: now });
         leader.snapshot_asked_at = None;
-        leader.making = None;
+        leader.snapshot_begun_index = None;
 
         for follower in &mut leader.followers {
             // Restart transfers of the previous snapshot, whose bytes the caller no longer has.
@@ -84,7 +85,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.offer = None;
         for follower in &mut leader.followers {
-            if matches!(follower.state, ProgressState::Snapshot(_)) {
+            if follower.needs_snapshot() {
                 follower.state = ProgressState::Snapshot(Sending::Wanted);
             }
         }
@@ -94,7 +95,7 @@ impl Raft {
     pub(super) fn expire_partial_snapshot(&mut self) {
         let now = self.now;
         if let Role::Follower(follower) = &mut self.role
-            && follower.receiving.is_some_and(|it| now.since(it.at) > IDLE_MAX)
+            && follower.receiving.is_some_and(|it| now.since(it.last_piece_at) > IDLE_MAX)
         {
             follower.receiving = None;
         }
@@ -123,19 +124,20 @@ impl Raft {
         let Some(follower) = leader.followers.iter_mut().find(|f| f.node == from) else { return };
         let offered_bytes = leader.offer.map_or(0, |offer| offer.total);
         if m.received <= offered_bytes {
-            follower.on_pieces_received(self.now, m, leader.stamp);
+            follower.on_pieces_received(self.now, m, leader.last_stamp);
         }
     }
 
     /// Handles a piece of the leader's snapshot, and passes it to the caller if it is the next one.
     pub(super) fn on_snapshot(&mut self, from: NodeId, m: &peer::Snapshot<'_>, out: &mut Output) {
         if Term(m.term) < self.term {
-            self.send_term(from, out);
+            self.reject_deposed_leader(from, out);
             return;
         }
 
         // Ignore a snapshot that may replace committed entries with others.
-        if self.ignores_snapshot(from, m, out) {
+        let screening = self.screen_snapshot(from, m, out);
+        if screening == Screening::Ignore {
             return;
         }
 
@@ -148,7 +150,7 @@ impl Raft {
         let index = Index(m.index);
         if let Some(installing) = self.installing {
             self.answer_piece_while_installing(installing, m);
-        } else if index <= self.commit || self.log.term_at(index) == Some(Term(m.index_term)) {
+        } else if self.has_entry(index, Term(m.index_term)) {
             self.skip_redundant_snapshot(index);
         } else {
             self.accept_piece_if_next(m, out);
@@ -162,7 +164,7 @@ impl Raft {
         let index = Index(m.index);
         let follower = self.follower();
         if installing == (index, Term(m.index_term)) {
-            follower.due.received = Some((index, m.total));
+            follower.due.snapshot_progress = Some((index, m.total));
         } else {
             follower.due.acknowledge = true;
         }
@@ -174,7 +176,7 @@ impl Raft {
         self.commit = self.commit.max(index);
         let commit = self.commit;
         let follower = self.follower();
-        follower.agreed = follower.agreed.max(commit);
+        follower.last_matching = follower.last_matching.max(commit);
         follower.receiving = None;
         follower.due.acknowledge = true;
     }
@@ -183,7 +185,7 @@ impl Raft {
     /// installation.
     fn accept_piece_if_next(&mut self, m: &peer::Snapshot<'_>, out: &mut Output) {
         let now = self.now;
-        let Some(piece) = self.follower().take_piece(now, m) else { return };
+        let Some(piece) = self.follower().accept_piece(now, m) else { return };
 
         let is_last_piece = piece.offset + m.bytes.len() as u64 == piece.total;
         if is_last_piece {
@@ -233,7 +235,7 @@ impl Raft {
         self.applied = index;
         self.snapshot = index;
         if let Role::Follower(follower) = &mut self.role {
-            follower.agreed = follower.agreed.max(index);
+            follower.last_matching = follower.last_matching.max(index);
             follower.receiving = None;
         }
 
@@ -243,8 +245,7 @@ impl Raft {
 
 /// True if a follower that has replied within `timeout` is waiting for a snapshot or receiving one.
 fn is_offer_needed(followers: &[Progress], now: Time, timeout: Duration) -> bool {
-    let needs =
-        |f: &Progress| matches!(f.state, ProgressState::Snapshot(_)) && f.is_heard(now, timeout);
+    let needs = |f: &Progress| f.needs_snapshot() && f.is_heard(now, timeout);
     followers.iter().any(needs)
 }
 
@@ -263,9 +264,9 @@ impl Progress {
 
         let has_advanced = m.received > *received;
         let lacks_sent_bytes = m.received < *sent;
-        // `floor` is raised when the leader changes what it sends, as in the rewind below. A reply
-        // to an earlier message says nothing about the pieces that were sent since.
-        let is_current_reply = Time(m.sent_at) >= self.floor;
+        // A reply to a message from before the last start or rewind says nothing about the pieces
+        // that were sent since.
+        let is_current_reply = Time(m.sent_at) >= self.stale_before;
 
         if has_advanced {
             *received = m.received;
@@ -277,16 +278,25 @@ impl Progress {
             *received = m.received;
             *sent = m.received;
 
-            // Replies to pieces still in flight will report the same offset. Raise `floor` above
-            // their timestamps, so that they do not rewind the transfer again.
-            self.floor = stamp + Duration::from_nanos(1);
+            // Replies to pieces still in flight will report the same offset. Mark them as stale, so
+            // that they do not rewind the transfer again.
+            self.stale_before = stamp + Duration::from_nanos(1);
         }
+    }
+}
+
+impl Receiving {
+    /// True if `piece` belongs to the snapshot that is being received.
+    fn is_snapshot_of(&self, piece: &peer::Snapshot<'_>) -> bool {
+        self.index == Index(piece.index)
+            && self.term == Term(piece.index_term)
+            && self.total == piece.total
     }
 }
 
 impl Follower {
     /// Accepts a snapshot piece if it is the next in order, and schedules the reply.
-    pub(super) fn take_piece(&mut self, now: Time, m: &peer::Snapshot<'_>) -> Option<Install> {
+    pub(super) fn accept_piece(&mut self, now: Time, m: &peer::Snapshot<'_>) -> Option<Install> {
         let index = Index(m.index);
         let term = Term(m.index_term);
         let length = m.bytes.len() as u64;
@@ -297,11 +307,12 @@ impl Follower {
 
         let mut receiving = match self.receiving {
             // Ignore a delayed piece of an older snapshot.
-            Some(r) if r.index > index => return None,
-            Some(r) if (r.index, r.term, r.total) == (index, term, m.total) => r,
-            _ => Receiving { index, term, total: m.total, received: 0, at: now },
+            Some(current) if current.index > index => return None,
+            Some(current) if current.is_snapshot_of(m) => current,
+            // A piece of any other snapshot starts a new transfer.
+            _ => Receiving { index, term, total: m.total, received: 0, last_piece_at: now },
         };
-        receiving.at = now;
+        receiving.last_piece_at = now;
 
         // A piece that is out of order is answered too, so that the leader learns where to resume.
         let is_next = m.offset == receiving.received && length > 0;
@@ -311,7 +322,7 @@ impl Follower {
         assert!(receiving.received <= receiving.total, "pieces stay within the snapshot");
 
         self.receiving = Some(receiving);
-        self.due.received = Some((index, receiving.received));
+        self.due.snapshot_progress = Some((index, receiving.received));
         is_next.then_some(Install { index, term, offset: m.offset, total: m.total })
     }
 }
@@ -321,9 +332,9 @@ impl Raft {
     /// been lost.
     pub(super) fn reprobe(&mut self, node: NodeId) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let stamp = leader.stamp;
+        let stamp = leader.last_stamp;
         if let Some(follower) = leader.followers.iter_mut().find(|f| f.node == node) {
-            follower.floor = stamp + core::time::Duration::from_nanos(1);
+            follower.stale_before = stamp + core::time::Duration::from_nanos(1);
 
             // Entries may have been lost with the link. A follower that has acknowledged none gets
             // one to compare.

@@ -68,21 +68,21 @@ struct Donor {
 }
 
 impl Donor {
-    /// True if this donor's message body in slot `place` of `page` is certain to equal the newest
+    /// True if this donor's message body in `slot` of `page` is certain to equal the newest
     /// survivor's. That holds in two cases:
     /// - The donor's log is a prefix of the newest log, and the donor has sealed the page. An open
     ///   page does not qualify, because it is emptied and refilled when its last message is
     ///   removed.
     /// - The slot is at or before `shared`, the last body that both states have in common.
-    fn agrees(&self, page: u64, place: usize) -> bool {
+    fn agrees(&self, page: u64, slot: usize) -> bool {
         (self.is_prefix && page < self.machine.bodies().open_page())
-            || self.shared.is_some_and(|at| (page, place) <= (at.page(), at.place()))
+            || self.shared.is_some_and(|at| (page, slot) <= (at.page(), at.place()))
     }
 }
 
 /// Chooses the newest of a group's surviving states (the first, on a tie), and passes its page
-/// files of message bodies to `each`, one at a time. Bodies that it lacks are taken from the other
-/// survivors where that is safe.
+/// files of message bodies to `write_page`, one at a time. Bodies that it lacks are taken from the
+/// other survivors where that is safe.
 ///
 /// # Errors
 /// [`Corrupt`] when a snapshot can't be read.
@@ -94,7 +94,7 @@ pub fn merge(
     config: MachineConfig,
     survivors: &[SurvivorState<'_>],
     load: &mut LoadPage<'_>,
-    each: &mut dyn FnMut(&[u8]),
+    write_page: &mut dyn FnMut(&[u8]),
 ) -> Result<Merged, Corrupt> {
     let newest = newest_of(group, config, survivors)?;
 
@@ -118,14 +118,15 @@ pub fn merge(
             missing.insert(page, merged_page.missing);
         }
         if let Some(file) = &merged_page.file {
-            each(file);
+            write_page(file);
         }
     }
 
-    let has_body = |at: BodyAt| {
-        missing.get(&at.page()).is_none_or(|places| places.binary_search(&at.place()).is_err())
+    // A message is lost if its body is in one of those slots.
+    let is_missing = |at: BodyAt| {
+        missing.get(&at.page()).is_some_and(|slots| slots.binary_search(&at.place()).is_ok())
     };
-    merged.lost = machine.bodiless(has_body);
+    merged.lost = machine.bodiless(|at| !is_missing(at));
     merged.incomplete = missing.into_keys().collect();
     Ok(merged)
 }
@@ -170,26 +171,27 @@ struct MergedPage {
 }
 
 impl PageMerger<'_, '_> {
-    /// Rebuilds one page. Each body comes from the newest survivor's copy, or else from a donor's.
+    /// Rebuilds one page of message bodies. The body in each used slot comes from the newest
+    /// survivor's copy of the page, or else from the copy of an older survivor (a *donor*).
     fn merge_page(&mut self, page: u64) -> Result<MergedPage, Corrupt> {
         let PageMerger { group, machine, .. } = *self;
         let usage = machine.bodies().usage(page).expect("it is in use");
 
         // An unreadable file counts as a page without bodies.
         let newest_copy = self.files.read(self.newest, page).unwrap_or_default();
-        let lacks_a_body = usage.places().any(|place| newest_copy.body(place).is_none());
+        let lacks_a_body = usage.places().any(|slot| newest_copy.body(slot).is_none());
         let donor_copies = if lacks_a_body { self.read_donor_copies(page)? } else { Vec::new() };
 
         let mut merged = MergedPage::default();
         let mut bodies = Vec::new();
-        for place in usage.places() {
-            if let Some(body) = newest_copy.body(place) {
-                bodies.push((place, body));
-            } else if let Some(body) = borrow_body(&donor_copies, page, place) {
+        for slot in usage.places() {
+            if let Some(body) = newest_copy.body(slot) {
+                bodies.push((slot, body));
+            } else if let Some(body) = body_from_donor(&donor_copies, page, slot) {
                 merged.borrowed += 1;
-                bodies.push((place, body));
+                bodies.push((slot, body));
             } else {
-                merged.missing.push(place);
+                merged.missing.push(slot);
             }
         }
 
@@ -234,17 +236,17 @@ fn newest_of(
     Ok(newest.expect("there is a survivor"))
 }
 
-/// Returns the body at `place` from the first donor that has it, and is certain to agree
+/// Returns the body at `slot` from the first donor that has it, and is certain to agree
 /// with the newest survivor. `copies` has each donor's file of `page`, if that is readable.
-fn borrow_body<'a>(
+fn body_from_donor<'a>(
     copies: &'a [(&Donor, Option<BodyPage>)],
     page: u64,
-    place: usize,
+    slot: usize,
 ) -> Option<Body<'a>> {
-    let mut agreeing = copies.iter().filter(|(donor, _)| donor.agrees(page, place));
+    let mut agreeing = copies.iter().filter(|(donor, _)| donor.agrees(page, slot));
     agreeing.find_map(|(donor, copy)| match donor.machine.bodies() {
-        bodies if bodies.open_page() == page => bodies.open_bodies().body(place),
-        _ => copy.as_ref()?.body(place),
+        bodies if bodies.open_page() == page => bodies.open_bodies().body(slot),
+        _ => copy.as_ref()?.body(slot),
     })
 }
 

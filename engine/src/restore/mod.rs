@@ -149,7 +149,8 @@ impl Restoration {
     }
 
     /// Builds the new `group` from `bytes`, the snapshot of an old group. `group` must be one of
-    /// that old group's [successors](Restoration::successors).
+    /// that old group's [successors](Restoration::successors). `backup_pages` lists the message
+    /// bodies that the backup has for the old group.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
@@ -157,7 +158,7 @@ impl Restoration {
         &self,
         group: GroupId,
         bytes: &[u8],
-        carried: &BackupPages,
+        backup_pages: &BackupPages,
     ) -> Result<RestoredGroup, Corrupt> {
         assert!(self.source.can_become(self.shards), "each new shard has one source");
         let (members, state) = Configuration::split(bytes).ok_or(Corrupt::NoSnapshot)?;
@@ -181,7 +182,7 @@ impl Restoration {
 
         // A message whose body is not in the backup is removed, and reported as lost.
         let is_in_backup =
-            |at: BodyAt| carried.0.get(&at.page()).is_some_and(|usage| usage.has(at.place()));
+            |at: BodyAt| backup_pages.0.get(&at.page()).is_some_and(|usage| usage.has(at.place()));
         let lost = machine.remove_bodiless(is_in_backup);
         machine.snapshot_whole(&mut snapshot);
 

@@ -12,7 +12,7 @@ use crate::ids::{GroupId, Index, Position};
 /// Adds a record to the pending batch and applies it to its group's row. Returns the position that
 /// must be synced for the record to be durable.
 pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
-    let (header, body) = lay_out(record);
+    let (header, body) = header_and_body(record);
     let row_at = match wal.groups.find(header.group) {
         Some(row_at) => row_at,
         None => add_group(wal, &header),
@@ -37,17 +37,17 @@ pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
     }
 
     if matches!(header.kind, RecordKind::Entries | RecordKind::Carry) {
-        assert!(opens_with(body, header.group, Index(header.first)), "entries are verbatim");
-        // The entries' segment is not known yet, so their place is `PENDING`. `start_flight` fills
-        // in the segment for each group in `touched`.
-        if !wal.touched.contains(&row_at) {
-            wal.touched.push(row_at);
+        assert!(starts_with_entry(body, header.group, Index(header.first)), "entries are verbatim");
+        // The entries' segment is not known yet, so they were recorded as `PENDING`. List their
+        // row, so that the segment is filled in when the batch is sealed.
+        if !wal.rows_with_pending_entries.contains(&row_at) {
+            wal.rows_with_pending_entries.push(row_at);
         }
     }
 
     note_effect_on_space(wal, header.kind);
-    push(wal, &header, body);
-    wal.next
+    push_record(wal, &header, body);
+    wal.pending_position
 }
 
 /// Notes whether a record of this kind may let the WAL free a segment.
@@ -59,11 +59,11 @@ fn note_effect_on_space(wal: &mut Wal, kind: RecordKind) {
         // These records replace older entries. So `seal` must look for segments to free, and may
         // write the batch even to an almost full WAL.
         RecordKind::Carry | RecordKind::Snapshot | RecordKind::Replica => {
-            wal.freeing = true;
-            wal.reclaims = true;
+            wal.may_free_segments = true;
+            wal.batch_reclaims_space = true;
         }
         // After a truncation or a vote, `seal` only looks for segments to free.
-        _ => wal.freeing = true,
+        _ => wal.may_free_segments = true,
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) fn store_commits(wal: &mut Wal) {
         }
 
         let header = RecordHeader::new(RecordKind::Vote, group).with_vote(row.vote);
-        push(wal, &RecordHeader { term: row.term, last: commit.0, ..header }, &[]);
+        push_record(wal, &RecordHeader { term: row.term, last: commit.0, ..header }, &[]);
         wal.stored_commits.insert(group, commit);
     }
 }
@@ -89,24 +89,24 @@ pub(super) fn store_commits(wal: &mut Wal) {
 fn add_group(wal: &mut Wal, record: &RecordHeader) -> usize {
     assert!(record.kind == RecordKind::Replica, "a group's first record creates its replica");
     let at = wal.groups.admit(record.group);
-    wal.base.insert(at, GroupRow::NEW);
+    wal.rows_before_batch.insert(at, GroupRow::NEW);
 
     // The insertion has moved each later group up by one.
-    for place in wal.touched.iter_mut().filter(|place| **place >= at) {
+    for place in wal.rows_with_pending_entries.iter_mut().filter(|place| **place >= at) {
         *place += 1;
     }
-    assert!(!wal.touched.contains(&at), "a new group has no pending entries");
+    assert!(!wal.rows_with_pending_entries.contains(&at), "a new group has no pending entries");
 
     wal.room = Room::new(wal.segments.bytes(), wal.groups.ids.len());
     at
 }
 
-fn opens_with(entries: &[u8], group: GroupId, index: Index) -> bool {
+fn starts_with_entry(entries: &[u8], group: GroupId, index: Index) -> bool {
     entry::read_unchecked(entries).is_ok_and(|e| e.header.group == group && e.header.index == index)
 }
 
-/// Splits a record into its stored header and its body. `push` fills in the header's length.
-fn lay_out(record: Record<'_>) -> (RecordHeader, &[u8]) {
+/// Splits a record into its stored header and its body. `push_record` fills in the header's length.
+fn header_and_body(record: Record<'_>) -> (RecordHeader, &[u8]) {
     match record {
         Record::Entries { group, first, last, last_term, commit, bytes } => {
             let header = RecordHeader::new(RecordKind::Entries, group);
@@ -133,11 +133,11 @@ fn lay_out(record: Record<'_>) -> (RecordHeader, &[u8]) {
     }
 }
 
-fn push(wal: &mut Wal, header: &RecordHeader, body: &[u8]) {
+fn push_record(wal: &mut Wal, header: &RecordHeader, body: &[u8]) {
     let length = u32::try_from(body.len()).expect("a batch is far below 4 GiB");
     wal.pending.extend_from_slice(&RecordHeader { length, ..*header }.to_bytes());
     wal.pending.extend_from_slice(body);
-    wal.records += 1;
+    wal.pending_records += 1;
 }
 
 /// Completes the pending batch, places it in a segment, and returns the write to carry out. Returns
@@ -149,15 +149,17 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
 
     // The next two steps may add a free record and a checkpoint. A batch with only those still
     // counts as empty.
-    let was_empty = wal.records == 0;
+    let was_empty = wal.pending_records == 0;
     free_oldest_segments(wal);
     let has_space = make_space(wal);
     if !has_space {
         return None;
     }
 
-    let mut write = place(wal);
-    // Note an empty batch, so that no second one is requested as a proof of the same sync.
+    let mut write = place_batch(wal);
+
+    // An empty batch only proves to recovery that the batch before it was synced. Note it, so that
+    // no second one is requested.
     wal.ends_with_empty_batch = was_empty;
 
     // Recovery must find a batch that has a group's records or opens a segment. Any other batch may
@@ -169,7 +171,7 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
 
     // Recovery refuses a WAL that ends below the high-water mark. Raise the mark on request, and
     // with each new segment, so that recovery detects the loss of that segment.
-    let is_raise_requested = core::mem::take(&mut wal.raises_high_water);
+    let is_raise_requested = core::mem::take(&mut wal.is_high_water_raise_requested);
     if is_raise_requested || opens_segment {
         write.high_water_mark = Some(raise_high_water_mark(wal));
     }
@@ -180,7 +182,7 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
 /// recovery that the batch before it was synced.
 #[inline]
 fn has_batch_to_write(wal: &Wal) -> bool {
-    wal.records != 0 || wal.is_empty_batch_requested
+    wal.pending_records != 0 || wal.is_empty_batch_requested
 }
 
 /// Raises the high-water mark to the last batch that recovery must find, and returns the mark to
@@ -198,7 +200,7 @@ fn raise_high_water_mark(wal: &mut Wal) -> HighWaterMark {
 #[inline]
 fn make_space(wal: &mut Wal) -> bool {
     // The last of the reserved space is only for batches that help to free a segment.
-    if wal.segments.is_in_last_reserve() && !wal.reclaims {
+    if wal.segments.is_in_last_reserve() && !wal.batch_reclaims_space {
         return false;
     }
 
@@ -206,80 +208,80 @@ fn make_space(wal: &mut Wal) -> bool {
     if stays_in_segment {
         return true;
     }
-    open(wal)
+    open_segment(wal)
 }
 
 /// Gives the pending batch the next pages of the newest segment, and makes it the batch in flight.
 /// Returns its write, without a high-water mark.
 #[inline]
-fn place(wal: &mut Wal) -> Write {
+fn place_batch(wal: &mut Wal) -> Write {
     // Pad the batch to whole pages, and fill in its header.
-    let current = *wal.segments.live.back().expect("a segment is open");
+    let segment = *wal.segments.live.back().expect("a segment is open");
     let length = wal.pending.len();
     let padded = pages(length) * PAGE_BYTES;
     let offset = wal.segments.end;
-    assert!(offset + padded as u64 <= current.bytes, "a batch never leaves its segment");
+    assert!(offset + padded as u64 <= segment.bytes, "a batch never leaves its segment");
     wal.pending.resize(padded, 0);
 
     let header = BatchHeader {
         length: u32::try_from(length).expect("a batch is far below 4 GiB"),
         wal: wal.id,
-        seed: current.seed,
-        segment: current.number,
-        number: wal.next,
+        seed: segment.seed,
+        segment: segment.number,
+        number: wal.pending_position,
         durable_below: Position(wal.synced.0 + 1),
         page: u32::try_from(offset / PAGE_BYTES as u64).expect("a segment is at most 4 GiB"),
-        records: wal.records,
+        records: wal.pending_records,
     };
     assert!(wal.synced == wal.sealed, "one batch is in flight at a time");
     batch::seal_verified(&mut wal.pending, &header);
     wal.segments.end = offset + padded as u64;
 
-    let position = wal.next;
+    let position = wal.pending_position;
     assert!(position > wal.synced, "positions only grow");
-    start_flight(wal, current.number);
-    Write { slot: current.slot, offset, length: padded, position, high_water_mark: None }
+    start_flight(wal, segment.number);
+    Write { slot: segment.slot, offset, length: padded, position, high_water_mark: None }
 }
 
 /// Marks the pending batch as in flight, and starts a new, empty pending batch.
 fn start_flight(wal: &mut Wal, segment: u64) {
-    for at in wal.touched.drain(..) {
+    for at in wal.rows_with_pending_entries.drain(..) {
         wal.groups.spans[at].rename(PENDING, segment);
     }
 
     assert!(wal.in_flight.is_none(), "one batch is in flight at a time");
-    wal.in_flight = Some(Flight { position: wal.next, first_live: wal.first_live });
-    core::mem::swap(&mut wal.pending, &mut wal.flight);
+    wal.in_flight = Some(Flight { position: wal.pending_position, first_live: wal.first_live });
+    core::mem::swap(&mut wal.pending, &mut wal.sealed_bytes);
 
-    begin(wal);
+    begin_batch(wal);
     wal.is_empty_batch_requested = false;
-    wal.reclaims = false;
-    wal.records = 0;
-    wal.sealed = wal.next;
-    wal.next = Position(wal.next.0 + 1);
+    wal.batch_reclaims_space = false;
+    wal.pending_records = 0;
+    wal.sealed = wal.pending_position;
+    wal.pending_position = Position(wal.pending_position.0 + 1);
 }
 
-/// Starts an empty pending batch, and saves each group's current state in `wal.base`. If this batch
-/// becomes the first of a segment, it must begin with a checkpoint of the state before its own
-/// records. `wal.base` supplies that.
-pub(super) fn begin(wal: &mut Wal) {
+/// Starts an empty pending batch, and saves each group's current state. If this batch becomes the
+/// first of a segment, it must begin with a checkpoint of the state before its own records.
+pub(super) fn begin_batch(wal: &mut Wal) {
     wal.pending.clear();
     wal.pending.resize(BATCH_HEADER_BYTES, 0);
 
     // Cap each saved commit index at the group's last index, because the commit index may be ahead
     // of the entries appended so far.
     let rows = wal.groups.rows.iter();
-    wal.base.clear();
-    wal.base.extend(rows.map(|row| GroupRow { commit: row.commit.min(row.last), ..*row }));
-    wal.base_first_live = wal.first_live;
+    wal.rows_before_batch.clear();
+    wal.rows_before_batch
+        .extend(rows.map(|row| GroupRow { commit: row.commit.min(row.last), ..*row }));
+    wal.first_live_before_batch = wal.first_live;
 }
 
 /// Adds a record that frees the oldest segments, if they contain no live entries.
 fn free_oldest_segments(wal: &mut Wal) {
-    if !wal.freeing {
+    if !wal.may_free_segments {
         return;
     }
-    wal.freeing = false;
+    wal.may_free_segments = false;
 
     let current = wal.segments.live.back().map_or(0, |s| s.number);
     let before = wal.first_live;
@@ -289,9 +291,9 @@ fn free_oldest_segments(wal: &mut Wal) {
     assert!(wal.first_live <= current.max(before), "the last segment is not freed");
 
     if wal.first_live > before {
-        wal.reclaims = true;
+        wal.batch_reclaims_space = true;
         let header = RecordHeader::new(RecordKind::Free, GroupId(0));
-        push(wal, &RecordHeader { first: wal.first_live, ..header }, &[]);
+        push_record(wal, &RecordHeader { first: wal.first_live, ..header }, &[]);
     }
 }
 
@@ -303,8 +305,8 @@ fn is_needed(wal: &Wal, segment: u64) -> bool {
 
 /// Opens the next segment, and inserts a checkpoint at the front of the pending batch. Returns
 /// false if no segment can be opened.
-fn open(wal: &mut Wal) -> bool {
-    // Draw from a copy, so that a failed attempt uses up no random number.
+fn open_segment(wal: &mut Wal) -> bool {
+    // Draw the segment's seed from a copy, so that a failed attempt uses up no random number.
     let mut rng = wal.rng.clone();
     let is_open = wal.segments.open(rng.draw());
     if !is_open {
@@ -314,30 +316,35 @@ fn open(wal: &mut Wal) -> bool {
 
     // Make the next `seal` look for segments to free. The new checkpoint repeats every group's term
     // and vote, so an older segment without live entries is no longer needed.
-    wal.freeing = true;
+    wal.may_free_segments = true;
+    prepend_checkpoint(wal);
+    true
+}
 
+/// Inserts a checkpoint record at the front of the pending batch. It has a row with each group's
+/// state before that batch.
+fn prepend_checkpoint(wal: &mut Wal) {
     // Shift the pending records, to make room for the checkpoint before them.
-    let checkpoint_bytes = record::checkpoint_bytes(wal.base.len());
+    let checkpoint_bytes = record::checkpoint_bytes(wal.rows_before_batch.len());
     let checkpoint_end = BATCH_HEADER_BYTES + checkpoint_bytes;
     let old_length = wal.pending.len();
     wal.pending.resize(old_length + checkpoint_bytes, 0);
     wal.pending.copy_within(BATCH_HEADER_BYTES..old_length, checkpoint_end);
 
-    // The checkpoint has a header, and a row with each group's state before this batch.
+    // Fill that room with the record's header, and then its rows.
     let rows_bytes = checkpoint_bytes - RECORD_HEADER_BYTES;
     let header = RecordHeader {
         length: u32::try_from(rows_bytes).expect("an engine keeps few groups"),
-        first: wal.base_first_live,
+        first: wal.first_live_before_batch,
         ..RecordHeader::new(RecordKind::Checkpoint, GroupId(0))
     };
     let checkpoint = &mut wal.pending[BATCH_HEADER_BYTES..checkpoint_end];
     let (head, rows) = checkpoint.split_at_mut(RECORD_HEADER_BYTES);
     head.copy_from_slice(&header.to_bytes());
 
-    for (at, to) in rows.chunks_exact_mut(record::ROW_BYTES).enumerate() {
-        let row = wal.base[at];
-        to.copy_from_slice(&record::row_to_bytes(wal.groups.ids[at], &row));
+    for (at, row_bytes) in rows.chunks_exact_mut(record::ROW_BYTES).enumerate() {
+        let row = wal.rows_before_batch[at];
+        row_bytes.copy_from_slice(&record::row_to_bytes(wal.groups.ids[at], &row));
     }
-    wal.records += 1;
-    true
+    wal.pending_records += 1;
 }

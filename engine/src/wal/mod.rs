@@ -461,9 +461,9 @@ pub struct Wal {
     /// the segment that stores a range of entries.
     groups: Groups<u64>,
     /// For each group that has entries in the pending batch, its index in `groups`.
-    touched: Vec<usize>,
+    rows_with_pending_entries: Vec<usize>,
     /// Each group's state before the pending batch, which is what a checkpoint records.
-    base: Vec<GroupRow>,
+    rows_before_batch: Vec<GroupRow>,
     /// The commit index that [`Wal::store_commits`] has last stored, or recovery has found, for
     /// each group.
     stored_commits: BTreeMap<GroupId, Index>,
@@ -471,26 +471,26 @@ pub struct Wal {
     /// The number of the oldest segment that is still needed after the pending batch.
     first_live: u64,
     /// The value of `first_live` before the pending batch.
-    base_first_live: u64,
+    first_live_before_batch: u64,
     /// The number of the newest segment that was found damaged, or zero.
-    retired: u64,
+    newest_retired: u64,
     /// True if the oldest segment may no longer be needed, and so may be ready to free.
-    freeing: bool,
+    may_free_segments: bool,
     /// True if the pending batch helps to reclaim space: it frees a segment, or replaces older
     /// entries. Once the WAL is almost full (`Segments::is_in_last_reserve`), the batch is written
     /// only if this is true.
-    reclaims: bool,
+    batch_reclaims_space: bool,
     /// The pending batch: room for a header, then records.
     pending: AlignedVec<PAGE_BYTES>,
     /// The number of records in the pending batch.
-    records: u32,
+    pending_records: u32,
     /// True if the pending batch must be written even if it is empty.
     is_empty_batch_requested: bool,
     /// True if the last sealed batch has no records, so that `Wal::request_empty_batch` need not
     /// request another empty batch.
     ends_with_empty_batch: bool,
     /// The pending batch's number.
-    next: Position,
+    pending_position: Position,
     /// The number of the last batch that was sealed or, if none has been sealed yet, recovered.
     sealed: Position,
     synced: Position,
@@ -500,13 +500,13 @@ pub struct Wal {
     /// The position in the last high-water mark that was handed to the caller.
     high_water: Position,
     /// True if the pending batch comes with a high-water mark, even if it opens no segment.
-    raises_high_water: bool,
+    is_high_water_raise_requested: bool,
     /// True if the previous run closed the WAL.
     was_closed: bool,
     /// True if the segments were deleted while they were open.
     has_lost_files: bool,
     /// The sealed batch's bytes.
-    flight: AlignedVec<PAGE_BYTES>,
+    sealed_bytes: AlignedVec<PAGE_BYTES>,
     in_flight: Option<Flight>,
     /// The torn batches that recovery found.
     torn: Vec<Torn>,
@@ -594,7 +594,7 @@ impl Wal {
         match self.seal() {
             Some(write) => Closing::Write(write),
             None => {
-                let is_closed = self.records == 0;
+                let is_closed = self.pending_records == 0;
                 Closing::Done(HighWaterMark { is_closed, ..self.high_water_mark() })
             }
         }
@@ -646,7 +646,7 @@ impl Wal {
 
     /// True if the pending batch has records, and does not help to free a segment.
     pub fn only_grows(&self) -> bool {
-        self.records > 0 && !(self.reclaims || self.freeing)
+        self.pending_records > 0 && !(self.batch_reclaims_space || self.may_free_segments)
     }
 
     /// The unwritten bytes of the segments that client entries may use. `None` if the pending batch
@@ -709,7 +709,9 @@ impl Wal {
     /// Does nothing if the last batch is already empty, records are pending, no batch has been
     /// written, or only reserved space is left.
     pub fn request_empty_batch(&mut self) {
-        let last = self.records == 0 && self.sealed > Position::ZERO && !self.ends_with_empty_batch;
+        let last = self.pending_records == 0
+            && self.sealed > Position::ZERO
+            && !self.ends_with_empty_batch;
         self.is_empty_batch_requested |= last && self.has_room(0);
     }
 
@@ -717,7 +719,7 @@ impl Wal {
     /// mark covers all records, or only reserved space is left.
     pub fn raise_high_water_mark(&mut self) {
         if self.last_required_batch > self.high_water && self.has_room(0) {
-            self.raises_high_water = true;
+            self.is_high_water_raise_requested = true;
             self.is_empty_batch_requested = true;
         }
     }
@@ -731,7 +733,7 @@ impl Wal {
     /// The bytes of the batch in flight. The buffer is page-aligned, and does not move until
     /// [`Wal::on_synced`].
     pub fn in_flight(&self) -> &[u8] {
-        if self.in_flight.is_some() { &self.flight } else { &[] }
+        if self.in_flight.is_some() { &self.sealed_bytes } else { &[] }
     }
 
     /// Reports that the batch in flight is durable.
@@ -755,7 +757,7 @@ impl Wal {
 
     /// Returns the position of the batch that contains the last appended record.
     pub fn appended(&self) -> Position {
-        if self.records > 0 { self.next } else { self.sealed }
+        if self.pending_records > 0 { self.pending_position } else { self.sealed }
     }
 
     /// Reports that a requested slot now has a file of the segment size. The file's contents do not
@@ -806,7 +808,7 @@ impl Wal {
         };
 
         let full = current.number - self.first_live;
-        let is_retired = full > 0 && self.first_live <= self.retired;
+        let is_retired = full > 0 && self.first_live <= self.newest_retired;
         if full < u64::from(self.reclaim_above) && !is_retired {
             return;
         }

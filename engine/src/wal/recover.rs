@@ -100,13 +100,13 @@ fn resume_writing(
         None => rng.draw(),
     };
 
-    let slots = place_slots(config, segments, &live, &replayed);
+    let slots = classify_segment_files(config, segments, &live, &replayed);
     let groups = replayed.groups_by_segment(&live);
     let room = Room::new(config.segment_bytes, groups.ids.len());
     let first_live = live.first().map_or(FIRST_SEGMENT, Head::number);
     let commits = groups.rows.iter().map(|row| row.commit);
     let stored_commits = groups.ids.iter().copied().zip(commits).collect();
-    let next = draw_next_batch_number(&replayed, &mut rng);
+    let pending_position = draw_next_batch_number(&replayed, &mut rng);
 
     // A batch counts as empty if it has no record of any group.
     let ends_with_empty_batch = replayed.last_nonempty_batch < replayed.last;
@@ -118,32 +118,32 @@ fn resume_writing(
         id,
         rng,
         groups,
-        touched: Vec::new(),
-        base: Vec::new(),
+        rows_with_pending_entries: Vec::new(),
+        rows_before_batch: Vec::new(),
         stored_commits,
         segments: slots,
         first_live,
-        base_first_live: first_live,
-        retired: 0,
-        freeing: true,
-        reclaims: false,
+        first_live_before_batch: first_live,
+        newest_retired: 0,
+        may_free_segments: true,
+        batch_reclaims_space: false,
         pending: AlignedVec::new(),
-        records: 0,
+        pending_records: 0,
         is_empty_batch_requested: false,
         ends_with_empty_batch,
-        next,
+        pending_position,
         sealed: replayed.last,
         synced: replayed.last,
         last_required_batch: replayed.last,
         high_water: replayed.last,
-        raises_high_water: false,
+        is_high_water_raise_requested: false,
         was_closed,
         has_lost_files: false,
-        flight: AlignedVec::new(),
+        sealed_bytes: AlignedVec::new(),
         in_flight: None,
         torn,
     };
-    append::begin(&mut wal);
+    append::begin_batch(&mut wal);
     wal
 }
 
@@ -156,13 +156,14 @@ fn draw_next_batch_number(replayed: &Replayed, rng: &mut Random) -> Position {
     Position(highest_seen.0 + gap)
 }
 
-/// The segments that are in use, oldest first.
+/// Returns the segments that are in use, oldest first, each with its first batch (its `Head`).
+/// `segments` has the slot number and the contents of each file.
 fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, WalError> {
     let mut heads = Vec::new();
     for (slot, bytes) in segments.iter().copied() {
         match batch::read(bytes, 0) {
             Ok(batch) => heads.push(Head { slot, bytes, batch }),
-            Err(BatchError::Newer { got }) => return Err(newer(got)),
+            Err(BatchError::Newer { got }) => return Err(newer_format(got)),
             // The file is unused, torn or damaged. Later checks find out if it is needed.
             Err(_) => {}
         }
@@ -218,7 +219,7 @@ pub(super) fn chain<'a>(
     let mut next = Some(head.batch);
     core::iter::from_fn(move || {
         let batch = next.take()?;
-        match follows(bytes, &batch) {
+        match next_batch(bytes, &batch) {
             Ok(following) => next = following,
             Err(error) => return Some(Err(error)),
         }
@@ -227,33 +228,34 @@ pub(super) fn chain<'a>(
 }
 
 /// Returns the batch directly after `batch`, or `None` if the WAL does not continue there.
-fn follows<'a>(bytes: &'a [u8], batch: &Batch<'a>) -> Result<Option<Batch<'a>>, WalError> {
-    let here = batch.end();
-    if here >= bytes.len() {
+fn next_batch<'a>(bytes: &'a [u8], batch: &Batch<'a>) -> Result<Option<Batch<'a>>, WalError> {
+    let offset = batch.end();
+    if offset >= bytes.len() {
         return Ok(None);
     }
 
     // Files are reused, so the next page may still have a batch from an earlier use of this file.
-    let same_use = |claim: &batch::BatchHeader| {
-        claim.seed == batch.header.seed
-            && claim.wal == batch.header.wal
-            && claim.segment == batch.header.segment
+    let is_of_this_segment = |header: &batch::BatchHeader| {
+        header.seed == batch.header.seed
+            && header.wal == batch.header.wal
+            && header.segment == batch.header.segment
     };
 
-    match batch::read(bytes, here) {
-        Ok(next) if same_use(&next.header) && next.header.number > batch.header.number => {
-            Ok(Some(next))
+    match batch::read(bytes, offset) {
+        Ok(next) => {
+            let is_later = next.header.number > batch.header.number;
+            Ok((is_of_this_segment(&next.header) && is_later).then_some(next))
         }
-        Err(BatchError::Newer { got })
-            if batch::unverified_header(bytes, here).as_ref().is_some_and(same_use) =>
-        {
-            Err(newer(got))
-        }
-        _ => Ok(None),
+        // A batch in a newer format is an error, unless it is such a leftover.
+        Err(BatchError::Newer { got }) => match batch::unverified_header(bytes, offset) {
+            Some(header) if is_of_this_segment(&header) => Err(newer_format(got)),
+            _ => Ok(None),
+        },
+        Err(_) => Ok(None),
     }
 }
 
-fn newer(got: u32) -> WalError {
+fn newer_format(got: u32) -> WalError {
     WalError::NewerFormat { got, known: batch::VERSION }
 }
 
@@ -370,7 +372,7 @@ fn check_high_water_mark(
 }
 
 /// Sorts the segment files into those in use and the free ones, and finds where writing continues.
-fn place_slots(
+fn classify_segment_files(
     config: &WalConfig,
     segments: &[(u32, &[u8])],
     live: &[Head<'_>],
@@ -398,7 +400,7 @@ fn place_slots(
         if bytes.len() as u64 == config.segment_bytes {
             slots.ready.push_back(*slot);
         } else {
-            slots.idle.push(*slot);
+            slots.to_recreate.push(*slot);
         }
     }
 

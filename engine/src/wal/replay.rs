@@ -10,6 +10,7 @@ use super::{Replay, WalError};
 use crate::entry;
 use crate::ids::{GroupId, Index, Position, Term};
 use alloc::vec::Vec;
+use core::ops::{Range, RangeInclusive};
 use wire::layout::SHARDS_MAX;
 
 /// The location of a range of log entries in the WAL.
@@ -268,8 +269,7 @@ impl Replayed {
                     return Err(live[0].damaged(0, "entries from before this segment are nowhere"));
                 };
                 let head = &live[segment];
-                let end = offset + length;
-                visit_entries(head, offset, end, group, span.first, span.last, visit)?;
+                visit_entries(head, offset..offset + length, group, span.first..=span.last, visit)?;
             }
         }
         Ok(())
@@ -295,20 +295,21 @@ impl Replayed {
     }
 }
 
-/// Passes the entries `first..=last` of the record body at `at..end` to `visit`.
+/// Passes the `live` entries of one record to `visit`. `body` is the byte range of that record's
+/// body in the segment `head`.
 fn visit_entries(
     head: &Head<'_>,
-    mut at: usize,
-    end: usize,
+    body: Range<usize>,
     group: GroupId,
-    first: Index,
-    last: Index,
+    live: RangeInclusive<Index>,
     visit: &mut dyn FnMut(Replay<'_>),
 ) -> Result<(), WalError> {
+    let (first, last) = live.into_inner();
+    let mut offset = body.start;
     let mut previous: Option<Index> = None;
     loop {
-        let entry = entry::read(&head.bytes[at..end])
-            .map_err(|_| head.damaged(at, "an entry of a whole batch is unreadable"))?;
+        let entry = entry::read(&head.bytes[offset..body.end])
+            .map_err(|_| head.damaged(offset, "an entry of a whole batch is unreadable"))?;
         let index = entry.header.index;
 
         // The record must begin no later than `first`, and continue without a gap.
@@ -317,7 +318,7 @@ fn visit_entries(
             Some(previous) => index == previous.next(),
         };
         if entry.header.group != group || !in_order {
-            return Err(head.damaged(at, "an entry is out of its place"));
+            return Err(head.damaged(offset, "an entry is out of its place"));
         }
 
         // The record may begin with entries that are no longer live.
@@ -329,6 +330,6 @@ fn visit_entries(
         }
 
         previous = Some(index);
-        at += entry.bytes.len();
+        offset += entry.bytes.len();
     }
 }

@@ -37,7 +37,8 @@ struct Remains<'a> {
     breaks: Vec<Index>,
 }
 
-/// Passes each group's state to `visit`, in the order that [`Replay`] describes.
+/// Collects what remains of each group from a damaged WAL's intact batches, and from the snapshots
+/// and logs stored beside it. Passes that to `visit`, in the order that [`Replay`] describes.
 pub(super) fn salvage(
     segments: &[(u32, &[u8])],
     Beside { snapshots, logs }: &Beside,

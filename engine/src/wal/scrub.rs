@@ -108,7 +108,7 @@ impl Wal {
         for segment in self.segments.live.iter_mut().filter(|it| it.number == number) {
             segment.is_damaged = true;
         }
-        self.retired = self.retired.max(number);
+        self.newest_retired = self.newest_retired.max(number);
     }
 
     /// Makes the next batch open a segment, which also writes both copies of the high-water mark.
@@ -120,7 +120,7 @@ impl Wal {
 
     /// True until all retired segments are free.
     pub fn is_retiring(&self) -> bool {
-        self.segments.live.front().is_some_and(|oldest| oldest.number <= self.retired)
+        self.segments.live.front().is_some_and(|oldest| oldest.number <= self.newest_retired)
     }
 
     /// Requests a batch even if there are no records, so that an idle WAL leaves and frees its
@@ -128,7 +128,7 @@ impl Wal {
     pub fn continue_retiring(&mut self) {
         if self.is_retiring() && self.has_internal_room(0) {
             self.is_empty_batch_requested = true;
-            self.freeing = true;
+            self.may_free_segments = true;
         }
     }
 }

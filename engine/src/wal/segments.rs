@@ -70,7 +70,7 @@ pub(super) struct Segments {
     /// Slots that the caller has been asked to prepare.
     preparing: Vec<u32>,
     /// Free slots whose files are damaged or have the wrong size, and must be recreated.
-    pub idle: Vec<u32>,
+    pub to_recreate: Vec<u32>,
     /// The offset of the next batch in the last live segment, in bytes.
     pub end: u64,
 }
@@ -84,7 +84,7 @@ impl Segments {
             ready: VecDeque::new(),
             sparse: VecDeque::new(),
             preparing: Vec::new(),
-            idle: Vec::new(),
+            to_recreate: Vec::new(),
             end: 0,
         }
     }
@@ -174,7 +174,7 @@ impl Segments {
             self.live.pop_front();
 
             if segment.bytes != self.bytes || segment.is_damaged {
-                self.idle.push(segment.slot);
+                self.to_recreate.push(segment.slot);
             } else if segment.is_sparse {
                 self.sparse.push_back(segment.slot);
             } else {
@@ -203,7 +203,7 @@ impl Segments {
 
     pub fn take_wanted(&mut self, each: &mut dyn FnMut(u32)) {
         while self.ready.len() + self.preparing.len() < READY_AHEAD && !self.is_starting() {
-            let existing = self.idle.pop().or_else(|| self.take_sparse());
+            let existing = self.to_recreate.pop().or_else(|| self.take_sparse());
             let Some(slot) = existing.or_else(|| self.new_slot()) else {
                 return;
             };
@@ -235,7 +235,7 @@ impl Segments {
     /// Returns the lowest unused slot number, or `None` if the WAL already has its maximum number
     /// of slots.
     fn new_slot(&self) -> Option<u32> {
-        let total = self.live.len() + self.free() + self.preparing.len() + self.idle.len();
+        let total = self.live.len() + self.free() + self.preparing.len() + self.to_recreate.len();
         if count(total) >= self.max {
             return None;
         }
@@ -245,7 +245,7 @@ impl Segments {
                 || self.ready.contains(slot)
                 || self.sparse.contains(slot)
                 || self.preparing.contains(slot)
-                || self.idle.contains(slot)
+                || self.to_recreate.contains(slot)
         };
         Some((0..self.max).find(|slot| !exists(slot)).expect("fewer slots exist than may"))
     }

@@ -88,7 +88,7 @@ impl Wal {
     pub fn shrink_buffers(&mut self) {
         self.pending.shrink_to_fit();
         if self.in_flight.is_none() {
-            self.flight.shrink_to_fit();
+            self.sealed_bytes.shrink_to_fit();
         }
     }
 

@@ -18,8 +18,9 @@ const JWT_STARTS: [&[u8]; 3] = [b"ey", b"ewo", b"ew0K"];
 const CA_REMOVED: &str = "the CA of the client certificate is no longer in the node's --client-ca. Get a new certificate";
 const MISSING: &str = "this node requires a credential. Use a connection string with a token, or a client certificate";
 
-/// Determines the credential of a client that has `presented` a token, a JWT, a delegation or
-/// nothing. Its certificate identifies it only in the last case.
+/// Determines a client's credential from what it has `presented`: a token, a JWT, or the principal
+/// for which a gateway acts (a *delegation*). A client that presents nothing is identified by its
+/// certificate, and may be anonymous unless a credential `is_required`.
 pub fn identify(
     state: &State,
     is_required: bool,
@@ -34,8 +35,8 @@ pub fn identify(
         return identify_by_certificate(state, is_required, handshake, unix_ms);
     }
 
-    if let Some(number) = presented.strip_prefix(DELEGATION) {
-        return delegated(&handshake.remote, number).map(Verified::from);
+    if let Some(principal_id) = presented.strip_prefix(DELEGATION) {
+        return delegated(&handshake.remote, principal_id).map(Verified::from);
     }
 
     let starts_like_jwt = JWT_STARTS.iter().any(|it| presented.starts_with(it));
@@ -47,15 +48,18 @@ pub fn identify(
         return jwt.verify(presented, unix_ms);
     }
 
+    Ok(identify_by_token(state, presented))
+}
+
+/// Recognises an initial admin token from the node secret. Any other token is left for the access
+/// policy to look up.
+fn identify_by_token(state: &State, token: &[u8]) -> Verified {
     // Compare hashes rather than tokens, so that timing reveals nothing about a valid token.
-    let hash = TokenHash(sha256(presented));
+    let hash = TokenHash(sha256(token));
     if state.admin_hashes.contains(&hash.0) {
-        return Ok(Verified {
-            credential: Credential::Initial(hash),
-            anchor: Some(Anchor(hash.0)),
-        });
+        return Verified { credential: Credential::Initial(hash), anchor: Some(Anchor(hash.0)) };
     }
-    Ok(Credential::Token(hash).into())
+    Credential::Token(hash).into()
 }
 
 /// Identifies a client by its certificate. A client without one is anonymous, unless a credential
@@ -66,12 +70,15 @@ fn identify_by_certificate(
     handshake: &Handshake,
     unix_ms: u64,
 ) -> Result<Verified, (Code, String)> {
+    // The anchor identifies the CA that verified the certificate, which a reload may have removed.
     let anchor = handshake.anchor;
+    let is_ca_removed = || anchor.is_some_and(|it| !state.anchors.contains(&it));
+
     match &handshake.remote {
         Remote::Client { expires_unix_ms, .. } if *expires_unix_ms <= unix_ms => {
             Err((Code::CredentialExpired, "the client certificate has expired. Renew it".into()))
         }
-        Remote::Client { .. } if anchor.is_some_and(|it| !state.anchors.contains(&it)) => {
+        Remote::Client { .. } if is_ca_removed() => {
             Err((Code::CredentialRevoked, CA_REMOVED.into()))
         }
         Remote::Client { name, expires_unix_ms } => {

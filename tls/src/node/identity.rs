@@ -52,9 +52,10 @@ pub fn client(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> 
     }
 
     let mut names = certificate.subject().iter_common_name().map(|name| name.as_str());
-    let first = names.next();
-    let second = names.next();
-    let (Some(Ok(name)), None) = (first, second) else {
+    let first_name = names.next();
+    let has_second_name = names.next().is_some();
+    let only_name = if has_second_name { None } else { first_name };
+    let Some(Ok(name)) = only_name else {
         return Err(untrusted("needs exactly one common name (CN): the name of its principal"));
     };
 

@@ -14,7 +14,7 @@ use wire::auth::Credential;
 const SKEW_MS: u64 = 60_000;
 /// The maximum number of keys that are tried for one JWT. It bounds the work for a JWT without a
 /// `kid`.
-const TRIED_MAX: usize = 4;
+const KEYS_TRIED_MAX: usize = 4;
 
 pub struct Verifier {
     keys: Vec<Key>,
@@ -33,7 +33,7 @@ impl Verifier {
         validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
 
         // Disable the library's expiry check, because it reads the system clock. The function
-        // `named` checks `exp` instead, against the time that is passed to `verify`.
+        // `credential_from_claims` checks `exp` instead, against the time passed to `verify`.
         validation.validate_exp = false;
         Ok(Verifier { keys, validation, warnings })
     }
@@ -56,12 +56,12 @@ impl Verifier {
         // Try the keys that fit. Only a wrong signature is a reason to try the next one.
         let mut refusal =
             invalid("names a key or an algorithm that is not in the node's --jwt-keys");
-        for key in self.keys.iter().filter(fits).take(TRIED_MAX) {
+        for key in self.keys.iter().filter(fits).take(KEYS_TRIED_MAX) {
             let mut validation = self.validation.clone();
             validation.algorithms.clone_from(&key.algorithms);
             match jsonwebtoken::decode::<Value>(jwt, &key.key, &validation) {
                 Ok(token) => {
-                    let credential = named(&token.claims, unix_ms)?;
+                    let credential = credential_from_claims(&token.claims, unix_ms)?;
                     return Ok(Verified { credential, anchor: Some(key.anchor) });
                 }
                 Err(error) if *error.kind() == ErrorKind::InvalidSignature => {
@@ -76,7 +76,7 @@ impl Verifier {
 
 /// Checks `exp` and `nbf` of a JWT whose signature is verified, and returns the credential for its
 /// subject.
-fn named(claims: &Value, unix_ms: u64) -> Result<Credential, (Code, String)> {
+fn credential_from_claims(claims: &Value, unix_ms: u64) -> Result<Credential, (Code, String)> {
     let time = |claim: &Value| match claim.as_f64() {
         Some(seconds) => Ok((seconds * 1000.0) as u64),
         None => Err(invalid("has an `exp` or `nbf` that is not a number")),

@@ -425,9 +425,7 @@ impl<'a> Entry<'a> {
             Op::Length => return Ok(self.value_bytes() as u64),
 
             // A write whose condition is not met changes nothing, and its result is 0.
-            Op::Put(_, _, When::Absent) if self.exists() => {
-                return Ok(0);
-            }
+            Op::Put(_, _, When::Absent) if self.exists() => return Ok(0),
             Op::Put(_, _, When::Present) | Op::Delete | Op::Expire(..) | Op::Persist
                 if !self.exists() =>
             {
@@ -438,15 +436,13 @@ impl<'a> Entry<'a> {
 
             // The other writes take effect. Their result is 1, except for `Add` and `Append`.
             Op::Put(value, ttl, _) => {
-                // The entry's value is `kept` bytes of `stored`, and then `tail`. Replace both.
-                self.kept = 0;
-                self.tail = Cow::Borrowed(value);
-                self.write(ttl);
+                self.replace_value(Cow::Borrowed(value));
+                self.mark_written(ttl);
             }
             // A remaining time of 0 removes the entry.
-            Op::Delete => self.write(Ttl::Ms(0)),
-            Op::Expire(ttl_ms, _) => self.write(Ttl::Ms(ttl_ms)),
-            Op::Persist => self.write(Ttl::None),
+            Op::Delete => self.mark_written(Ttl::Ms(0)),
+            Op::Expire(ttl_ms, _) => self.mark_written(Ttl::Ms(ttl_ms)),
+            Op::Persist => self.mark_written(Ttl::None),
             Op::Add(by) => return self.add(stored, by),
             Op::Append(more) => return self.append(more),
         }
@@ -474,7 +470,14 @@ impl<'a> Entry<'a> {
     }
 
     #[inline]
-    fn write(&mut self, ttl: Ttl) {
+    fn replace_value(&mut self, value: Cow<'a, [u8]>) {
+        self.kept = 0;
+        self.tail = value;
+    }
+
+    /// Marks the entry as changed, and sets its TTL. A TTL of 0 removes the entry.
+    #[inline]
+    fn mark_written(&mut self, ttl: Ttl) {
         self.is_changed = true;
         self.left_ms = match ttl {
             Ttl::Keep if self.exists() => return,
@@ -497,9 +500,8 @@ impl<'a> Entry<'a> {
         };
         let sum = before.ok_or(Failure::NotInteger)?.checked_add(by).ok_or(Failure::Overflow)?;
 
-        self.kept = 0;
-        self.tail = Cow::Owned(sum.to_string().into_bytes());
-        self.write(Ttl::Keep);
+        self.replace_value(Cow::Owned(sum.to_string().into_bytes()));
+        self.mark_written(Ttl::Keep);
         Ok(sum.cast_unsigned())
     }
 
@@ -508,7 +510,7 @@ impl<'a> Entry<'a> {
             return Err(Failure::TooLarge);
         }
         self.tail.to_mut().extend_from_slice(more);
-        self.write(Ttl::Keep);
+        self.mark_written(Ttl::Keep);
         Ok(self.value_bytes() as u64)
     }
 }

@@ -60,8 +60,9 @@ struct Enclosed<'a> {
 }
 
 impl<'a> Enclosed<'a> {
-    /// Decodes and validates a request of one of the `allowed` kinds. Its call identity and its
-    /// wait are ignored.
+    /// Decodes and validates a request that another request encloses, and that must be of one of
+    /// the `allowed` kinds. A mistake in it is recorded in the result, as its `flaw` or as
+    /// `is_misplaced`. Its call identity and its wait are ignored.
     #[inline(never)]
     fn decode(kind: Kind, body: &'a [u8], allowed: &[Kind]) -> Enclosed<'a> {
         let mut request = match Request::read(kind, body) {

@@ -120,11 +120,12 @@ impl FieldRow {
             _ => "u8",
         };
         let size = size_of_type(ty);
-        Row { at, size, name: self.name, ty, doc: text(self.doc), must: self.must() }
+        Row { at, size, name: self.name, ty, doc: text(self.doc), must: self.describe_constraint() }
     }
 
-    /// Describes the field's constraint for the protocol reference.
-    fn must(&self) -> String {
+    /// Describes the field's constraint for the protocol reference, by the type (`word`) with which
+    /// the field is declared. Returns an empty string if there is no constraint.
+    fn describe_constraint(&self) -> String {
         // `range` is the source text of the field's constraint, such as `(1..=MAX)` or `(A | B)`.
         let range = self.range.trim_start_matches('(').trim_end_matches(')');
         match self.word {
@@ -132,31 +133,35 @@ impl FieldRow {
             "name" => "1 to `NAME_BYTES_MAX` bytes".into(),
             "value" => "at most `VALUE_BYTES_MAX` bytes".into(),
             "bytes" => match range.split_once("..=") {
-                Some((_, max)) => alloc::format!("at most {} bytes", number(max)),
+                Some((_, max)) => alloc::format!("at most {} bytes", format_bound(max)),
                 None => String::new(),
             },
-            // An enumeration lists the numbers of its allowed variants. Without a range, all are.
-            _ if !self.choices.is_empty() => {
-                let is_allowed = |name: &str| {
-                    range.is_empty() || range.split('|').any(|path| path.trim().ends_with(name))
-                };
-                let allowed = self.choices.iter().filter(|(_, name)| is_allowed(name));
-                let numbers: Vec<String> =
-                    allowed.map(|(number, _)| alloc::format!("{number}")).collect();
-                numbers.join(", ")
-            }
+            _ if !self.choices.is_empty() => self.list_allowed_variants(range),
             // Any other field is an integer, or an id, which has no range.
             _ => match range.split_once("..=") {
-                Some((min, max)) if min.trim() == max.trim() => number(min),
-                Some((min, max)) => alloc::format!("{} to {}", number(min), number(max)),
+                Some((min, max)) if min.trim() == max.trim() => format_bound(min),
+                Some((min, max)) => {
+                    alloc::format!("{} to {}", format_bound(min), format_bound(max))
+                }
                 None => String::new(),
             },
         }
     }
+
+    /// Lists the numbers of the enumeration's variants that `range`, such as `A | B`, allows. An
+    /// empty range allows all of them.
+    fn list_allowed_variants(&self, range: &str) -> String {
+        let is_allowed = |name: &str| {
+            range.is_empty() || range.split('|').any(|path| path.trim().ends_with(name))
+        };
+        let allowed = self.choices.iter().filter(|(_, name)| is_allowed(name));
+        let numbers: Vec<String> = allowed.map(|(number, _)| alloc::format!("{number}")).collect();
+        numbers.join(", ")
+    }
 }
 
 /// Formats a bound for the protocol reference, with the names of limits in backticks.
-fn number(bound: &str) -> String {
+fn format_bound(bound: &str) -> String {
     let bound = bound.trim();
     if bound.starts_with(|c: char| c.is_ascii_digit()) {
         bound.into()

@@ -72,7 +72,7 @@ impl Bootstrap {
         if let Some(members) = &announced.members
             && members.level().rules().scaling
         {
-            let default = self.engines_own.min(members.layout().count());
+            let default = self.original_engines.min(members.layout().count());
             return Some(self.config.engines_asked.unwrap_or(default));
         }
 

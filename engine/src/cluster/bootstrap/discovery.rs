@@ -1,7 +1,7 @@
 //! Discovery: a node without a cluster asks its peers in rounds, until it founds a cluster or is
 //! admitted to one.
 
-use super::{Bootstrap, BootstrapAction, PeerAnswer, write_announcement};
+use super::{Bootstrap, BootstrapAction, PeerAnswer, PeerReport, write_announcement};
 use crate::cluster::limits::ENGINES_MAX;
 use crate::cluster::roll_call::LISTEN_FOR;
 use crate::cluster::{NodeRecord, Origin};
@@ -37,7 +37,7 @@ pub(super) struct Discovery {
     cluster_seen_at: Option<Time>,
     /// The time since which some peer's engine count has differed from this node's, or `None` if
     /// there is no such mismatch.
-    mismatch_since: Option<Time>,
+    engine_mismatch_since: Option<Time>,
     /// A description of the peers that the node waits for.
     waiting_for: String,
     /// Whether the operator was told to add or replace this node.
@@ -52,9 +52,18 @@ struct Findings {
     /// Descriptions of the peers that prevent this node from creating a new cluster.
     obstacles: Vec<String>,
     /// A description of a cluster that some peer belongs to.
-    cluster: Option<String>,
+    existing_cluster: Option<String>,
     /// Whether a peer has an engine count that this node did not adopt.
-    has_mismatch: bool,
+    has_engine_mismatch: bool,
+}
+
+/// The node whose engine count prevails when a peer's count differs from this node's.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Prevailing {
+    /// The peer has the lowest id, or already belongs to a cluster.
+    Peer,
+    /// The peer has no claim to decide, so this node keeps its count.
+    ThisNode,
 }
 
 impl Bootstrap {
@@ -85,7 +94,7 @@ impl Bootstrap {
 
     pub(super) fn on_called(&mut self, now: Time, cluster: ClusterId) {
         self.discovery.called_at = Some(now);
-        self.see_cluster(now, &format!("cluster {cluster}"));
+        self.on_cluster_seen(now, &format!("cluster {cluster}"));
     }
 
     fn start_round(&mut self, now: Time) {
@@ -103,29 +112,30 @@ impl Bootstrap {
 
     /// Founds the cluster if a round's answers allow it. Otherwise reports what is in the way, and
     /// schedules the next round.
-    pub(super) fn end_round(&mut self, now: Time, answers: Vec<(NodeId, PeerAnswer)>) {
+    pub(super) fn end_round(&mut self, now: Time, reports: Vec<PeerReport>) {
         let mut findings = Findings::default();
-        for (node, answer) in answers {
+        for PeerReport { node, answer, .. } in reports {
             self.read_answer(node, answer, &mut findings);
         }
 
         // Only the node with the lowest id founds a cluster, and only if there is no sign of an
         // existing one: neither in a peer's answer, nor in a recent roll call for this node's id.
-        let may_found = self.is_lowest() && findings.cluster.is_none() && !self.was_called(now);
+        let may_found =
+            self.is_lowest() && findings.existing_cluster.is_none() && !self.was_called(now);
         if may_found && findings.obstacles.is_empty() {
-            self.found(findings.empty_peers);
+            self.found_cluster(findings.empty_peers);
             return;
         }
 
         // Track for how long the engine counts have differed without interruption.
-        if findings.has_mismatch {
-            self.discovery.mismatch_since.get_or_insert(now);
+        if findings.has_engine_mismatch {
+            self.discovery.engine_mismatch_since.get_or_insert(now);
         } else {
-            self.discovery.mismatch_since = None;
+            self.discovery.engine_mismatch_since = None;
         }
         self.report_obstacles(now, findings.obstacles.join(", "));
-        if let Some(cluster) = findings.cluster {
-            self.see_cluster(now, &cluster);
+        if let Some(cluster) = findings.existing_cluster {
+            self.on_cluster_seen(now, &cluster);
         }
 
         let pause = if may_found { LOWEST_ID_ASKS_EVERY } else { OTHERS_ASK_EVERY };
@@ -156,15 +166,14 @@ impl Bootstrap {
             }
             PeerAnswer::Refused { code, text, engines } => {
                 if code == Code::WrongCluster.number() {
-                    findings.cluster.get_or_insert_with(|| String::from("a cluster"));
+                    findings.existing_cluster.get_or_insert_with(|| String::from("a cluster"));
                 }
 
                 let obstacle = match engines {
                     // A refusal with an engine count comes from a running member, whose count
                     // prevails over this node's.
                     Some(engines) if engines != self.record.engines => {
-                        let peer_decides = true;
-                        self.reconcile_engines(node, engines, peer_decides, findings)
+                        self.reconcile_engines(node, engines, Prevailing::Peer, findings)
                     }
                     _ => format!("node {node} at {address} (refused: {text})"),
                 };
@@ -180,14 +189,15 @@ impl Bootstrap {
         let cluster = ClusterId(hello.cluster);
         let has_cluster = cluster != ClusterId::NONE;
         if has_cluster {
-            findings.cluster = Some(format!("cluster {cluster}"));
+            findings.existing_cluster = Some(format!("cluster {cluster}"));
         }
 
         if hello.engines != self.record.engines {
             // The peer's count prevails if the peer has the lowest id, or belongs to a cluster.
             let has_lowest_id = self.config.peers.keys().next() == Some(&node);
-            let peer_decides = has_lowest_id || has_cluster;
-            let obstacle = self.reconcile_engines(node, hello.engines, peer_decides, findings);
+            let prevailing =
+                if has_lowest_id || has_cluster { Prevailing::Peer } else { Prevailing::ThisNode };
+            let obstacle = self.reconcile_engines(node, hello.engines, prevailing, findings);
             findings.obstacles.push(obstacle);
         } else if !has_cluster {
             findings.empty_peers.push((node, Incarnation(hello.incarnation)));
@@ -197,29 +207,29 @@ impl Bootstrap {
     /// Handles a peer with a different engine count, and returns a description of the mismatch for
     /// the operator.
     ///
-    /// `decides` is true if the peer has the lowest id or already belongs to a cluster. This node
-    /// then adopts the peer's count, unless `--engines` is set.
+    /// If the peer's count prevails, this node adopts it, unless `--engines` is set.
     fn reconcile_engines(
         &mut self,
         peer: NodeId,
         engines: u32,
-        decides: bool,
+        prevailing: Prevailing,
         findings: &mut Findings,
     ) -> String {
         let own = self.record.engines;
-        if decides && self.config.engines_asked.is_none() && (1..=ENGINES_MAX).contains(&engines) {
+        let may_adopt = self.config.engines_asked.is_none() && (1..=ENGINES_MAX).contains(&engines);
+        if prevailing == Prevailing::Peer && may_adopt {
             self.save(NodeRecord { engines, ..self.record.clone() });
             let text = format!("this node gets {engines} engines, as node {peer} has");
             self.act(BootstrapAction::Info(text));
         } else {
-            findings.has_mismatch = true;
+            findings.has_engine_mismatch = true;
         }
 
         format!("node {peer} (it has {engines} engines, this node {own})")
     }
 
     fn report_obstacles(&mut self, now: Time, mut text: String) {
-        let since = self.discovery.mismatch_since;
+        let since = self.discovery.engine_mismatch_since;
         let is_stuck = since.is_some_and(|since| now.since(since) >= REPORT_AFTER);
         if is_stuck {
             text.push_str(". E135 all nodes must have the same number of engines at bootstrap, and below feature level 17. Restart the node that differs with the other nodes' --engines value, or without the flag. No data is lost, as long as its data directory does not belong to a cluster yet");
@@ -241,7 +251,7 @@ impl Bootstrap {
     /// Records that a peer already belongs to a cluster. A cluster that lists this node as a member
     /// sends it an announcement. If none arrives within `REPORT_AFTER`, the operator is asked to
     /// add this node.
-    fn see_cluster(&mut self, now: Time, cluster: &str) {
+    fn on_cluster_seen(&mut self, now: Time, cluster: &str) {
         let seen_at = *self.discovery.cluster_seen_at.get_or_insert(now);
         if now.since(seen_at) >= REPORT_AFTER {
             self.ask_for_admission(cluster);
@@ -266,7 +276,7 @@ impl Bootstrap {
 
     /// Creates a new cluster from this node and `members`. All of the members have answered, and
     /// none has data.
-    fn found(&mut self, mut members: Vec<(NodeId, Incarnation)>) {
+    fn found_cluster(&mut self, mut members: Vec<(NodeId, Incarnation)>) {
         members.push((self.record.node, self.record.incarnation));
         members.sort_unstable();
         let initial_member = |(node, incarnation)| {

@@ -14,7 +14,7 @@ use wire::peer::PeerHello;
 
 impl Bootstrap {
     /// Asks this node's stored address, if it now has another.
-    pub(super) fn check_move(&mut self) {
+    pub(super) fn check_address_change(&mut self) {
         let members = self.record.members();
         let stored = members.node(self.record.node).map(|it| it.address.clone());
         self.old_address = stored.filter(|it| !it.is_empty() && *it != self.config.advertised);

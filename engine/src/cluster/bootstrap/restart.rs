@@ -1,17 +1,14 @@
 //! Restart of a member: it queries its peers once, to check that they still belong to the cluster
 //! in its data directory.
 
-use super::{Bootstrap, BootstrapError, PeerAnswer};
+use super::{Bootstrap, BootstrapError, PeerAnswer, PeerReport};
 use crate::cluster::Halt;
-use crate::ids::{ClusterId, NodeId};
+use crate::ids::ClusterId;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use wire::Code;
-use wire::peer::{RollCall, RollCallReply};
-
-/// A peer, its answer to the greeting, and its reply to the roll call.
-type PeerReport = (NodeId, PeerAnswer, Option<RollCallReply>);
+use wire::peer::RollCall;
 
 impl Bootstrap {
     pub(super) fn start_restart(&mut self) {
@@ -56,7 +53,7 @@ impl Bootstrap {
     /// which has older data.
     fn find_successor(&self, reports: &[PeerReport]) -> Option<Halt> {
         let own = self.record.cluster.0;
-        let mut replies = reports.iter().filter_map(|(node, _, reply)| Some((*node, (*reply)?)));
+        let mut replies = reports.iter().filter_map(|it| Some((it.node, it.roll_call_reply?)));
         if replies.clone().any(|(_, reply)| reply.cluster == own && reply.was_linked != 0) {
             return None;
         }
@@ -72,7 +69,7 @@ impl Bootstrap {
         let is_member = self.record.members().node(self.record.node).is_some();
         let mut nodes_in_own_cluster = usize::from(is_member);
         let mut foreign_peers: Vec<String> = Vec::new();
-        for (node, answer, _) in reports {
+        for PeerReport { node, answer, .. } in reports {
             match answer {
                 PeerAnswer::Hello(hello) => match ClusterId(hello.cluster) {
                     ClusterId::NONE => {}

@@ -68,7 +68,8 @@ pub struct Decision {
     pub limit: Option<Limit>,
 }
 
-/// Chooses the number of engines that a member runs. Called at startup.
+/// Chooses the number of engines that a member runs, at startup. The result has the node's new
+/// record if that number changes, and the limit, if any, that keeps it from the wanted number.
 pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
     let engines_wanted = match wanted {
         Wanted::Exactly(engines) => engines,
@@ -80,18 +81,20 @@ pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
     let members = record.members();
     let level = members.level();
     let shards = members.layout().count();
-    let engines_possible = engines_wanted.min(shards.max(record.engines));
-    let limit = (engines_possible != engines_wanted).then_some(Limit::Shards(shards));
+    let engines_max = shards.max(record.engines);
+    let engines_possible = engines_wanted.min(engines_max);
+    let limit = (engines_wanted > engines_max).then_some(Limit::Shards(shards));
 
     let is_unchanged = engines_possible == record.engines;
     if is_unchanged {
         return Decision { record: None, limit };
     }
 
-    // Below `Level::SCALING`, all nodes need the same count. A node without a saved member list
-    // has not learnt the cluster's level yet.
+    // Below `Level::SCALING`, all nodes need the same count. A node learns the cluster's level
+    // from its saved member list.
     if !level.rules().scaling {
-        let limit = if record.nodes.is_empty() { Limit::Bootstrap } else { Limit::Level(level) };
+        let knows_level = !record.nodes.is_empty();
+        let limit = if knows_level { Limit::Level(level) } else { Limit::Bootstrap };
         return Decision { record: None, limit: Some(limit) };
     }
 

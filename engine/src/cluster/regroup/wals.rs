@@ -225,12 +225,12 @@ impl Writer {
             }
             Replay::Replica { group, replica } => {
                 // A new group begins, so write out the previous one.
-                self.append_run(write)?;
-                self.seal(write)?;
+                self.write_collected_entries(write)?;
+                self.write_batch(write)?;
                 self.commit = Index::ZERO;
 
                 if !self.wal.can_add_group(group) {
-                    return Err(self.too_long());
+                    return Err(self.does_not_fit());
                 }
                 Record::Replica { group, replica: Some(replica) }
             }
@@ -252,11 +252,11 @@ impl Writer {
         // leader.
         if index > self.commit {
             let left = self.tail_bytes_left.checked_sub(entry.bytes.len());
-            self.tail_bytes_left = left.ok_or(self.too_long())?;
+            self.tail_bytes_left = left.ok_or(self.does_not_fit())?;
         }
 
         if self.entries.len() + entry.bytes.len() > self.batch_bytes_max {
-            self.append_run(write)?;
+            self.write_collected_entries(write)?;
         }
 
         let first = self.run.map_or(index, |run| run.first);
@@ -266,25 +266,25 @@ impl Writer {
     }
 
     /// Writes the collected entries as one record.
-    fn append_run(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
+    fn write_collected_entries(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let Some(Run { group, first, last, last_term }) = self.run.take() else { return Ok(()) };
 
         // The WAL must not be full, and the entries must fit. Their size is checked with
         // `has_internal_room`, because they may include a leader's internal entries, which can be
         // larger than `has_room` allows for a client's.
         if !self.wal.has_room(0) || !self.wal.has_internal_room(self.entries.len()) {
-            return Err(self.too_long());
+            return Err(self.does_not_fit());
         }
 
         let commit = self.commit.min(last);
         let bytes = &self.entries;
         self.wal.append(Record::Entries { group, first, last, last_term, commit, bytes });
         self.entries.clear();
-        self.seal(write)
+        self.write_batch(write)
     }
 
     /// Seals the pending WAL batch, if any, and passes it to `write`.
-    fn seal(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
+    fn write_batch(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         // Every new segment starts as zeros, so it is ready as soon as it is requested.
         let mut slots = Vec::new();
         self.wal.take_wanted_segments(&mut |slot| slots.push(slot));
@@ -299,22 +299,22 @@ impl Writer {
         }
 
         let is_written = self.wal.appended() == self.wal.synced();
-        if is_written { Ok(()) } else { Err(self.too_long()) }
+        if is_written { Ok(()) } else { Err(self.does_not_fit()) }
     }
 
     fn finish(mut self, write: &mut Sink<'_>) -> Result<NewWal, RegroupError> {
-        self.append_run(write)?;
-        self.seal(write)?;
+        self.write_collected_entries(write)?;
+        self.write_batch(write)?;
 
         // Fail if the new WAL is already full. After the restart, a leader must append an entry in
         // its new term before anything can commit, and without commits no segment is ever freed.
         if !self.wal.has_room(0) {
-            return Err(self.too_long());
+            return Err(self.does_not_fit());
         }
         Ok(NewWal { segments: self.segments, high_water_mark: self.wal.high_water_mark() })
     }
 
-    fn too_long(&self) -> RegroupError {
+    fn does_not_fit(&self) -> RegroupError {
         RegroupError::TooLong { engine: self.engine }
     }
 }

@@ -107,16 +107,16 @@ fn a_suspended_leader_behaves_like_an_active_one() {
         }
     }
     let quiet = Quiet::Leads(quiet);
-    let lost_at = quiet.deadline();
+    let step_down_at = quiet.deadline();
     left.wake(quiet);
     assert_eq!(left.confirmed_at(), hears.confirmed_at());
     assert_eq!((left.lease_until(), left.deadline()), (hears.lease_until(), hears.deadline()));
     // With no further replies, both copies of the leader (`hears` and `left`) must keep leading
-    // until just before `lost_at`. The copy that was suspended (`left`) must then step down.
+    // until just before `step_down_at`. The copy that was suspended (`left`) must then step down.
     let mut out = Output::default();
-    hears.on_tick(Time(lost_at.0 - 1), &mut out);
-    left.on_tick(Time(lost_at.0 - 1), &mut out);
+    hears.on_tick(Time(step_down_at.0 - 1), &mut out);
+    left.on_tick(Time(step_down_at.0 - 1), &mut out);
     assert!(left.is_leader() && hears.is_leader());
-    left.on_tick(lost_at, &mut out);
+    left.on_tick(step_down_at, &mut out);
     assert!(!left.is_leader());
 }

@@ -138,8 +138,8 @@ impl ScriptRunner {
             "patience" => {
                 for node in &mut cluster.nodes {
                     if let Some(raft) = &mut node.raft {
-                        raft.timeout = Duration::from_secs(3600);
-                        raft.campaign_at = raft.now + raft.timeout;
+                        raft.election_timeout = Duration::from_secs(3600);
+                        raft.campaign_at = raft.now + raft.election_timeout;
                     }
                 }
             }

@@ -48,7 +48,7 @@ pub fn node(node: &Node, to: &Renaming) -> String {
         durability,
         role,
         sticky_until: _,
-        timeout: _,
+        election_timeout: _,
         campaign_at: _,
         installing,
         links: _,
@@ -86,9 +86,16 @@ pub fn node(node: &Node, to: &Renaming) -> String {
 
 fn write_role(key: &mut String, role: &Role, to: &Renaming) {
     match role {
-        Role::Follower(Follower { leader, agreed, echo, acknowledged, due, receiving }) => {
+        Role::Follower(Follower {
+            leader,
+            last_matching: agreed,
+            stamp_to_echo: echo,
+            acknowledged,
+            due,
+            receiving,
+        }) => {
             assert!(receiving.is_none(), "logs are kept whole");
-            let Answer { acknowledge, reject, received: _ } = due;
+            let Answer { acknowledge, reject, snapshot_progress: _ } = due;
             let leader = option(*leader, to);
             write!(key, "F {leader} {agreed} {echo} {acknowledged} {acknowledge} {reject:?} ")
         }
@@ -103,18 +110,18 @@ fn write_leader(key: &mut String, leader: &Leader, to: &Renaming) {
     let Leader {
         followers,
         term_first_index: opened,
-        since: _,
+        quorum_needed_since: _,
         confirmed: _,
         stickiness_index: _,
-        leased: _,
-        stamp: _,
-        beat_at: _,
+        confirmed_for_lease: _,
+        last_stamp: _,
+        heartbeat_at: _,
         is_heartbeat_due: beat,
         lease_given_up: _,
         transfer: _,
         offer: _,
         snapshot_asked_at: _,
-        making: _,
+        snapshot_begun_index: _,
     } = leader;
     let mut rows: Vec<String> = followers
         .iter()

@@ -260,13 +260,14 @@ impl Node {
         raft.clock = Clock::new(Elapsed::ZERO, Time::MAX);
         raft.sticky_until = Time::ZERO;
         raft.campaign_at = Time::ZERO;
-        raft.timeout = raft.election_timeout_min;
+        raft.election_timeout = raft.election_timeout_min;
         let Role::Leader(leader) = &mut raft.role else { return };
-        (leader.since, leader.stamp, leader.confirmed) = (Time::ZERO, Time::ZERO, None);
-        leader.beat_at = SOON;
+        (leader.quorum_needed_since, leader.last_stamp, leader.confirmed) =
+            (Time::ZERO, Time::ZERO, None);
+        leader.heartbeat_at = SOON;
         for follower in &mut leader.followers {
             (follower.echoed, follower.heard_at) = (None, None);
-            follower.floor = Time::ZERO;
+            follower.stale_before = Time::ZERO;
             if follower.state == ProgressState::Replicate {
                 // Reset `sent_after`, so that it does not distinguish equivalent states. It affects
                 // only the limit on entries in flight, which the model never reaches.

@@ -249,7 +249,7 @@ fn view_of(node: &Node) -> View {
 
 fn progress(node: &Node, view: &View) -> u32 {
     let role = match &node.raft.role {
-        Role::Follower(it) if it.leader.is_some() => 8 + it.agreed.0 + it.acknowledged.0,
+        Role::Follower(it) if it.leader.is_some() => 8 + it.last_matching.0 + it.acknowledged.0,
         Role::Follower(_) | Role::PreCandidate(_) => 0,
         Role::Candidate(_) => view.granted.iter().filter(|granted| **granted).count() as u64,
         Role::Leader(_) => 8 + view.matched.iter().sum::<u64>(),
