@@ -221,18 +221,18 @@ pub struct Engine {
     shared: Shared,
     shards: Shards,
     /// The leader and members of each group as far as this engine knows them, by group id.
-    known: Vec<KnownGroup>,
+    known_groups: Vec<KnownGroup>,
     /// This engine's copy of the meta shard's state: the cluster's nodes, settings, placement and
     /// access policy.
-    nodes: Meta,
+    meta: Meta,
     /// The target placement of each group's replicas, by group id.
     placement: Vec<Replicas>,
     /// The next time at which this engine tells its peers which groups it leads.
     broadcast_at: Time,
     /// The earliest time at which the meta shard's leader resends its state to the peers.
-    nodes_at: Time,
+    resend_meta_at: Time,
     /// The next time at which the split in progress is advanced.
-    split_at: Time,
+    drive_split_at: Time,
     /// The last time at which the meta shard was known to have a leader.
     meta_heard_at: Time,
     /// The callers that wait for the node's status.
@@ -241,11 +241,11 @@ pub struct Engine {
     survey: Survey,
     ledger: Ledger,
     /// The time at which the meta shard's leader next divides the budgets.
-    plan_at: Time,
+    plan_budgets_at: Time,
     liveness: Liveness,
     wake_at: Time,
     /// An input or a turn after this time shows that the process was paused.
-    late_at: Time,
+    pause_suspected_after: Time,
     pacing: Pacing,
     scrub: Scrub,
     /// Replicas that are being removed.
@@ -253,7 +253,7 @@ pub struct Engine {
     /// Replicas that could not be opened.
     damaged: Vec<DamagedReplica>,
     /// The position in `shards` of the shard that did the last slice of background work.
-    last_worked: usize,
+    last_worked_position: usize,
 }
 
 /// Creates the state that all shards of an engine share, with the shard layout at bootstrap.
@@ -307,14 +307,14 @@ impl Engine {
         salvage: Option<&Beside>,
         effects: &mut Effects,
     ) -> Result<Engine, OpenError> {
-        let nodes = config.known_nodes();
-        if nodes.level() > config.level_max {
-            return Err(OpenError::NewerLevel { level: nodes.level(), known: config.level_max });
+        let meta = config.known_nodes();
+        if meta.level() > config.level_max {
+            return Err(OpenError::NewerLevel { level: meta.level(), known: config.level_max });
         }
 
         // Load the WAL and this engine's replicas from the disk.
         let initial_placement = initial_placement(&config);
-        let wanted_placement = wanted_placement(&config, &nodes);
+        let wanted_placement = wanted_placement(&config, &meta);
         let initial_and_wanted =
             Placements { initial: &initial_placement, wanted: &wanted_placement };
         let page_files = disk.pages;
@@ -328,25 +328,25 @@ impl Engine {
             shared,
             config,
             shards: Shards::new(opened.shards),
-            known: Vec::new(),
-            nodes,
+            known_groups: Vec::new(),
+            meta,
             placement: wanted_placement,
             broadcast_at: Time::MAX,
-            nodes_at: now,
-            split_at: now,
+            resend_meta_at: now,
+            drive_split_at: now,
             meta_heard_at: now,
             status_waiters: Vec::new(),
             notifications,
             survey: Survey::default(),
             ledger: Ledger::default(),
-            plan_at: Time::MAX,
+            plan_budgets_at: Time::MAX,
             liveness: Liveness::default(),
             wake_at: now,
-            late_at: now + PAUSE_MIN,
+            pause_suspected_after: now + PAUSE_MIN,
             pacing: Pacing::new(now),
             removals: Vec::new(),
             damaged: opened.damaged,
-            last_worked: 0,
+            last_worked_position: 0,
         };
 
         // Finish the setup, and run a first turn, which produces the first effects and sets the
@@ -453,7 +453,7 @@ impl Engine {
     #[inline]
     fn advance(&mut self, now: Time, effects: &mut Effects) {
         self.shared.conns.latencies.now = now;
-        if now > self.late_at {
+        if now > self.pause_suspected_after {
             self.on_resumed(now, effects);
         }
     }
@@ -461,8 +461,8 @@ impl Engine {
     /// Tells the shards that the process was paused, before they propose anything else.
     #[cold]
     fn on_resumed(&mut self, now: Time, effects: &mut Effects) {
-        let since = self.late_at.saturating_sub(PAUSE_MIN);
-        self.late_at = now + PAUSE_MIN;
+        let since = self.pause_suspected_after.saturating_sub(PAUSE_MIN);
+        self.pause_suspected_after = now + PAUSE_MIN;
 
         let step = &mut Step { now, shared: &mut self.shared, effects };
         for shard in self.shards.touch_all() {
@@ -482,10 +482,10 @@ impl Engine {
     pub fn end_turn(&mut self, now: Time, effects: &mut Effects) {
         self.advance(now, effects);
 
-        if now >= self.split_at {
+        if now >= self.drive_split_at {
             self.drive_split(now, effects);
         }
-        if now >= self.plan_at {
+        if now >= self.plan_budgets_at {
             self.plan_budgets(now, effects);
         }
 
@@ -493,7 +493,7 @@ impl Engine {
         self.follow_applied_entries();
 
         // The shards have appended this iteration's proposals to the WAL, which now counts them.
-        self.shared.proposed = 0;
+        self.shared.proposed_bytes = 0;
 
         // Reset the budget for large replies to clients, and hand over the request timings.
         self.shared.conns.end_turn();
@@ -503,14 +503,15 @@ impl Engine {
         self.send_envelopes(now, effects);
         self.shards.send_quiet_heartbeats(now, &mut effects.peers);
 
-        // Adopt the local meta replica's state if it is newer, and hand over the audit events.
-        self.learn_nodes(effects);
+        self.adopt_local_meta(effects);
         self.shared.conns.trail.drain_into(&mut effects.audit);
 
         self.run_background_work(now, effects);
 
         self.wake_at = self.next_timer();
-        self.late_at = self.wake_at.max(now) + PAUSE_MIN;
+
+        // If the next input arrives much later than that timer, the process was paused.
+        self.pause_suspected_after = self.wake_at.max(now) + PAUSE_MIN;
 
         // The WAL comes last, so that one write has all records of this iteration. This step may
         // move `wake_at` to an earlier time.
@@ -521,7 +522,7 @@ impl Engine {
     #[inline(always)]
     fn end_shard_turns(&mut self, now: Time, effects: &mut Effects) {
         // Only one learner catches up at a time, so no shard may add another meanwhile.
-        self.shared.may_add = !self.shards.has_catch_up();
+        self.shared.may_add_learner = !self.shards.has_catch_up();
 
         for at in 0..self.shards.len() {
             if self.shards.is_due(at, now) {
@@ -534,14 +535,14 @@ impl Engine {
     #[inline(always)]
     fn follow_applied_entries(&mut self) {
         // An entry may have brought the access policy up to date, which ends the wait for it.
-        if self.shared.conns.access.policy_wait > 0 {
+        if self.shared.conns.access.awaits_policy() {
             self.review_policy_wait();
         }
 
-        // An entry may have completed a split, whose new group `known` must then include. Group 0
-        // is the meta shard, so the last shard's group id equals the number of shards.
+        // An entry may have completed a split, whose new group must then be known. Group 0 is the
+        // meta shard, so the last shard's group id equals the number of shards.
         let last_group = GroupId(self.shared.layout.count());
-        if last_group.0 as usize >= self.known.len() {
+        if last_group.0 as usize >= self.known_groups.len() {
             self.add_groups_up_to(last_group);
         }
     }
@@ -572,7 +573,7 @@ impl Engine {
         let for_shards = self.shards.wake_at();
         let for_peers = self.broadcast_at.min(self.shared.peers.wake_at());
         let for_clients = self.notifications.wake_at();
-        for_shards.min(for_peers).min(for_clients).min(self.split_at).min(self.plan_at)
+        for_shards.min(for_peers).min(for_clients).min(self.drive_split_at).min(self.plan_budgets_at)
     }
 
     /// Ends the iteration of the shard at `at`, and records its leader and its commit index.
@@ -583,7 +584,7 @@ impl Engine {
 
         // A new leader announces itself in this iteration.
         let shard = &self.shards[at];
-        let known = &mut self.known[shard.group().0 as usize];
+        let known = &mut self.known_groups[shard.group().0 as usize];
         let leader = shard.raft().leader();
         if known.leader != leader && shard.raft().is_leader() {
             self.broadcast_at = now;
@@ -612,10 +613,10 @@ impl Engine {
     /// shards are served round-robin, so none starves.
     pub fn work(&mut self, now: Time, slice: Slice, effects: &mut Effects) {
         let count = self.shards.len();
-        let mut order = (1..=count).map(|after| (self.last_worked + after) % count);
+        let mut order = (1..=count).map(|after| (self.last_worked_position + after) % count);
         let Some(at) = order.find(|at| self.shards[*at].replica.has_work()) else { return };
 
-        self.last_worked = at;
+        self.last_worked_position = at;
         let step = &mut Step { now, shared: &mut self.shared, effects };
         self.shards.touch(at).replica.work(step, slice);
 
@@ -767,7 +768,7 @@ impl Engine {
     /// WAL's reserved space. Otherwise a full WAL could stay full for ever: only committed entries
     /// can be freed, and a new leader commits nothing until its internal `NOOP` entry is written.
     fn has_room(&self, entries: &[u8]) -> bool {
-        let bytes = self.shared.proposed + entries.len();
+        let bytes = self.shared.proposed_bytes + entries.len();
         entries.is_empty()
             || self.shared.wal.has_room(bytes)
             || (self.shared.wal.has_internal_room(bytes) && entry::are_internal(entries))

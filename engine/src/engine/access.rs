@@ -69,7 +69,7 @@ impl Engine {
         let applicant = Applicant { credential, session, session_owner };
 
         self.shared.conns.open(hello.conn, version);
-        let login = self.shared.conns.log_in(hello.conn, applicant, self.nodes.policy(), unix_ms);
+        let login = self.shared.conns.log_in(hello.conn, applicant, self.meta.policy(), unix_ms);
         match login {
             Ok(()) => self.welcome(hello, version, effects),
             Err(rejection) => self.refuse_hello(greeting, rejection, effects),
@@ -84,7 +84,7 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let &Greeting { hello, credential, .. } = greeting;
-        let policy = self.nodes.policy();
+        let policy = self.meta.policy();
 
         // The hello takes flow-control credit like any request, because its reply gives it back.
         // It is refused whether or not there was credit left.
@@ -118,11 +118,11 @@ impl Engine {
     ///
     /// The wait ends once the node knows the meta shard's leader. It then has the current policy,
     /// because a peer sends its policy first on each new link. The wait also ends when
-    /// `policy_wait` runs out, and a single-node cluster never waits.
+    /// `policy_wait_readings` runs out, and a single-node cluster never waits.
     fn awaits_policy(&self) -> bool {
-        self.shared.conns.access.policy_wait > 0
-            && self.nodes.nodes().nth(1).is_some()
-            && self.known[GroupId::META.0 as usize].leader.is_none()
+        self.shared.conns.access.awaits_policy()
+            && self.meta.nodes().nth(1).is_some()
+            && self.known_groups[GroupId::META.0 as usize].leader.is_none()
             && !self.follows_meta_leader()
     }
 
@@ -132,14 +132,14 @@ impl Engine {
     #[cold]
     pub(super) fn review_policy_wait(&mut self) {
         if !self.awaits_policy() {
-            self.shared.conns.access.policy_wait = 0;
+            self.shared.conns.access.policy_wait_readings = 0;
         }
     }
 
     /// Checks an authenticated request against its principal's rate limits and permissions. Returns
     /// `None` if the request was refused.
     #[inline]
-    pub(super) fn guard(
+    pub(super) fn authorize(
         &mut self,
         now: Time,
         caller: &mut Caller,
@@ -150,8 +150,11 @@ impl Engine {
     ) -> Option<Sender> {
         let access = &mut self.shared.conns.access;
         match access.admit(now, tenant, command, facts, caller.bytes) {
-            Ok(false) => {}
-            Ok(true) => *caller = caller.with(CallerFlags::METERED),
+            Ok(charges_reply) => {
+                if charges_reply {
+                    *caller = caller.with(CallerFlags::METERED);
+                }
+            }
             Err(exceeded) => {
                 let (limit, retry_ms) = match exceeded {
                     Exceeded::Requests(retry_ms) => (Limit::Requests, retry_ms),
@@ -163,9 +166,11 @@ impl Engine {
         }
 
         let tenant = access.tenant(tenant);
-        let Err(denial) = tenant.check(command) else { return Some(tenant.sender()) };
-        self.shared.responder(effects).deny(*caller, &denial);
-        None
+        if let Err(denial) = tenant.check(command) {
+            self.shared.responder(effects).deny(*caller, &denial);
+            return None;
+        }
+        Some(tenant.sender())
     }
 
     /// Records a wall clock reading, which arrives about once a second, and does the periodic work
@@ -176,7 +181,7 @@ impl Engine {
             self.meta_heard_at = now;
         }
 
-        let wait = &mut self.shared.conns.access.policy_wait;
+        let wait = &mut self.shared.conns.access.policy_wait_readings;
         *wait = wait.saturating_sub(1);
         self.shared.conns.trail.flush(now);
 
@@ -190,7 +195,7 @@ impl Engine {
     /// Authenticates every connection again, because the policy has changed.
     pub(super) fn on_policy(&mut self, effects: &mut Effects) {
         let unix_ms = self.shared.wall_clock.map_or(0, |(_, unix_ms)| unix_ms);
-        let lapsed = self.shared.conns.access.on_policy(self.nodes.policy(), unix_ms);
+        let lapsed = self.shared.conns.access.on_policy(self.meta.policy(), unix_ms);
         self.close_lapsed(lapsed, effects);
     }
 
@@ -225,8 +230,8 @@ impl Engine {
         let heard_at = if self.follows_meta_leader() { now } else { self.meta_heard_at };
         let access = &self.shared.conns.access;
         AccessStatus {
-            policy_version: self.nodes.policy().version,
-            policy_silence: self.is_ours(GroupId::META).then(|| now.since(heard_at)),
+            policy_version: self.meta.policy().version,
+            policy_silence: self.belongs_to_this_engine(GroupId::META).then(|| now.since(heard_at)),
             awaits_policy: self.awaits_policy(),
             anonymous: access.anonymous.list(now),
             authenticated: access.logins(),

@@ -155,8 +155,10 @@ impl Engine {
 
         // Decode the request, and find the feature level that introduced its kind.
         let mut responder = self.shared.responder(effects);
-        let known = facts.and_then(|facts| Some((facts, self.config.kinds.since_of(facts)?)));
-        let Some((facts, kind_level)) = known else {
+        let Some(facts) = facts else {
+            return responder.error(caller, Code::UnknownKind, Hint::NONE);
+        };
+        let Some(kind_level) = self.config.kinds.since_of(facts) else {
             return responder.error(caller, Code::UnknownKind, Hint::NONE);
         };
         let viewed = Command::view(kind, body);
@@ -165,12 +167,12 @@ impl Engine {
             Err(code) => return responder.error(caller, *code, Hint::NONE),
         };
 
-        // Only an authenticated connection has rate limits and rights to check. `guard` itself
+        // Only an authenticated connection has rate limits and rights to check. `authorize` itself
         // answers a request that it refuses.
         let sender = if tenant == TenantId::ANONYMOUS {
             Sender::ANONYMOUS
         } else {
-            let guarded = self.guard(now, &mut caller, tenant, command, facts, effects);
+            let guarded = self.authorize(now, &mut caller, tenant, command, facts, effects);
             let Some(authenticated) = guarded else { return };
             authenticated
         };
@@ -243,9 +245,9 @@ impl Engine {
         // A client that does not follow splits may still use the layout from before a split. If a
         // split has moved the name in its request, the routing check above has refused the request.
         // A request without a name, such as a listing, needs a check of its own.
-        let is_outdated =
-            command.name.is_none() && self.is_outdated(caller.conn, header, at, command);
-        if is_outdated {
+        let is_outdated_by_split =
+            command.name.is_none() && self.is_outdated_by_split(caller.conn, header, at, command);
+        if is_outdated_by_split {
             return self.shared.responder(effects).shard_was_split(caller);
         }
         if deadline <= now {
@@ -262,8 +264,8 @@ impl Engine {
                 on_write(shard, step, frame.proposal(call), command);
             }
             (None, Op::Read(read)) => {
-                let ask = Encoded { kind, body };
-                let query = Query { caller, principal: sender.principal, level, ask, deadline };
+                let encoded = Encoded { kind, body };
+                let query = Query { caller, principal: sender.principal, level, encoded, deadline };
                 shard.on_read(step, &query, read);
             }
             (None, _) => on_session(shard, step, *frame, command),
@@ -279,7 +281,7 @@ impl Engine {
         request: AdminRequest<'_>,
         effects: &mut Effects,
     ) {
-        // Requests on anonymous connections skip `guard`, so check the rights here.
+        // Requests on anonymous connections skip `authorize`, so check the rights here.
         let tenant = self.shared.conns.tenant_of(frame.caller.conn);
         if let Err(denial) = tenant.check(&wire::Request::Admin(request).into()) {
             return self.shared.responder(effects).deny(frame.caller, &denial);
@@ -318,7 +320,7 @@ impl Engine {
 
     /// Returns true if the group in a client's request exists and this engine leads it.
     fn leads_here(&self, group: GroupId) -> bool {
-        self.is_ours(group) && self.leads_group(group)
+        self.belongs_to_this_engine(group) && self.leads_group(group)
     }
 
     /// Returns true if there is output buffer space for a reply of `bytes` bytes. Otherwise replies
@@ -339,7 +341,7 @@ impl Engine {
 
     /// Redirects a caller to the group's leader, or replies `Unavailable` if no leader is known.
     pub(super) fn redirect(&mut self, caller: Caller, group: GroupId, effects: &mut Effects) {
-        let node = self.known[group.0 as usize].leader;
+        let node = self.known_groups[group.0 as usize].leader;
         let engine = self.engine_to_ask(group, node);
         let hint = Hint { node, engine, retry_ms: if node.is_some() { 0 } else { 20 } };
         let code = if node.is_some() { Code::NotLeader } else { Code::Unavailable };
@@ -348,7 +350,7 @@ impl Engine {
 
     /// The number of the engine that hosts a group on `node`, or on this node if `node` is unknown.
     fn engine_to_ask(&self, group: GroupId, node: Option<NodeId>) -> u32 {
-        let row = self.nodes.nodes().find(|row| Some(row.node) == node);
+        let row = self.meta.nodes().find(|row| Some(row.node) == node);
         let engines = row.map_or(self.config.engines, |row| self.engines_of(row));
         engine_of_group(group.0, engines)
     }
@@ -363,19 +365,18 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let owner = self.renew_session(now, caller.conn, principal, session);
+        match owner {
+            SessionOwner::Sender => self.shared.conns.on_heartbeat(caller.conn, session),
+            SessionOwner::OtherPrincipal => {
+                return self.shared.responder(effects).deny_foreign(caller);
+            }
+            // No shard here has the session, so the reply lists none.
+            SessionOwner::Unknown => {}
+        }
 
         // `renew_session` has left the numbers of the confirming shards in `scratch`.
         let Shared { conns, scratch: confirming_shards, .. } = &mut self.shared;
-        match owner {
-            SessionOwner::Sender => {
-                conns.on_heartbeat(caller.conn, session);
-                Responder::new(conns, &mut effects.clients).alive(caller, confirming_shards);
-            }
-            SessionOwner::OtherPrincipal => self.shared.responder(effects).deny_foreign(caller),
-            SessionOwner::Unknown => {
-                Responder::new(conns, &mut effects.clients).alive(caller, confirming_shards);
-            }
-        }
+        Responder::new(conns, &mut effects.clients).alive(caller, confirming_shards);
     }
 
     /// Renews `principal`'s session in each shard that has it, and returns who owns the session.
@@ -409,7 +410,7 @@ impl Engine {
             // A client that does not follow splits renews nothing in a split's new shard, where
             // a session that existed during the split may therefore expire. So do not tell such a
             // client that the session is alive, and do not renew it here either.
-            if !self.may_confirm(conn, at, session) {
+            if !self.may_confirm_session(conn, at, session) {
                 continue;
             }
             let shard = self.shards.touch(at);
@@ -476,7 +477,7 @@ impl Engine {
     /// configuration if there is one. Otherwise they are the members that the leader reported or,
     /// without a report, the target placement.
     pub(super) fn replica_nodes_of(&self, group: GroupId) -> Vec<u32> {
-        let known = &self.known[group.0 as usize].members;
+        let known = &self.known_groups[group.0 as usize].members;
         let wanted = &self.placement[group.0 as usize].nodes;
         match self.serving_position_of(group) {
             Some(at) => {
@@ -511,6 +512,7 @@ impl Engine {
         );
     }
 
+    /// Starts to transfer a group's leadership to `node`, as an operator has asked.
     fn on_leader_move(
         &mut self,
         now: Time,
@@ -519,7 +521,7 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let group = GroupId(group);
-        if !self.is_ours(group) {
+        if !self.belongs_to_this_engine(group) {
             return self.shared.responder(effects).error(caller, Code::WrongShard, Hint::NONE);
         }
 
@@ -533,7 +535,7 @@ impl Engine {
         let applied = self.shards[at].applied();
         let mut responder = self.shared.responder(effects);
         match moved {
-            Ok(()) => responder.done(caller, 0, applied),
+            Ok(()) => responder.done_without_token(caller, applied),
             Err(code) => responder.error(caller, code, Hint::retry(100)),
         }
     }
@@ -561,7 +563,7 @@ impl Engine {
         // groups. That is true even if the request is refused below, so drop those snapshots first.
         self.drop_backup_snapshots_except(now, backup, group, effects);
 
-        if !self.is_ours(group) {
+        if !self.belongs_to_this_engine(group) {
             return self.shared.responder(effects).error(caller, Code::WrongShard, Hint::NONE);
         }
 

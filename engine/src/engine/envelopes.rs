@@ -76,7 +76,7 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let group = GroupId(header.shard);
-        if !self.is_ours(group) {
+        if !self.belongs_to_this_engine(group) {
             return;
         }
 
@@ -93,8 +93,8 @@ impl Engine {
 
         // Forward the envelope only from `Level::OUTBOX` on. The cluster reaches that level only
         // once all nodes support it, so an older build never gets an envelope.
-        if self.nodes.level().rules().outbox
-            && let Some(leader) = self.known[group.0 as usize].route()
+        if self.meta.level().rules().outbox
+            && let Some(leader) = self.known_groups[group.0 as usize].route()
             && leader != self.config.node
         {
             let out = effects.peers.to(leader.0);
@@ -130,7 +130,7 @@ impl Engine {
                 // Ignore cross-shard messages from an unknown shard. The receiving state machine
                 // keeps a row for each sender, so accepting any sender id would let its table grow
                 // without limit.
-                let group_count = self.known.len();
+                let group_count = self.known_groups.len();
                 let is_from_known_shard =
                     GroupId(mail.from) != GroupId::META && (mail.from as usize) < group_count;
                 if is_from_known_shard {

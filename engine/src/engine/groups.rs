@@ -50,31 +50,31 @@ impl Engine {
     /// The ids of all known groups. The highest ones may belong to shards that a split has yet to
     /// create.
     pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
-        (0..).map(GroupId).take(self.known.len())
+        (0..).map(GroupId).take(self.known_groups.len())
     }
 
     /// True if the group is known and maps to this engine, whether or not this node has a replica
     /// of it.
-    pub(super) fn is_ours(&self, group: GroupId) -> bool {
+    pub(super) fn belongs_to_this_engine(&self, group: GroupId) -> bool {
         let engine = engine_of_group(group.0, self.config.engines);
-        (group.0 as usize) < self.known.len() && engine == self.config.engine
+        (group.0 as usize) < self.known_groups.len() && engine == self.config.engine
     }
 
     /// Updates the shard layout and the list of known groups from the meta shard's state in
-    /// `self.nodes`. `self.placement` must already match that state.
+    /// `self.meta`. `self.placement` must already match that state.
     pub(super) fn learn_groups(&mut self, effects: &mut Effects) {
-        self.shared.raise_layout(self.nodes.layout(), effects);
+        self.shared.raise_layout(self.meta.layout(), effects);
 
         let replicas = self.shards.iter().map(|shard| shard.group().0);
         let replicas = replicas.chain(self.damaged.iter().map(|replica| replica.group.0));
-        let last = replicas.fold(self.nodes.groups() - 1, u32::max);
+        let last = replicas.fold(self.meta.groups() - 1, u32::max);
         self.add_groups_up_to(GroupId(last.max(self.shared.layout.count())));
     }
 
     /// Extends the table of known groups to include all groups up to `last`.
     pub(super) fn add_groups_up_to(&mut self, last: GroupId) {
-        let count = self.known.len().max(last.0 as usize + 1);
-        self.known.resize(count, KnownGroup::NOTHING);
+        let count = self.known_groups.len().max(last.0 as usize + 1);
+        self.known_groups.resize(count, KnownGroup::NOTHING);
         while self.placement.len() < count {
             let wanted = wanted_for(&self.placement, self.config.shards, self.placement.len());
             self.placement.push(wanted.clone());

@@ -37,7 +37,7 @@ impl Engine {
 
     /// A group's leader, as far as this engine knows.
     pub fn leader_of(&self, group: GroupId) -> Option<NodeId> {
-        self.known.get(group.0 as usize)?.leader
+        self.known_groups.get(group.0 as usize)?.leader
     }
 
     /// True if a client's connection is open.
@@ -47,7 +47,7 @@ impl Engine {
 
     /// The cluster's nodes, as far as this engine knows them.
     pub fn nodes(&self) -> &Meta {
-        &self.nodes
+        &self.meta
     }
 
     /// Proposes a membership change in a group that this engine leads, regardless of the placement.

@@ -37,7 +37,7 @@ impl Engine {
     /// time the shard count doubles, so a request's epoch shows how many shards its client assumes.
     pub(super) fn epoch(&self) -> u64 {
         let doublings = (self.shared.layout.base() / self.shared.bootstrap_shards).ilog2();
-        self.nodes.epoch() + 1 + u64::from(doublings) * EPOCH_STRIDE
+        self.meta.epoch() + 1 + u64::from(doublings) * EPOCH_STRIDE
     }
 
     /// Subscribes a connection to layout changes, and sends it the current layout.
@@ -59,14 +59,18 @@ impl Engine {
     ) {
         let layout = self.shared.layout;
         let initial_shards = self.shared.bootstrap_shards;
-        let has_moved =
-            name.is_some_and(|it| layout.descends(initial_shards, wire::name::hash(it), shard));
-        let is_coming = (layout.count()..self.nodes.target_shards()).contains(&shard);
+
+        // The shard does not own the name now. If it once did, a split has moved the name away.
+        let has_ever_owned = |name| layout.descends(initial_shards, wire::name::hash(name), shard);
+        let has_moved = name.is_some_and(has_ever_owned);
+
+        // A client may learn of a split's new shard before this engine does.
+        let is_yet_to_be_created = (layout.count()..self.meta.target_shards()).contains(&shard);
 
         let mut responder = self.shared.responder(effects);
         if has_moved {
             responder.shard_was_split(caller);
-        } else if is_coming {
+        } else if is_yet_to_be_created {
             responder.error(caller, Code::Unavailable, Hint::retry(20));
         } else {
             responder.error(caller, Code::WrongShard, Hint::NONE);
@@ -76,7 +80,7 @@ impl Engine {
     /// True if a request that names no lock, queue or key (such as a listing) would get a
     /// misleading result from the replica at `at`, because the client does not follow splits.
     #[inline(never)]
-    pub(super) fn is_outdated(
+    pub(super) fn is_outdated_by_split(
         &mut self,
         conn: ConnId,
         header: &Header,
@@ -86,7 +90,7 @@ impl Engine {
         match command.op {
             Op::Session(SessionOp::Open { session, principal: None, .. }) => {
                 self.shared.conns.followers.on_used(conn);
-                !self.may_confirm(conn, at, SessionId(session))
+                !self.may_confirm_session(conn, at, SessionId(session))
             }
             Op::Session(SessionOp::Close { .. } | SessionOp::Cancel { .. }) => false,
             _ => self.misses_split(conn, header.epoch, header.shard),
@@ -112,7 +116,7 @@ impl Engine {
     /// Whether the replica at `at` may tell a connection that a session is alive. It may not if the
     /// session existed during a split and the connection does not follow splits, because that
     /// client does not renew its session in the new shard.
-    pub(super) fn may_confirm(&self, conn: ConnId, at: usize, session: SessionId) -> bool {
+    pub(super) fn may_confirm_session(&self, conn: ConnId, at: usize, session: SessionId) -> bool {
         !self.shards[at].state().has_outlived_split(session)
             || self.shared.conns.followers.fixed_count(conn).is_none()
     }

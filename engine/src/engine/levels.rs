@@ -41,7 +41,7 @@ impl Engine {
             let current = self.shards[at].state().level();
             let target = match group {
                 GroupId::META => self.common_level(),
-                _ => self.nodes.level(),
+                _ => self.meta.level(),
             };
             let raft = self.shards[at].raft();
             if target <= current || !raft.is_leader() {
@@ -66,7 +66,7 @@ impl Engine {
     /// current link.
     fn common_level(&self) -> Level {
         let own = self.config.level_max;
-        let others = self.nodes.nodes().filter(|node| node.node != self.config.node);
+        let others = self.meta.nodes().filter(|node| node.node != self.config.node);
         others.map(|node| self.shared.peers.level(node.node)).min().unwrap_or(own).min(own)
     }
 }

@@ -177,7 +177,7 @@ impl Engine {
     /// link. It is `Duration::MAX` if either node is non-voting, because no election needs that
     /// link.
     fn timeout_towards(&self, peer: NodeId) -> Duration {
-        let votes = self.nodes.profile(peer).is_none_or(|profile| profile.is_voting);
+        let votes = self.meta.profile(peer).is_none_or(|profile| profile.is_voting);
         if votes && self.config.profile.is_voting {
             self.config.election_timeout_min
         } else {
@@ -190,7 +190,7 @@ impl Engine {
     pub(super) fn on_nodes(&mut self, nodes: &[u8], effects: &mut Effects) {
         // Most snapshots repeat a known state, so check the epoch first to avoid decoding the
         // access policy.
-        if Meta::epoch_of(nodes).is_some_and(|epoch| epoch <= self.nodes.epoch()) {
+        if Meta::epoch_of(nodes).is_some_and(|epoch| epoch <= self.meta.epoch()) {
             return;
         }
 
@@ -205,10 +205,10 @@ impl Engine {
     }
 
     /// Adopts the state of the local meta replica, if it is newer than this engine's copy.
-    pub(super) fn learn_nodes(&mut self, effects: &mut Effects) {
+    pub(super) fn adopt_local_meta(&mut self, effects: &mut Effects) {
         let Some(at) = self.position_of(GroupId::META) else { return };
         if let Some(meta) = self.shards[at].state().meta()
-            && meta.epoch() > self.nodes.epoch()
+            && meta.epoch() > self.meta.epoch()
             && !self.shards[at].replica.has_diverged()
         {
             let nodes = meta.clone();
@@ -219,7 +219,7 @@ impl Engine {
     /// Adopts a newer meta state: updates each replica's target placement, and passes the state on.
     fn adopt(&mut self, received: Meta, effects: &mut Effects) {
         let is_same_cluster = received.cluster() == self.config.cluster;
-        let is_newer = received.epoch() > self.nodes.epoch();
+        let is_newer = received.epoch() > self.meta.epoch();
         let has_members = received.members().next().is_some();
         if !is_same_cluster || !is_newer || !has_members {
             return;
@@ -234,33 +234,33 @@ impl Engine {
         }
 
         // Compare the two states before the old one is replaced.
-        let has_new_policy = received.policy().version != self.nodes.policy().version;
+        let has_new_policy = received.policy().version != self.meta.policy().version;
         // A state that stores no placement always counts as having a new one, because the placement
         // is then computed from its member list.
         let has_new_placement = received.placement().is_none_or(|it| it != self.placement);
         self.schedule_work_for(&received, has_new_policy);
-        self.nodes = received;
+        self.meta = received;
 
         // Update everything that is derived from the state.
         if has_new_policy {
             self.on_policy(effects);
         }
-        self.shared.peers.retain(|node| self.nodes.node(node).is_some());
+        self.shared.peers.retain(|node| self.meta.node(node).is_some());
         if has_new_placement {
-            self.placement = wanted_placement(&self.config, &self.nodes);
+            self.placement = wanted_placement(&self.config, &self.meta);
         }
         self.learn_groups(effects);
         for shard in self.shards.touch_all() {
             shard.replica.set_placement(&self.placement[shard.group().0 as usize]);
         }
 
-        self.pass_on_nodes(effects);
+        self.pass_on_meta(effects);
     }
 
     /// Makes the periodic work due that `next` calls for. `next` is the meta state that is about to
-    /// replace `self.nodes`.
+    /// replace `self.meta`.
     fn schedule_work_for(&mut self, next: &Meta, has_new_policy: bool) {
-        if next.level() > self.nodes.level() || self.has_due_settings(next) {
+        if next.level() > self.meta.level() || self.has_due_settings(next) {
             // Make `do_periodic_work` run at the end of this iteration. It proposes the new feature
             // level and settings in the shards that this engine leads.
             self.broadcast_at = Time::ZERO;
@@ -269,22 +269,22 @@ impl Engine {
         // The new state may call for rebalancing, so clear the cached `is_balanced`. Keep it only
         // if the sole change (the epoch rose by 1) was to the access policy, which does not affect
         // placement.
-        let is_policy_only = has_new_policy && next.epoch() == self.nodes.epoch() + 1;
+        let is_policy_only = has_new_policy && next.epoch() == self.meta.epoch() + 1;
         if !is_policy_only {
             self.liveness.is_balanced = false;
         }
 
         // Every new state makes two timers due at once: that for resending the state, and that for
         // advancing a split.
-        self.nodes_at = Time::ZERO;
-        self.split_at = Time::ZERO;
+        self.resend_meta_at = Time::ZERO;
+        self.drive_split_at = Time::ZERO;
     }
 
     /// Sends this engine's copy of the meta state to the node's other engines, and to the peers if
     /// this engine relays it.
-    fn pass_on_nodes(&self, effects: &mut Effects) {
+    fn pass_on_meta(&self, effects: &mut Effects) {
         let mut bytes = Vec::new();
-        self.nodes.snapshot(&mut bytes);
+        self.meta.snapshot(&mut bytes);
 
         if self.relays_nodes() {
             for peer in &self.shared.peers.linked {
@@ -309,16 +309,16 @@ impl Engine {
         self.shared.peers.link(now, peer);
         self.broadcast_at = now;
 
-        if self.nodes.epoch() > 0 {
+        if self.meta.epoch() > 0 {
             let mut bytes = Vec::new();
-            self.nodes.snapshot(&mut bytes);
+            self.meta.snapshot(&mut bytes);
             write_nodes(&bytes, effects.peers.to(peer.0));
         }
     }
 
     /// Records a lost link, and forgets the leaderships that the peer announced over it.
     pub(super) fn on_link_down(&mut self, peer: NodeId, effects: &mut Effects) {
-        let is_node = self.nodes.node(peer).is_some();
+        let is_node = self.meta.node(peer).is_some();
         self.shared.peers.unlink(peer, is_node);
         self.shared.rooms.on_down(peer);
 
@@ -335,7 +335,7 @@ impl Engine {
     /// engine's group, because that engine has its own links and reports the loss of the leader
     /// itself.
     fn is_known_by_links(&self, group: GroupId) -> bool {
-        self.is_ours(group) && !self.has_informed_replica(group)
+        self.belongs_to_this_engine(group) && !self.has_informed_replica(group)
     }
 
     /// True if this engine learns a group's leader from a local replica. `on_link_down` does not
@@ -352,7 +352,7 @@ impl Engine {
 
     /// Clears a group's known leader if it is `leader`, and notifies the node's other engines.
     pub(super) fn forget_leader(&mut self, group: GroupId, leader: NodeId, effects: &mut Effects) {
-        let known = &mut self.known[group.0 as usize];
+        let known = &mut self.known_groups[group.0 as usize];
         if known.leader == Some(leader) {
             known.leader = None;
             effects.notes.push(Note::Leader { group, term: known.term, leader: None });
@@ -376,7 +376,7 @@ impl Engine {
     /// lead has some.
     pub(super) fn should_offload_clients(&self, now: Time) -> bool {
         let peers = &self.shared.peers;
-        let votes = |node: NodeId| self.nodes.profile(node).is_none_or(|it| it.is_voting);
+        let votes = |node: NodeId| self.meta.profile(node).is_none_or(|it| it.is_voting);
         let mut running = peers.linked.difference(&peers.suspected);
         peers.is_exhausted && running.any(|node| votes(*node) && peers.has_room(now, *node))
     }
@@ -421,8 +421,8 @@ impl Engine {
     fn send_periodic_messages(&mut self, now: Time, effects: &mut Effects) {
         self.send_expiry_clocks(now, effects);
 
-        let has_applied_state = self.nodes.epoch() > 0;
-        if has_applied_state && self.leads_group(GroupId::META) && now >= self.nodes_at {
+        let has_applied_state = self.meta.epoch() > 0;
+        if has_applied_state && self.leads_group(GroupId::META) && now >= self.resend_meta_at {
             self.repeat_nodes(now, effects);
         }
 
@@ -431,7 +431,7 @@ impl Engine {
             announce_leaderships(self.shards.as_slice(), *peer, &mut self.shared.scratch, effects);
         }
 
-        if self.nodes.level() < self.config.level_max {
+        if self.meta.level() < self.config.level_max {
             self.broadcast_level(effects);
         }
     }
@@ -449,10 +449,10 @@ impl Engine {
     /// Resends the meta state to all peers. A larger state is repeated less often.
     fn repeat_nodes(&mut self, now: Time, effects: &mut Effects) {
         let mut bytes = Vec::new();
-        self.nodes.snapshot(&mut bytes);
+        self.meta.snapshot(&mut bytes);
 
         let pause_secs = (bytes.len() / META_REPEATED_BYTES_PER_SECOND) as u64;
-        self.nodes_at = now + Duration::from_secs(pause_secs);
+        self.resend_meta_at = now + Duration::from_secs(pause_secs);
 
         for peer in &self.shared.peers.linked {
             write_nodes(&bytes, effects.peers.to(peer.0));
@@ -466,7 +466,7 @@ impl Engine {
 
             // A peer with a different engine count also reports groups of this node's other
             // engines.
-            if self.is_ours(row.group) {
+            if self.belongs_to_this_engine(row.group) {
                 self.on_leader_announced(now, peer, row, effects);
             }
         }
@@ -482,7 +482,7 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let learns_leader_from_replica = self.has_informed_replica(group);
-        let Some(known) = self.known.get_mut(group.0 as usize) else { return };
+        let Some(known) = self.known_groups.get_mut(group.0 as usize) else { return };
         if term < known.term {
             return;
         }
@@ -512,7 +512,7 @@ impl Engine {
             // The other engine may learn of a split before this one does, and sends the hint only
             // once, so add the group now.
             self.add_groups_up_to(group);
-            self.known[group.0 as usize].leader = leader;
+            self.known_groups[group.0 as usize].leader = leader;
         }
     }
 
@@ -535,7 +535,7 @@ impl Engine {
 
         // Do not answer for another engine's group, or while the replica's removal is not yet
         // durable.
-        if !self.is_ours(group) || self.is_being_removed(group) {
+        if !self.belongs_to_this_engine(group) || self.is_being_removed(group) {
             return;
         }
 
@@ -579,7 +579,8 @@ impl Engine {
             |group| self.position_of(group).is_some_and(|at| self.shards[at].applied().0 > 0);
 
         let existing = (0..=self.shared.layout.count()).map(GroupId);
-        let ours = existing.zip(&self.placement).filter(|(group, _)| self.is_ours(*group));
+        let ours =
+            existing.zip(&self.placement).filter(|(group, _)| self.belongs_to_this_engine(*group));
         let lacking = ours.filter(|(group, wanted)| {
             let lacks_voter = wanted.nodes.contains(&self.config.node) && !votes(*group);
             lacks_voter || (wanted.observers.contains(&self.config.node) && !observes(*group))

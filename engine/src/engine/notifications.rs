@@ -77,7 +77,7 @@ pub(super) struct Notifications {
     /// subscription cursor.
     run_id: u32,
     /// The sequence number of the latest topology change.
-    change: u32,
+    last_change: u32,
     subscriptions: Vec<Subscription>,
     nodes: TopologyRow,
     placement: Vec<TopologyRow>,
@@ -90,7 +90,7 @@ impl Notifications {
         let run_id = (seed >> 32) as u32 ^ seed as u32 | 1;
         Notifications {
             run_id,
-            change: 0,
+            last_change: 0,
             subscriptions: Vec::new(),
             nodes: TopologyRow::default(),
             placement: Vec::new(),
@@ -114,9 +114,9 @@ impl Notifications {
 
     /// Returns the number of the change that a cursor refers to, or `None` if the engine has not
     /// issued this cursor since it last started.
-    fn change(&self, cursor: u64) -> Option<u32> {
+    fn change_of_cursor(&self, cursor: u64) -> Option<u32> {
         let change = (cursor & u64::from(u32::MAX)) as u32;
-        ((cursor >> 32) as u32 == self.run_id && change <= self.change).then_some(change)
+        ((cursor >> 32) as u32 == self.run_id && change <= self.last_change).then_some(change)
     }
 
     /// The number of subscriptions that a connection has.
@@ -134,7 +134,7 @@ impl Notifications {
     /// Stores the current topology rows, and gives a new change number to each row that has changed
     /// since the last poll.
     fn poll(&mut self, nodes: Vec<u8>, placement: impl Iterator<Item = Vec<u8>>) {
-        let change = self.change.checked_add(1).expect("there are fewer than 2^32 changes");
+        let change = self.last_change.checked_add(1).expect("there are fewer than 2^32 changes");
         let mut changed = self.nodes.update(nodes, change);
         for (at, bytes) in placement.enumerate() {
             if at == self.placement.len() {
@@ -144,7 +144,7 @@ impl Notifications {
         }
 
         if changed {
-            self.change = change;
+            self.last_change = change;
         }
     }
 }
@@ -236,7 +236,7 @@ impl Engine {
 
         // Resume from the client's cursor if this run of the engine has issued it. Otherwise the
         // reply has cursor 0, and the first notification has the whole topology.
-        let resumed_change = self.notifications.change(watch.cursor);
+        let resumed_change = self.notifications.change_of_cursor(watch.cursor);
         let cursor = if resumed_change.is_some() { watch.cursor } else { 0 };
         responder.reply(caller, Watching::KIND, |b| Watching { cursor }.encode(b));
 
@@ -260,7 +260,7 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let responder = &mut self.shared.responder(effects);
-        let change = self.notifications.change(read.cursor);
+        let change = self.notifications.change_of_cursor(read.cursor);
         let subscriber = self.notifications.subscriber(caller.conn, read.subscription);
         let Some((change, subscriber)) = change.zip(subscriber) else {
             responder.error(caller, Code::BadMessage, Hint::NONE);
@@ -305,7 +305,7 @@ impl Engine {
     /// Encodes one topology row for each node, with its id, engines and address.
     pub fn node_rows(&self) -> Vec<u8> {
         let mut rows = Vec::new();
-        for node in self.nodes.nodes() {
+        for node in self.meta.nodes() {
             let engines = self.engines_of(node);
             let address = node.address.clone();
             topology::write_node(&topology::Node { id: node.node.0, engines, address }, &mut rows);
@@ -322,7 +322,7 @@ impl Engine {
     /// Encodes a shard's row of the topology, which lists the shard's leader and replicas.
     pub fn placement_row(&self, shard: u32) -> Vec<u8> {
         let group = GroupId::of_shard(shard);
-        let leader = self.known[group.0 as usize].leader.map_or(0, |leader| leader.0);
+        let leader = self.known_groups[group.0 as usize].leader.map_or(0, |leader| leader.0);
         let replicas = self.replica_nodes_of(group);
         let mut row = Vec::new();
         topology::write_placement(&topology::Placement { shard, leader, replicas }, &mut row);
@@ -341,13 +341,13 @@ impl Notifications {
         shards: u32,
         responder: &mut Responder<'_>,
     ) {
-        let has_timed_out = subscriber.update_stuck_timer(now, self.change);
+        let has_timed_out = subscriber.update_stuck_timer(now, self.last_change);
         if has_timed_out {
             responder.notify_error(subscriber.caller, Code::PushesUnread);
             subscriber.has_timed_out = true;
             return;
         }
-        if !subscriber.is_due(self.change) {
+        if !subscriber.is_due(self.last_change) {
             return;
         }
 
@@ -364,13 +364,13 @@ impl Notifications {
             return;
         }
 
-        let cursor = self.cursor(self.change);
+        let cursor = self.cursor(self.last_change);
         let whole = u8::from(subscriber.needs_all);
         let push = TopologyPush { cursor, epoch, shards, whole, nodes, placement: &placement };
         responder.notify(subscriber.caller, TopologyPush::KIND, |b| push.encode(b));
 
-        subscriber.unread.push_back(self.change);
-        subscriber.last_sent = self.change;
+        subscriber.unread.push_back(self.last_change);
+        subscriber.last_sent = self.last_change;
         subscriber.needs_all = false;
     }
 }

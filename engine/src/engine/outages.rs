@@ -56,7 +56,7 @@ impl Engine {
         match header.kind {
             ExpiryClocks::KIND => {
                 for (group, term, time) in read_rows(ExpiryClocks::view(body)?.rows) {
-                    if self.is_ours(group) {
+                    if self.belongs_to_this_engine(group) {
                         self.shared.readings.on_report(now, group, term, time);
                     }
                 }

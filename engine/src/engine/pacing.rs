@@ -83,7 +83,7 @@ impl Pacing {
 
 impl Engine {
     /// Fits the WAL to the state. The WALs together may take half of the spare disk space.
-    pub(super) fn fit_wal(&mut self, effects: &mut Effects) {
+    pub(super) fn resize_wal_for_state(&mut self, effects: &mut Effects) {
         let room = &self.shared.rooms.own;
         let sizing = Sizing {
             usual: self.config.segments_max,
@@ -314,8 +314,9 @@ impl Engine {
 
         // The shards' logs grow with the WAL, so divide the memory for logs among the shards again
         // whenever a write reaches a multiple of `DIVIDE_EVERY_BYTES` in its segment.
-        let bytes_since_multiple = write.offset % DIVIDE_EVERY_BYTES + write.length as u64;
-        if bytes_since_multiple >= DIVIDE_EVERY_BYTES {
+        let write_end = write.offset + write.length as u64;
+        let reaches_multiple = write_end / DIVIDE_EVERY_BYTES > write.offset / DIVIDE_EVERY_BYTES;
+        if reaches_multiple {
             self.divide_log_budget();
         }
     }
@@ -333,7 +334,7 @@ impl Engine {
     /// Stores the replicas' commit indexes. After a restart, a replica needs its own to notice a
     /// leader that lacks committed entries.
     pub(super) fn store_commits(&mut self) {
-        let has_peers = self.nodes.members().nth(1).is_some();
+        let has_peers = self.meta.members().nth(1).is_some();
         if has_peers {
             self.shared.wal.store_commits();
         }

@@ -29,8 +29,8 @@ impl Engine {
             return;
         };
 
-        let ask = Encoded { kind, body };
-        let query = Query { caller, principal: PrincipalId::ANONYMOUS, level, ask, deadline };
+        let encoded = Encoded { kind, body };
+        let query = Query { caller, principal: PrincipalId::ANONYMOUS, level, encoded, deadline };
         let step = &mut Step { now, shared: &mut self.shared, effects };
         self.shards.touch(at).on_read(step, &query, &Read::Policy);
     }
@@ -82,7 +82,7 @@ impl Engine {
         let tenant = self.shared.conns.tenant_of(caller.conn);
         let principal = tenant.principal;
         let name = tenant.name.clone();
-        let policy = self.nodes.policy().excerpt(principal).to_bytes();
+        let policy = self.meta.policy().excerpt(principal).to_bytes();
 
         let has_room = self.check_reply_room(caller, policy.len(), effects);
         if !has_room {
@@ -107,10 +107,10 @@ fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String>
     new.validate()?;
 
     let newer_verbs = [(Verb::ScriptRun, Level::REDIS), (Verb::QueueSubscribe, Level::SUBSCRIBERS)];
-    for (verb, since) in newer_verbs {
+    for (verb, needed_level) in newer_verbs {
         let mut permissions = new.roles.iter().flat_map(|role| &role.permissions);
-        if level < since && permissions.any(|it| it.verb == verb) {
-            return Err(format!("{verb} needs feature level {since}"));
+        if level < needed_level && permissions.any(|it| it.verb == verb) {
+            return Err(format!("{verb} needs feature level {needed_level}"));
         }
     }
 

@@ -53,7 +53,7 @@ impl Engine {
         // replica must not be mistaken for one of them.
         let is_reserved = self.config.bootstrap_incarnation() == Some(incarnation)
             || incarnation == Incarnation::NONE;
-        if !self.is_ours(group) || is_reserved {
+        if !self.belongs_to_this_engine(group) || is_reserved {
             return;
         }
 
@@ -82,6 +82,7 @@ impl Engine {
         effects.notes.push(Note::ReplicaMade { group });
     }
 
+    /// Queues the deletion of this engine's replica of `group`, if it has this incarnation.
     pub(super) fn remove_replica(
         &mut self,
         group: GroupId,
@@ -92,21 +93,20 @@ impl Engine {
             return;
         }
 
-        match self.position_of(group) {
-            None => effects.notes.push(Note::ReplicaRemoved { group }),
-            Some(at) if self.shards[at].raft().incarnation() == incarnation => {
-                let keeps_files = self.shards[at].replica.has_diverged();
-                let pages = Vec::new();
-                self.removals.push(Removal {
-                    group,
-                    incarnation,
-                    record: None,
-                    pages,
-                    keeps_files,
-                });
-            }
-            Some(_) => {}
+        let Some(at) = self.position_of(group) else {
+            return effects.notes.push(Note::ReplicaRemoved { group });
+        };
+
+        // A delayed request must not delete a replica that has been created since.
+        let shard = &self.shards[at];
+        if shard.raft().incarnation() != incarnation {
+            return;
         }
+
+        // The files of a diverged replica are set aside, so that they can be examined.
+        let keeps_files = shard.replica.has_diverged();
+        let removal = Removal { group, incarnation, record: None, pages: Vec::new(), keeps_files };
+        self.removals.push(removal);
     }
 
     /// Records the removal of a replica that was never opened, and so writes no file.

@@ -32,7 +32,7 @@ impl Engine {
         // committed without this node knowing it.
         let exists = |group: &GroupId| group.0 <= count || self.position_of(*group).is_some();
         let groups: Vec<GroupId> =
-            self.groups().filter(|it| self.is_ours(*it) && exists(it)).collect();
+            self.groups().filter(|it| self.belongs_to_this_engine(*it) && exists(it)).collect();
 
         for group in groups {
             let kept = match self.position_of(group) {
@@ -50,7 +50,7 @@ impl Engine {
         let cache = self.config.cache_bytes_max;
         let machine = open::machine_config(cluster, cache, self.config.secret);
         Salvaged::without_replica(group, self.config.node, |out| match group {
-            GroupId::META => self.nodes.snapshot(out),
+            GroupId::META => self.meta.snapshot(out),
             _ => Machine::new(machine).snapshot_whole(out),
         })
     }

@@ -88,6 +88,8 @@ impl Engine {
         }
     }
 
+    /// Handles the result of a file's background check for corruption. Starts to replace a damaged
+    /// file that is still needed, and goes on to the next file.
     pub(super) fn on_checked(
         &mut self,
         now: Time,
@@ -99,6 +101,8 @@ impl Engine {
             self.scrub.damaged += 1;
             effects.notes.push(Note::FileDamaged { file });
 
+            // A retired segment is freed as soon as possible. Retiring the newest one opens another
+            // segment, which also rewrites the high-water mark.
             match file {
                 FileCheck::HighWaterMark => self.shared.wal.retire_newest(),
                 FileCheck::Segment(segment) => self.shared.wal.retire(segment.number),

@@ -32,15 +32,15 @@ impl Engine {
     /// the child's leader reports its completion.
     #[cold]
     pub(super) fn drive_split(&mut self, now: Time, effects: &mut Effects) {
-        self.split_at = Time::MAX;
-        let Some(range) = self.nodes.splitting() else { return };
-        if self.nodes.is_split_paused() {
+        self.drive_split_at = Time::MAX;
+        let Some(range) = self.meta.splitting() else { return };
+        if self.meta.is_split_paused() {
             return;
         }
 
         let [parent, child] = range.halves().map(|half| GroupId::of_shard(half.shard));
-        if self.is_ours(parent) || self.is_ours(child) {
-            self.split_at = now + SPLIT_EVERY;
+        if self.belongs_to_this_engine(parent) || self.belongs_to_this_engine(child) {
+            self.drive_split_at = now + SPLIT_EVERY;
         }
 
         self.with_shard(now, parent, effects, |it, _| it.replica.prepare_split(now, range));
@@ -121,7 +121,7 @@ impl Engine {
     /// Handles a child shard's report to the meta leader that its split is complete.
     pub(super) fn on_split_report(&mut self, now: Time, done: SplitDone, effects: &mut Effects) {
         let reported = Range { shard: done.shard, modulus: done.modulus };
-        if self.nodes.splitting() == Some(reported) {
+        if self.meta.splitting() == Some(reported) {
             self.on_split_done(now, reported.layout_after_split(), effects);
         }
     }

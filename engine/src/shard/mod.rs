@@ -34,6 +34,7 @@ pub use clients::caller::{CallId, Caller};
 pub use leader::base::reads::Query;
 pub use leader::base::stage::{Awaited, Proposal};
 pub use replica::pages::{PageFiles, ReplayedPages};
+pub use replica::snapshots::Point;
 pub use replica::{Replica, balance, checks, moves, salvage, state};
 pub(crate) use replica::{codec, snapshots};
 pub use step::{Shared, Step};
@@ -69,7 +70,7 @@ pub struct Shard {
     pub(crate) replica: Replica,
     leader: Option<Box<Leader>>,
     /// The current term, if this replica was the Raft leader after the last Raft step.
-    led: Option<Term>,
+    led_term: Option<Term>,
     /// The state with which the leader drives a shard split, while one is in progress.
     driver: Option<Box<split::Driver>>,
     /// The value of [`State::split_stage`] at the end of the last loop iteration.
@@ -89,15 +90,15 @@ impl Shard {
         raft: Raft,
         placement: (Balance, Moves),
         state: State,
-        machine: machine::MachineConfig,
-        snapshot: (Index, Term),
+        machine_config: machine::MachineConfig,
+        snapshot: Point,
     ) -> Shard {
         assert!(!raft.is_leader(), "a replica starts as a follower");
         let (balance, moves) = placement;
         Shard {
-            replica: Replica::new(node, raft, balance, moves, state, machine, snapshot),
+            replica: Replica::new(node, raft, balance, moves, state, machine_config, snapshot),
             leader: None,
-            led: None,
+            led_term: None,
             driver: None,
             split_stage: (None, Phase::Serving),
             counters: Counters::default(),
@@ -174,7 +175,7 @@ impl Shard {
 
         match &mut self.leader {
             Some(leader) => leader.on_write(&mut self.replica, step, proposal, command),
-            None => self.replica.refuse(step, proposal.caller),
+            None => self.replica.redirect_to_leader(step, proposal.caller),
         }
     }
 
@@ -183,7 +184,7 @@ impl Shard {
     pub fn on_read(&mut self, step: &mut Step<'_>, query: &Query<'_>, read: &Read<'_>) {
         if let Read::Entries(entries) = read
             && !self.is_unloaded()
-            && self.replica.is_at(query.level)
+            && self.replica.has_level(query.level)
         {
             let is_answered = self.replica.read_as_applied(step, query.caller, entries);
             if is_answered {
@@ -193,7 +194,7 @@ impl Shard {
 
         match &mut self.leader {
             Some(leader) => leader.on_read(&mut self.replica, step, query, read),
-            None => self.replica.refuse(step, query.caller),
+            None => self.replica.redirect_to_leader(step, query.caller),
         }
     }
 
@@ -293,7 +294,7 @@ impl Shard {
 
     /// Handles the end of a pause of this process, which began at `since`.
     pub fn on_resumed(&mut self, step: &mut Step<'_>, since: Time) {
-        let bytes = step.shared.proposed + NOOP_BYTES_MAX + ENTRY_ROOM_BYTES;
+        let bytes = step.shared.proposed_bytes + NOOP_BYTES_MAX + ENTRY_ROOM_BYTES;
         let has_room = step.shared.wal.has_internal_room(bytes);
 
         // Raft may append a no-op entry, whose room must then be reserved.
@@ -322,7 +323,7 @@ impl Shard {
     #[inline]
     fn process_output(&mut self, step: &mut Step<'_>) {
         self.replica.process_output(step);
-        if self.led != self.term_led() {
+        if self.led_term != self.term_led() {
             self.change_role(step);
         }
     }
@@ -336,9 +337,9 @@ impl Shard {
     fn change_role(&mut self, step: &mut Step<'_>) {
         self.replica.balance.begin(step.now);
         self.depose(step);
-        self.led = self.term_led();
+        self.led_term = self.term_led();
         self.driver = None;
-        self.replica.has_caught_up |= self.led.is_some();
+        self.replica.has_caught_up |= self.led_term.is_some();
         self.lead(step);
     }
 
@@ -471,7 +472,10 @@ impl Shard {
     /// Flushes the loop iteration's proposals as one batch, applies the committed entries, and
     /// replies to clients.
     pub fn end_turn(&mut self, step: &mut Step<'_>) {
-        assert!(self.led.is_some() == self.raft().is_leader(), "`led` matches Raft's role");
+        assert!(
+            self.led_term.is_some() == self.raft().is_leader(),
+            "`led_term` matches Raft's role"
+        );
 
         self.flush_proposals(step);
 
@@ -540,7 +544,8 @@ impl Shard {
         let replica = &mut self.replica;
         replica.on_recorded(step, step.shared.wal.synced());
         if replica.snapshots.is_in_transit() {
-            replica.snapshots.retain_only(replica.raft.offered(), replica.raft.receiving());
+            let receiving = replica.raft.receiving().map(|(index, term)| Point { index, term });
+            replica.snapshots.retain_only(replica.raft.offered(), receiving);
         }
     }
 
@@ -574,7 +579,7 @@ impl Shard {
         assert_eq!(replica.applied, commit, "all of it is applied");
 
         replica.take_page_updates();
-        replica.due = replica.state.next_deadline();
+        replica.next_deadline = replica.state.next_deadline();
 
         let (expired_after, deadlocks_after) = replica.state.event_counts();
         if let Some(leader) = leader {

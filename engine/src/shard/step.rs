@@ -75,10 +75,10 @@ pub struct Shared {
     pub scratch: Vec<u8>,
     /// The total size of the log entries proposed in this event loop iteration, in bytes. They are
     /// appended to the WAL when the iteration ends.
-    pub proposed: usize,
+    pub proposed_bytes: usize,
     /// True if a shard may add a learner in this loop iteration. Only one learner catches up at a
     /// time.
-    pub may_add: bool,
+    pub may_add_learner: bool,
     /// The memory and disk space for each shard's queues, in an even division.
     pub queue_share: QueueBudget,
     /// The interval at which a shard's replicas compare hashes of their state.
@@ -142,8 +142,8 @@ impl Shared {
             out: Output::default(),
             wakes: Vec::new(),
             scratch: Vec::new(),
-            proposed: 0,
-            may_add: false,
+            proposed_bytes: 0,
+            may_add_learner: false,
             queue_share: QueueBudget::AMPLE,
             check_every: crate::limits::CHECK_EVERY,
             wall_clock: None,
@@ -182,13 +182,13 @@ impl Step<'_> {
     /// True if the WAL has room for one more entry, besides those already proposed in this loop
     /// iteration.
     pub(super) fn has_room(&self, payload_bytes: usize) -> bool {
-        self.shared.wal.has_room(self.shared.proposed + payload_bytes + ENTRY_ROOM_BYTES)
+        self.shared.wal.has_room(self.shared.proposed_bytes + payload_bytes + ENTRY_ROOM_BYTES)
     }
 
     /// Reserves WAL space for a proposed entry.
     pub(super) fn take_room(&mut self, payload_bytes: usize) {
         assert!(payload_bytes <= ENTRY_PAYLOAD_BYTES_MAX, "a request's size is validated");
-        self.shared.proposed += payload_bytes + ENTRY_ROOM_BYTES;
+        self.shared.proposed_bytes += payload_bytes + ENTRY_ROOM_BYTES;
     }
 
     /// The read mode that is in effect now.
@@ -197,7 +197,7 @@ impl Step<'_> {
     }
 
     /// Replies with a receipt for each message of a request.
-    pub(super) fn receipts(&mut self, to: Caller, receipts: &Receipts) {
+    pub(super) fn reply_with_receipts(&mut self, to: Caller, receipts: &Receipts) {
         assert!(receipts.iter().len() > 0, "something was asked for");
         let Shared { conns, scratch: rows, .. } = &mut *self.shared;
         rows.clear();

@@ -6,7 +6,7 @@ use crate::engine::groups::wanted_for;
 use crate::engine::splits::parent_of;
 use crate::engine::{DamagedReplica, Disk, EngineConfig, PageFile};
 use crate::entry::kind;
-use crate::ids::{ClusterId, GroupId, Incarnation, Index, Term};
+use crate::ids::{ClusterId, GroupId, Incarnation, Index};
 use crate::level::Level;
 use crate::machine::{self, meta};
 use crate::placement::Replicas;
@@ -15,6 +15,7 @@ use crate::secret::Secret;
 use crate::shard::Shard;
 use crate::shard::balance::Balance;
 use crate::shard::moves::Moves;
+use crate::shard::snapshots::Point;
 use crate::shard::state::State;
 use crate::time::Time;
 use crate::wal::{Beside, Record, Replay, Wal, WalConfig, WalError, high_water_mark};
@@ -98,13 +99,13 @@ impl Placements<'_> {
 /// it loads the snapshots listed there instead, and reads past any damage in the WAL.
 pub(crate) fn open(
     config: &EngineConfig,
-    places: &Placements<'_>,
+    placements: &Placements<'_>,
     now: Time,
     disk: Disk<'_>,
     salvage: Option<&Beside>,
 ) -> Result<Opened, OpenError> {
     let Disk { sparse: sparse_slots, pages: page_files, .. } = disk;
-    let (mut wal, mut recovered) = replay_wal(config, places, disk, salvage)?;
+    let (mut wal, mut recovered) = replay_wal(config, placements, disk, salvage)?;
     if !recovered.iter().all(|it| belongs_to_engine(config, it.group)) {
         let what = "the WAL holds a replica that belongs to another engine";
         return Err(WalError::Damaged { slot: 0, offset: 0, what }.into());
@@ -121,17 +122,18 @@ pub(crate) fn open(
         && let Some(incarnation) = config.initial_member_incarnation()
     {
         let is_placed_here =
-            |group: &GroupId| places.initial[group.0 as usize].nodes.contains(&config.node);
+            |group: &GroupId| placements.initial[group.0 as usize].nodes.contains(&config.node);
         for group in bootstrap_groups(config).filter(is_placed_here) {
             wal.append(Record::Replica { group, replica: Some(incarnation) });
-            recovered.push(empty_replica(config, places, group, incarnation));
+            recovered.push(empty_replica(config, placements, group, incarnation));
         }
     }
 
     // A replica whose snapshot is missing or damaged gets no shard.
     let damaged = recovered.extract_if(.., |it| it.is_damaged);
     let damaged = damaged.map(|it| damaged_replica(&it, page_files)).collect();
-    let shards = recovered.into_iter().map(|it| shard(config, places, &wal, it, now, page_files));
+    let shards =
+        recovered.into_iter().map(|it| build_shard(config, placements, &wal, it, now, page_files));
     Ok(Opened { shards: shards.collect(), damaged, wal })
 }
 
@@ -139,7 +141,7 @@ pub(crate) fn open(
 /// With `salvage`, it reads past any damage in the WAL.
 fn replay_wal(
     config: &EngineConfig,
-    places: &Placements<'_>,
+    placements: &Placements<'_>,
     disk: Disk<'_>,
     salvage: Option<&Beside>,
 ) -> Result<(Wal, Vec<Recovered>), OpenError> {
@@ -153,7 +155,7 @@ fn replay_wal(
     let mut replayer = Replayer {
         config,
         machine_config: machine_config(config.cluster, config.cache_bytes_max, config.secret),
-        empty_replica: &|group, incarnation| empty_replica(config, places, group, incarnation),
+        empty_replica: &|group, incarnation| empty_replica(config, placements, group, incarnation),
         snapshot: disk.snapshot,
         page_files: disk.page_files,
         replicas: Vec::new(),
@@ -186,11 +188,11 @@ fn belongs_to_engine(config: &EngineConfig, group: GroupId) -> bool {
 /// A replica of `group` as it is before its first entry.
 fn empty_replica(
     config: &EngineConfig,
-    places: &Placements<'_>,
+    placements: &Placements<'_>,
     group: GroupId,
     incarnation: Incarnation,
 ) -> Recovered {
-    let founding_placement = places.founding_placement(config, group, incarnation);
+    let founding_placement = placements.founding_placement(config, group, incarnation);
     let members = initial_configuration(config, founding_placement);
     let machine_config = machine_config(config.cluster, config.cache_bytes_max, config.secret);
     let state = State::new(group, &machine_config, bootstrap_entries(config));
@@ -198,16 +200,16 @@ fn empty_replica(
 }
 
 fn damaged_replica(recovered: &Recovered, files: &[PageFile]) -> DamagedReplica {
-    let Recovered { group, incarnation, snapshot: (snapshot, snapshot_term), .. } = *recovered;
-    let term = recovered.restored.term().max(snapshot_term);
+    let Recovered { group, incarnation, snapshot, .. } = *recovered;
+    let term = recovered.restored.term().max(snapshot.term);
     let pages = files.iter().filter(|it| it.group == group).map(|it| it.page).collect();
-    DamagedReplica { group, snapshot, incarnation, term, pages }
+    DamagedReplica { group, snapshot: snapshot.index, incarnation, term, pages }
 }
 
 /// Builds a shard from its recovered replica.
-fn shard(
+fn build_shard(
     config: &EngineConfig,
-    places: &Placements<'_>,
+    placements: &Placements<'_>,
     wal: &Wal,
     recovered: Recovered,
     now: Time,
@@ -215,7 +217,7 @@ fn shard(
 ) -> Shard {
     let Recovered { group, incarnation, restored, snapshot, state, pages, .. } = recovered;
 
-    let founding_placement = places.founding_placement(config, group, incarnation);
+    let founding_placement = placements.founding_placement(config, group, incarnation);
     let raft_config = raft_config(config, founding_placement, wal, group, incarnation);
     let mut raft = Raft::new(raft_config, restored, now);
 
@@ -225,7 +227,7 @@ fn shard(
     }
 
     // The drivers move the group's leadership and its replicas towards the target placement.
-    let target_placement = wanted_for(places.wanted, config.shards, group.0 as usize);
+    let target_placement = wanted_for(placements.wanted, config.shards, group.0 as usize);
     let drivers = placement_drivers(config, target_placement, group);
     let machine_config = machine_config(config.cluster, config.cache_bytes_max, config.secret);
     let mut shard = Shard::new(config.node, raft, drivers, state, machine_config, snapshot);
@@ -259,8 +261,7 @@ pub(crate) fn joining(
     let raft = Raft::new(raft_config, PersistentState::default(), now);
 
     let drivers = placement_drivers(config, wanted, group);
-    let no_snapshot = (Index::ZERO, Term::ZERO);
-    Shard::new(config.node, raft, drivers, state, machine_config, no_snapshot)
+    Shard::new(config.node, raft, drivers, state, machine_config, Point::NONE)
 }
 
 fn placement_drivers(config: &EngineConfig, wanted: &Replicas, group: GroupId) -> (Balance, Moves) {
@@ -290,6 +291,8 @@ fn initial_configuration(
     })
 }
 
+/// The Raft parameters of a replica. `founding_placement` has the group's initial members, and is
+/// `None` for a replica that joins later.
 fn raft_config(
     config: &EngineConfig,
     founding_placement: Option<&Replicas>,
@@ -311,6 +314,7 @@ fn raft_config(
         preference: if preferred { Preference::Preferred } else { Preference::Ordinary },
         append_bytes_max: wal.append_bytes_max(),
         uncommitted_bytes_max: wal.tail_bytes_max(),
+        // Each group has its own random stream, so that their election timeouts differ.
         seed: config.seed ^ xxhash_rust::xxh64::xxh64(&u32_bytes(group.0), 1),
     }
 }

@@ -6,7 +6,7 @@
 use super::OpenError;
 use crate::engine::{EngineConfig, ReadSnapshot};
 use crate::entry::{Entry, kind};
-use crate::ids::{GroupId, Incarnation, Index, Term};
+use crate::ids::{GroupId, Incarnation};
 use crate::level::Level;
 use crate::machine::MachineConfig;
 use crate::raft::{Configuration, PersistentState, RestoreError};
@@ -38,19 +38,20 @@ impl Recovered {
     ) -> Recovered {
         let mut restored = PersistentState::default();
         restored.on_configuration(members);
-        let snapshot = (Index::ZERO, Term::ZERO);
+        let snapshot = Point::NONE;
         let pages = ReplayedPages::default();
         Recovered { group, incarnation, restored, snapshot, state, pages, is_damaged: false }
     }
 
     fn load(
         &mut self,
-        (index, term): Point,
+        point: Point,
         machine: &MachineConfig,
         read: &mut ReadSnapshot<'_>,
     ) -> Result<(), OpenError> {
         let group = self.group;
-        self.snapshot = (index, term);
+        let Point { index, term } = point;
+        self.snapshot = point;
         self.restored.on_snapshot(index, term);
 
         let loaded = snapshots::read(&self.state, machine, &mut |each| read(group, index, each));
@@ -89,12 +90,12 @@ impl Replayer<'_, '_> {
     /// for [`Replayer::finish`], and skips the items after it.
     pub fn visit(&mut self, replay: Replay<'_>) {
         if self.error.is_none() {
-            self.error = self.take(replay).err();
+            self.error = self.replay_item(replay).err();
         }
     }
 
     /// Begins a new replica, or adds the item to the replica that began last.
-    fn take(&mut self, replay: Replay<'_>) -> Result<(), OpenError> {
+    fn replay_item(&mut self, replay: Replay<'_>) -> Result<(), OpenError> {
         let group = replay.group();
         match replay {
             Replay::Replica { replica: incarnation, .. } => self.begin_replica(group, incarnation),
@@ -105,13 +106,13 @@ impl Replayer<'_, '_> {
             }
             Replay::Snapshot { index, term, .. } => {
                 let replica = current_replica(&mut self.replicas, group)?;
-                replica.load((index, term), &self.machine_config, self.snapshot)?;
+                replica.load(Point { index, term }, &self.machine_config, self.snapshot)?;
                 self.level = self.level.max(replica.state.level());
             }
             Replay::Commit { commit, .. } => {
                 current_replica(&mut self.replicas, group)?.restored.on_commit(commit);
             }
-            Replay::Entry(entry) => self.take_entry(group, entry)?,
+            Replay::Entry(entry) => self.replay_entry(group, entry)?,
         }
         Ok(())
     }
@@ -125,7 +126,7 @@ impl Replayer<'_, '_> {
     }
 
     /// Appends an entry to the current replica's log, and applies it if it is committed.
-    fn take_entry(&mut self, group: GroupId, entry: Entry<'_>) -> Result<(), OpenError> {
+    fn replay_entry(&mut self, group: GroupId, entry: Entry<'_>) -> Result<(), OpenError> {
         let replica = current_replica(&mut self.replicas, group)?;
         let Entry { header, payload, .. } = entry;
         if header.kind == kind::LEVEL {

@@ -34,7 +34,7 @@ impl Engine {
         message: &BudgetReport<'_>,
         effects: &mut Effects,
     ) {
-        let shard = GroupId(message.group).shard().filter(|it| *it < self.nodes.target_shards());
+        let shard = GroupId(message.group).shard().filter(|it| *it < self.meta.target_shards());
         let Some((shard, report)) = shard.zip(Report::decode(message.report)) else { return };
         let Some(at) = self.position_of(GroupId::META) else { return };
         if !self.leads_group(GroupId::META) {
@@ -45,17 +45,18 @@ impl Engine {
         let open = self.ledger.on_report(shard, report);
         self.send_grants(now, open.map(|grant| (shard, grant)), effects);
 
-        self.plan_at = self.plan_at.min(now + PLAN_DELAY_PER_SHARD * self.nodes.layout().count());
+        self.plan_budgets_at =
+            self.plan_budgets_at.min(now + PLAN_DELAY_PER_SHARD * self.meta.layout().count());
     }
 
     /// Moves budget between the shards, if this engine leads the meta shard.
     #[cold]
     pub(in crate::engine) fn plan_budgets(&mut self, now: Time, effects: &mut Effects) {
-        self.plan_at = Time::MAX;
-        if self.leads_group(GroupId::META) && self.nodes.has_settings() {
-            let layout = self.nodes.layout();
-            let bounds = self.bounds(&self.nodes);
-            let grants = self.ledger.plan(layout, self.nodes.settings().version, &bounds);
+        self.plan_budgets_at = Time::MAX;
+        if self.leads_group(GroupId::META) && self.meta.has_settings() {
+            let layout = self.meta.layout();
+            let bounds = self.bounds(&self.meta);
+            let grants = self.ledger.plan(layout, self.meta.settings().version, &bounds);
             self.send_grants(now, grants, effects);
         }
     }

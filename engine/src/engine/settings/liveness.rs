@@ -38,14 +38,14 @@ impl Engine {
     /// Reports blocked moves to the meta leader. On the meta leader, proposes a rebalancing if one
     /// is due.
     pub(super) fn check_liveness(&mut self, now: Time, effects: &mut Effects) {
-        if !self.nodes.level().rules().zone_sharing {
+        if !self.meta.level().rules().zone_sharing {
             return;
         }
 
         if self.leads_group(GroupId::META) {
-            let votes = |node: &NodeId| self.nodes.profile(*node).is_some_and(|it| it.is_voting);
+            let votes = |node: &NodeId| self.meta.profile(*node).is_some_and(|it| it.is_voting);
             let since = |node: NodeId| self.liveness.down_since.get(&node).copied().unwrap_or(now);
-            let down = self.nodes.members().filter(|node| votes(node) && !self.is_up(*node));
+            let down = self.meta.members().filter(|node| votes(node) && !self.is_up(*node));
             let down_since = down.map(|node| (node, since(node))).collect();
             self.liveness.down_since = down_since;
             self.restore_balance(now, effects);
@@ -65,16 +65,23 @@ impl Engine {
         report: &MoveBlocked<'_>,
         effects: &mut Effects,
     ) {
-        let Some(voters) = read_node_ids(report.voters).filter(|it| it.len() <= VOTERS_MAX) else {
+        let Some(voters) = read_node_ids(report.voters) else { return };
+        if voters.len() > VOTERS_MAX {
             return;
-        };
+        }
 
         let timeout = self.config.balance_after * 2;
-        let overdue = self.liveness.down_since.iter().filter(|(_, at)| now.since(**at) >= timeout);
-        let down = overdue.map(|(node, _)| *node).filter(|node| !self.is_up(*node)).collect();
+        let mut down = Vec::new();
+        for (&node, &down_since) in &self.liveness.down_since {
+            if now.since(down_since) >= timeout && !self.is_up(node) {
+                down.push(node);
+            }
+        }
         let blocked = Blocked { group: GroupId(report.group), voters, down };
 
-        if self.led_meta().is_some_and(|meta| meta.redirected(&blocked).is_some()) {
+        let has_other_target =
+            self.led_meta().is_some_and(|meta| meta.redirected(&blocked).is_some());
+        if has_other_target {
             let mut payload = Vec::new();
             write_redirect(&blocked, &mut payload);
             self.with_shard(now, GroupId::META, effects, |shard, step| {
@@ -118,12 +125,12 @@ impl Engine {
     }
 
     fn restore_balance(&mut self, now: Time, effects: &mut Effects) {
-        let waits = !self.liveness.down_since.is_empty() || self.nodes.splitting().is_some();
+        let waits = !self.liveness.down_since.is_empty() || self.meta.splitting().is_some();
         if waits || self.liveness.is_balanced {
             return;
         }
 
-        if self.nodes.rebalanced().is_none() {
+        if self.meta.rebalanced().is_none() {
             self.liveness.is_balanced = true;
         } else {
             self.with_shard(now, GroupId::META, effects, |shard, step| {

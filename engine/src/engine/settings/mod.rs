@@ -67,17 +67,17 @@ impl Engine {
     /// True if the new meta state `next` changes the cluster settings, or lacks this node's current
     /// profile.
     pub(super) fn has_due_settings(&self, next: &Meta) -> bool {
-        next.settings() != self.nodes.settings() || self.owes_profile(next)
+        next.settings() != self.meta.settings() || self.owes_profile(next)
     }
 
     /// True if this node is new, and the meta shard does not have its profile yet. Always false
     /// except on the engine that hosts the meta shard.
     pub(super) fn is_unannounced(&self) -> bool {
-        self.owes_profile(&self.nodes) && self.nodes.profile(self.config.node).is_none()
+        self.owes_profile(&self.meta) && self.meta.profile(self.config.node).is_none()
     }
 
     fn owes_profile(&self, meta: &Meta) -> bool {
-        self.is_ours(GroupId::META)
+        self.belongs_to_this_engine(GroupId::META)
             && meta.would_change_profile(self.config.node, &self.config.own_profile())
     }
 
@@ -88,7 +88,7 @@ impl Engine {
         self.announce_room(effects);
         self.report_budgets(now, effects);
         self.propose_due_entries(now, effects);
-        if self.owes_profile(&self.nodes) {
+        if self.owes_profile(&self.meta) {
             self.announce_profile(now, effects);
         }
         self.check_liveness(now, effects);
@@ -156,8 +156,8 @@ impl Engine {
         }
 
         let &Settings { version, cache_total_bytes, locks_max, queues_max, waiters_max, .. } =
-            self.nodes.settings();
-        let resp_epoch = self.nodes.resp_layout().epoch;
+            self.meta.settings();
+        let resp_epoch = self.meta.resp_layout().epoch;
         let settings = ShardSettings {
             version,
             cache_total_bytes,
@@ -169,7 +169,7 @@ impl Engine {
 
         // A changed layout of the Redis databases must wait until the shard's level supports it.
         let is_supported = resp_epoch == Epoch::FIRST || machine.rules().layouts;
-        let is_newer = self.nodes.has_settings() && machine.settings_version() < version;
+        let is_newer = self.meta.has_settings() && machine.settings_version() < version;
         let is_due = is_newer && is_supported && !machine.is_paused();
         is_due.then(|| (kind::SHARD_SETTINGS, settings.encode()))
     }
@@ -203,7 +203,7 @@ impl Engine {
         // Recording a new node's profile lets it get replicas, so it must have room for them.
         // `survey_room_for_node` starts a survey, and is false until the node has replied to it.
         // The node repeats its announcement, so it is checked again.
-        let is_new = self.nodes.profile(node).is_none();
+        let is_new = self.meta.profile(node).is_none();
         let is_memory_known = profile.memory_bytes > 0;
         if is_new && is_memory_known {
             let has_room = self.survey_room_for_node(now, node, &payload, effects);

@@ -23,6 +23,8 @@ use wire::message::{
     ZoneMembers,
 };
 
+/// The node id with which a request names no node.
+const NO_NODE: u32 = 0;
 /// The delay before a client retries a settings change that the leader is still checking, in
 /// milliseconds.
 const REVIEW_RETRY_MS: u32 = 20;
@@ -46,7 +48,7 @@ impl From<Refusal> for Objection {
 impl Engine {
     /// The cluster's members, settings and shards, as this engine knows them.
     pub fn cluster_state(&self) -> State {
-        let meta = &self.nodes;
+        let meta = &self.meta;
         let member = |node: &Node| Member {
             id: node.node.0,
             address: node.address.clone(),
@@ -94,9 +96,9 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let is_there =
-            |node: &NodeId| self.nodes.profile(*node).is_some_and(|it| it.zone.as_bytes() == zone);
+            |node: &NodeId| self.meta.profile(*node).is_some_and(|it| it.zone.as_bytes() == zone);
         let mut nodes = Vec::new();
-        for node in self.nodes.members().filter(is_there) {
+        for node in self.meta.members().filter(is_there) {
             nodes.put_u32(node.0);
         }
 
@@ -194,7 +196,7 @@ impl Engine {
         match (review, request) {
             // The client is told to retry until the survey has its findings.
             (Err(Objection::Unsurveyed), _) => {
-                self.ask_usage(now, effects);
+                self.start_or_repeat_survey(now, effects);
                 self.defer_review(frame.caller, effects);
             }
             (Err(Objection::Refused(refusal)), _) => {
@@ -202,7 +204,7 @@ impl Engine {
             }
             // A preview for a joining node only borrows the survey of `survey_room_for_node`, which
             // may still be waiting for it. So that survey goes on.
-            (Ok(cost), AdminRequest::ClusterPreview(preview)) if preview.joining != 0 => {
+            (Ok(cost), AdminRequest::ClusterPreview(preview)) if preview.joining != NO_NODE => {
                 self.answer_preview(frame.caller, &cost, effects);
             }
             (Ok(cost), AdminRequest::ClusterPreview(_)) => {
@@ -336,7 +338,7 @@ impl Engine {
         let Some(meta) = self.led_meta() else { return false };
         let findings = self.survey.findings(now, meta);
         let Some(findings) = findings.filter(|it| it.nodes.contains_key(&node)) else {
-            self.ask_usage(now, effects);
+            self.start_or_repeat_survey(now, effects);
             return false;
         };
 

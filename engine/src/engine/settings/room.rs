@@ -41,23 +41,26 @@ impl Engine {
         used: Footprint,
         effects: &mut Effects,
     ) {
-        self.assess(now, host, used, effects);
+        self.update_shortage(now, host, used, effects);
         self.shared.rooms.on_measured(now);
 
-        if host.resident > host.memory / 2 {
+        // Free memory that can be spared, if the process uses much or a split waits for some.
+        let uses_most_memory = host.resident > host.memory / 2;
+        if uses_most_memory {
             self.shared.wal.shrink_buffers();
         }
         if self.shared.rooms.must_reclaim(now) {
             self.reclaim_memory(now);
         }
 
+        // Have background work finish the compactions that caches have begun.
         for at in 0..self.shards.len() {
             if self.shards[at].replica.needs_compaction() {
                 self.shards.touch(at).replica.is_compacting = true;
             }
         }
 
-        self.fit_wal(effects);
+        self.resize_wal_for_state(effects);
     }
 
     /// Frees memory for a split that waits. While it waits, any copy that its child has is
@@ -89,7 +92,7 @@ impl Engine {
         // Only a measurement lowers the reserve, because saved message bodies leave the footprint
         // and take free space.
         let disk = used.disk.max(before.used.disk);
-        self.assess(now, before.host, Footprint { disk, ..used }, effects);
+        self.update_shortage(now, before.host, Footprint { disk, ..used }, effects);
 
         // An engine that has not seen the shortage yet may have reported to the same peers since.
         if before.shortage.has(Shortage::DISK) && disk > before.used.disk {
@@ -98,7 +101,13 @@ impl Engine {
     }
 
     /// Decides from new measurements what this node is short of, and reports a change.
-    fn assess(&mut self, now: Time, host: Measurement, used: Footprint, effects: &mut Effects) {
+    fn update_shortage(
+        &mut self,
+        now: Time,
+        host: Measurement,
+        used: Footprint,
+        effects: &mut Effects,
+    ) {
         let before = self.shared.rooms.own;
         let room = Room::assess(host, used, self.configured_memory_bytes(), before.shortage);
         self.shared.rooms.own = room;
@@ -123,9 +132,9 @@ impl Engine {
     /// The memory that the settings give to this node's queues, and to the caches of the shards
     /// that are placed on it.
     fn configured_memory_bytes(&self) -> u64 {
-        let placement = shards_by_node(&self.nodes);
+        let placement = shards_by_node(&self.meta);
         let shards_here = placement.get(&self.config.node);
-        let cache_bytes = shards_here.map_or(0, |shards| cache_share(&self.nodes, shards));
+        let cache_bytes = shards_here.map_or(0, |shards| cache_share(&self.meta, shards));
         cache_bytes.saturating_add(self.own_room().queue_memory_bytes)
     }
 
@@ -148,7 +157,7 @@ impl Engine {
         let header = Header::new(NodeRoom::KIND, 0);
         self.shared.rooms.reports.insert(self.config.node, room);
 
-        if self.nodes.level().rules().lending {
+        if self.meta.level().rules().lending {
             for peer in &self.shared.peers.linked {
                 wire::frame(effects.peers.to(peer.0), &header, |b| room.encode(b));
             }

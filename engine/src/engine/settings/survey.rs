@@ -44,7 +44,7 @@ pub(super) struct Unfit {
 /// The replies to one survey of the nodes' free resources and the shards' sizes.
 pub struct Findings {
     began: Time,
-    ask_at: Time,
+    resend_at: Time,
     pub(super) nodes: BTreeMap<NodeId, NodeHeadroom>,
     pub(super) shards: BTreeMap<u32, ShardUsage>,
     /// The bytes and name of each [`ShardHolder`], by shard and resource.
@@ -152,7 +152,7 @@ impl Engine {
     }
 
     /// Starts a survey, or repeats the request to the nodes and shards that have not replied.
-    pub(super) fn ask_usage(&mut self, now: Time, effects: &mut Effects) {
+    pub(super) fn start_or_repeat_survey(&mut self, now: Time, effects: &mut Effects) {
         // Start over if the running survey's findings are too old to use.
         if self.survey.running.as_ref().is_some_and(|it| now.since(it.began) >= STALE_AFTER) {
             self.survey.running = None;
@@ -163,16 +163,16 @@ impl Engine {
         let local_headroom = self.headroom(new_survey_id);
         let findings = self.survey.running.get_or_insert_with(|| Findings {
             began: now,
-            ask_at: now,
+            resend_at: now,
             nodes: BTreeMap::from([(self.config.node, local_headroom)]),
             holders: BTreeMap::new(),
             shards: BTreeMap::new(),
         });
 
-        if now < findings.ask_at {
+        if now < findings.resend_at {
             return;
         }
-        findings.ask_at = now + ASK_EVERY;
+        findings.resend_at = now + ASK_EVERY;
 
         // Ask each missing node directly, and each missing shard through its leader.
         let ask = UsageAsk { survey: findings.began.0 };
@@ -181,7 +181,7 @@ impl Engine {
             wire::frame(effects.peers.to(peer.0), &header, |b| ask.encode(b));
         }
 
-        let shards = 0..self.nodes.layout().count();
+        let shards = 0..self.meta.layout().count();
         for shard in shards.filter(|it| !findings.shards.contains_key(it)) {
             self.shared.envelopes.put(GroupId::of_shard(shard), UsageAsk::KIND, |b| ask.encode(b));
         }
@@ -246,7 +246,7 @@ impl Engine {
 
     /// Records a shard's reply to the running survey, unless the cluster has no such shard.
     fn on_shard_usage(&mut self, usage: ShardUsage) {
-        let exists = usage.shard < self.nodes.target_shards();
+        let exists = usage.shard < self.meta.target_shards();
         if exists && let Some(findings) = self.survey.findings_if_running(usage.survey) {
             findings.shards.insert(usage.shard, usage);
         }

@@ -164,7 +164,7 @@ fn three_zones() -> (Trio, u32, u32) {
 #[test]
 fn a_drain_in_a_lost_zone_is_redirected_and_the_replica_returns_with_the_zone() {
     let (mut trio, node, spare) = three_zones();
-    let epoch = |trio: &Trio| trio.engines[meta_leader(trio)].nodes.epoch();
+    let epoch = |trio: &Trio| trio.engines[meta_leader(trio)].meta.epoch();
     let before = epoch(&trio);
     trio.isolate(node as usize - 1);
     trio.isolate(spare as usize - 1);

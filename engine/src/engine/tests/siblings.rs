@@ -65,8 +65,9 @@ fn the_leader_of_a_child_is_remembered_before_its_split_is_known() {
 #[test]
 fn other_engines_hear_that_a_leader_is_known_no_more() {
     let (mut engine, mut effects) = one_of_five();
-    let kept_elsewhere =
-        |group: &GroupId| engine.is_ours(*group) && engine.position_of(*group).is_none();
+    let kept_elsewhere = |group: &GroupId| {
+        engine.belongs_to_this_engine(*group) && engine.position_of(*group).is_none()
+    };
     let group = (0..=9).map(GroupId).find(kept_elsewhere).expect("five nodes keep three of each");
     let mut rows = Vec::new();
     rows.put_u32(group.0);

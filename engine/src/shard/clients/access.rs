@@ -50,10 +50,10 @@ impl TenantId {
 /// Says whether a principal is restricted to its [share](crate::share) of each shared resource, and
 /// must respect limits that other principals have set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum ShareLimit {
     /// An ordinary principal. It is restricted to its share of each resource, and must respect
     /// limits that others have set.
-    Tenant,
+    Restricted,
     /// An administrator, or a client without a credential.
     Unrestricted,
 }
@@ -89,7 +89,7 @@ pub struct Sender {
     /// The principal.
     pub principal: PrincipalId,
     /// Says whether the principal is restricted to a share of the shard's tables.
-    pub standing: Standing,
+    pub share_limit: ShareLimit,
     /// The maximum number of locks that the principal may hold in one shard.
     pub locks_max: u32,
     /// The maximum number of waiting calls that the principal may have in one shard.
@@ -100,7 +100,7 @@ impl Sender {
     /// The sender for a client without a credential. No quotas or shares apply to it.
     pub const ANONYMOUS: Sender = Sender {
         principal: PrincipalId::ANONYMOUS,
-        standing: Standing::Unrestricted,
+        share_limit: ShareLimit::Unrestricted,
         locks_max: 0,
         waiters_max: 0,
     };
@@ -152,14 +152,14 @@ pub struct Access {
     vacant: Vec<TenantId>,
     logins: BTreeMap<ConnId, Login>,
     /// A lower bound on the expiry times of all logins, in milliseconds since the Unix epoch.
-    expiry_unix_ms: u64,
+    earliest_expiry_unix_ms: u64,
     /// The counts of refused connections and requests.
     pub counts: AccessStatus,
     /// The used and total numbers of client connection slots on this engine's thread.
     pub slots: Fill,
     /// The number of wall-clock reports that remain until the engine stops waiting for the current
     /// access policy. Logins with a credential are rejected while it is above zero.
-    pub policy_wait: u32,
+    pub policy_wait_readings: u32,
     /// The recent clients without a credential.
     pub anonymous: AnonymousClients,
     /// The labels of the open connections that are listed in `anonymous`.
@@ -177,10 +177,10 @@ impl Default for Access {
             by_principal: BTreeMap::new(),
             vacant: Vec::new(),
             logins: BTreeMap::new(),
-            expiry_unix_ms: u64::MAX,
+            earliest_expiry_unix_ms: u64::MAX,
             counts: AccessStatus::default(),
             slots: Fill::UNLIMITED,
-            policy_wait: POLICY_WAIT_READINGS,
+            policy_wait_readings: POLICY_WAIT_READINGS,
             anonymous: AnonymousClients::default(),
             labels: BTreeMap::new(),
             #[cfg(test)]
@@ -217,20 +217,20 @@ impl Tenant {
         let Quota { locks, waiters, .. } = self.quota;
         Sender {
             principal: self.principal,
-            standing: self.standing(),
+            share_limit: self.share_limit(),
             locks_max: locks,
             waiters_max: waiters,
         }
     }
 
-    /// `Unrestricted` for a principal with full cluster administration rights, and `Tenant` for any
-    /// other.
+    /// `Unrestricted` for a principal with full cluster administration rights, and `Restricted` for
+    /// any other.
     #[inline]
-    pub fn standing(&self) -> Standing {
+    pub fn share_limit(&self) -> ShareLimit {
         if self.rights.allows_all(Verb::ClusterAdmin) {
-            Standing::Unrestricted
+            ShareLimit::Unrestricted
         } else {
-            Standing::Tenant
+            ShareLimit::Restricted
         }
     }
 
@@ -245,6 +245,12 @@ impl Tenant {
 }
 
 impl Access {
+    /// True until the engine stops waiting for the current access policy.
+    #[inline]
+    pub fn awaits_policy(&self) -> bool {
+        self.policy_wait_readings > 0
+    }
+
     /// Returns the tenant with this id.
     #[inline]
     pub fn tenant(&self, id: TenantId) -> &Tenant {
@@ -280,7 +286,7 @@ impl Access {
     pub fn is_tenant(&self, principal: PrincipalId) -> bool {
         self.by_principal
             .get(&principal)
-            .is_some_and(|id| self.tenant(*id).standing() == Standing::Tenant)
+            .is_some_and(|id| self.tenant(*id).share_limit() == ShareLimit::Restricted)
     }
 
     /// Handles a client's announcement of its label (its name and host). If the connection has no
@@ -305,8 +311,7 @@ impl Access {
         }
 
         // A credential is not judged while the engine still waits for the current access policy.
-        let awaits_policy = self.policy_wait > 0;
-        if awaits_policy {
+        if self.awaits_policy() {
             return Err(Rejection::AwaitsPolicy);
         }
 
@@ -323,7 +328,7 @@ impl Access {
             self.tenants[id.0 as usize].connections += 1;
         }
 
-        self.expiry_unix_ms = self.expiry_unix_ms.min(expires_unix_ms);
+        self.earliest_expiry_unix_ms = self.earliest_expiry_unix_ms.min(expires_unix_ms);
         let login = Login { credential: credential.clone(), session, tenant: id, expires_unix_ms };
         let previous = self.logins.insert(conn, login);
         assert!(previous.is_none(), "a connection logs in once");
@@ -351,7 +356,7 @@ impl Access {
         }
 
         // An administrator is not limited to a share of the slots.
-        if tenant.standing() == Standing::Unrestricted {
+        if tenant.share_limit() == ShareLimit::Unrestricted {
             return Ok(());
         }
 
@@ -458,7 +463,7 @@ impl Access {
                 Ok((_, expires_unix_ms)) => login.expires_unix_ms = expires_unix_ms,
                 Err(code) => lapsed.push(Lapsed { conn, code: Some(code) }),
             }
-            self.expiry_unix_ms = self.expiry_unix_ms.min(login.expires_unix_ms);
+            self.earliest_expiry_unix_ms = self.earliest_expiry_unix_ms.min(login.expires_unix_ms);
         }
 
         // Vacate the tenants whose principals the policy no longer has.
@@ -471,26 +476,27 @@ impl Access {
             stays
         });
 
-        let positions = 1 + self.by_principal.len() + self.vacant.len();
+        let anonymous_tenants = 1;
+        let positions = anonymous_tenants + self.by_principal.len() + self.vacant.len();
         assert!(positions == self.tenants.len(), "each position is anonymous, in use or vacant");
         lapsed
     }
 
     /// Returns the connections whose credentials have expired. The caller must close them.
     pub fn expired(&mut self, unix_ms: u64) -> Vec<Lapsed> {
-        if unix_ms < self.expiry_unix_ms {
+        if unix_ms < self.earliest_expiry_unix_ms {
             return Vec::new();
         }
 
         let times = self.logins.values().map(|login| login.expires_unix_ms);
-        self.expiry_unix_ms = times.filter(|at| *at > unix_ms).min().unwrap_or(u64::MAX);
+        self.earliest_expiry_unix_ms = times.filter(|at| *at > unix_ms).min().unwrap_or(u64::MAX);
 
         let expired = self.logins.iter().filter(|(_, login)| login.expires_unix_ms <= unix_ms);
         expired.map(|(&conn, _)| Lapsed { conn, code: Some(Code::CredentialExpired) }).collect()
     }
 }
 
-/// What a new policy means for one tenant.
+/// The effect of a new access policy on one tenant.
 struct TenantUpdate {
     /// True if the tenant has lost a right.
     has_shrunk: bool,

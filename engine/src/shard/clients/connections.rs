@@ -8,7 +8,7 @@
 //! A large reply is sent only while its client keeps reading and the engine's output budgets allow
 //! it.
 
-use super::access::{Access, Applicant, Rejection, Standing, Tenant, TenantId};
+use super::access::{Access, Applicant, Rejection, ShareLimit, Tenant, TenantId};
 use super::caller::{Caller, CallerFlags};
 use super::followers::Followers;
 use super::latencies::Latencies;
@@ -252,14 +252,14 @@ impl Conns {
     ) -> bool {
         let tenant = self.tenant_of(id);
         let own = rows.filter(|(conn, _)| self.tenant_of(*conn).principal == tenant.principal);
-        tenant.standing() == Standing::Unrestricted
+        tenant.share_limit() == ShareLimit::Unrestricted
             || fill.admits(1, || own.map(|(_, count)| count as u64).sum())
     }
 
     /// Records a reply in the audit trail and charges it to the tenant, as the caller's flags
     /// require. Called for requests that have a flag in [`CallerFlags::OBSERVED`].
     #[inline(never)]
-    pub(super) fn observe(&mut self, to: Caller, refusal: Option<Code>, bytes: usize) {
+    pub(super) fn audit_and_meter(&mut self, to: Caller, refusal: Option<Code>, bytes: usize) {
         if to.has(CallerFlags::AUDITED) {
             self.trail.end(to, refusal);
         }
@@ -294,7 +294,8 @@ impl Conns {
         is_admitted
     }
 
-    /// As [`Conns::admit`], and also returns the connection's tenant.
+    /// Charges a request to its connection's flow-control credit. Returns whether it is within the
+    /// credit, as [`Conns::admit`] does, and the connection's tenant.
     #[inline]
     pub fn charge_credit(&mut self, from: Caller, facts: Option<&Facts>) -> (bool, TenantId) {
         let Some(conn) = self.get(from.conn) else { return (false, TenantId::ANONYMOUS) };
@@ -305,22 +306,7 @@ impl Conns {
         unanswered.frames += 1;
         unanswered.bytes += u64::from(from.bytes);
 
-        let (frames_max, bytes_max) = match facts {
-            // A near cache's lease renewals have extra credit, beyond that of other long waits.
-            Some(facts)
-                if from.has(CallerFlags::LONG_WAIT)
-                    && wire::message::renews_lease(facts.kind()) =>
-            {
-                (WINDOW_WAITS_MAX as u32 + CREDIT_NEAR_FRAMES, CREDIT_BYTES + CREDIT_NEAR_BYTES)
-            }
-            _ if from.has(CallerFlags::LONG_WAIT) => (WINDOW_WAITS_MAX as u32, CREDIT_BYTES),
-            // A request that releases something may use the reserved credit.
-            Some(facts) if facts.gives_back => {
-                (CREDIT_FRAMES + CREDIT_FRAMES_RESERVED, CREDIT_BYTES + CREDIT_BYTES_RESERVED)
-            }
-            _ => (CREDIT_FRAMES, CREDIT_BYTES),
-        };
-
+        let (frames_max, bytes_max) = credit_limits(from, facts);
         let is_admitted =
             unanswered.frames <= frames_max && unanswered.bytes <= u64::from(bytes_max);
         (is_admitted, tenant)
@@ -428,6 +414,26 @@ impl Conns {
     fn get(&mut self, id: ConnId) -> Option<&mut Conn> {
         let conn = self.conns.get_mut(id.index as usize)?;
         (conn.generation == id.generation && conn.open == Open::Open).then_some(conn)
+    }
+}
+
+/// The number of frames and of bytes that a connection may have unanswered, for a request with
+/// these `facts` to be admitted. Requests that may wait for long are counted separately.
+#[inline]
+fn credit_limits(from: Caller, facts: Option<&Facts>) -> (u32, u32) {
+    if from.has(CallerFlags::LONG_WAIT) {
+        // A near cache's lease renewals have extra credit, beyond that of other long waits.
+        let renews_lease = facts.is_some_and(|facts| wire::message::renews_lease(facts.kind()));
+        if renews_lease {
+            (WINDOW_WAITS_MAX as u32 + CREDIT_NEAR_FRAMES, CREDIT_BYTES + CREDIT_NEAR_BYTES)
+        } else {
+            (WINDOW_WAITS_MAX as u32, CREDIT_BYTES)
+        }
+    } else if facts.is_some_and(|facts| facts.gives_back) {
+        // A request that releases something may use the reserved credit.
+        (CREDIT_FRAMES + CREDIT_FRAMES_RESERVED, CREDIT_BYTES + CREDIT_BYTES_RESERVED)
+    } else {
+        (CREDIT_FRAMES, CREDIT_BYTES)
     }
 }
 

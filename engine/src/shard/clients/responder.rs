@@ -85,6 +85,8 @@ impl<'a> Responder<'a> {
         self.answer(to, kind, None, body);
     }
 
+    /// Writes the reply to a request, gives back its flow-control credit, and records it in the
+    /// statistics. `refusal` is the error code, if the reply is an error.
     #[inline(always)]
     fn answer(
         &mut self,
@@ -95,7 +97,9 @@ impl<'a> Responder<'a> {
     ) {
         let is_open = self.conns.return_credit(to);
         if !is_open {
-            self.conns.observe(to, refusal, 0);
+            // No reply is sent, but the audit log still records the outcome.
+            let reply_bytes = 0;
+            self.conns.audit_and_meter(to, refusal, reply_bytes);
             return self.conns.timings.on_abandoned(to);
         }
 
@@ -106,13 +110,18 @@ impl<'a> Responder<'a> {
         let start = out.len();
         wire::frame(out, &Header::new(kind, to.request), body);
         if to.has(CallerFlags::OBSERVED) {
-            self.conns.observe(to, refusal, out.len() - start);
+            self.conns.audit_and_meter(to, refusal, out.len() - start);
         }
     }
 
     /// Replies that a call succeeded.
     pub fn done(&mut self, to: Caller, token: u64, index: Index) {
         self.reply(to, Done::KIND, |b| Done { token, index: index.0 }.encode(b));
+    }
+
+    /// Replies that a request succeeded which has no token to return.
+    pub fn done_without_token(&mut self, to: Caller, index: Index) {
+        self.done(to, 0, index);
     }
 
     /// Refuses a request.

@@ -39,9 +39,12 @@ const REPEAT_EVERY: Duration = Duration::from_millis(50);
 const OPEN_EVERY: Duration = Duration::from_millis(100);
 /// The value of `Borrowing::proposed` while no grant is unapplied.
 const NONE: Index = Index(u64::MAX);
+/// The value of `Borrowing::incoming` while no write is expected to add to any resource.
+const NOTHING_INCOMING: PerResource<u64> = [0; 3];
 
 /// The leader's state for borrowing.
 pub struct Borrowing {
+    /// The bytes of requests that may still pass without inspection.
     credit: i64,
     /// The earliest time for a new session, while sessions are short of room.
     open_at: Time,
@@ -175,8 +178,11 @@ impl Borrowing {
         self.credit < 0 && self.inspect(cx, step, proposal, command)
     }
 
-    /// Decides on a write that has exhausted the credit, and renews the credit if later writes need
-    /// no inspection. Returns true if the write was refused or held back.
+    /// Checks whether a write must be refused, or must wait until other shards lend this one more
+    /// memory or disk space. Returns true if the write was refused or held back.
+    ///
+    /// Writes skip this check while they fit into `credit`, a number of request bytes. The credit
+    /// is renewed here if the shard has room to spare.
     #[cold]
     fn inspect(
         &mut self,
@@ -204,7 +210,7 @@ impl Borrowing {
         match self.request_loan_for_incoming(cx.replica, step) {
             Loan::NotNeeded { room_bytes } => {
                 // Outside a wait, each inspection estimates the demand from the log again.
-                self.incoming = [0; 3];
+                self.incoming = NOTHING_INCOMING;
                 self.renew_credit(&pressure, room_bytes.saturating_sub(pending_bytes));
                 false
             }
@@ -407,7 +413,8 @@ impl Borrowing {
 
         let demands = replica.state.machine().demands(self.incoming);
         self.denied = demands.map(|it| is_tight(&it).then_some(it.limit));
-        (self.wake_at, self.incoming) = (Time::MAX, [0; 3]);
+        self.wake_at = Time::MAX;
+        self.incoming = NOTHING_INCOMING;
         true
     }
 
@@ -442,7 +449,8 @@ impl Borrowing {
 
     #[cold]
     fn on_granted(&mut self, replica: &Replica, step: &mut Step<'_>) {
-        (self.proposed, self.credit) = (NONE, 0);
+        self.proposed = NONE;
+        self.credit = 0;
         self.proposed_limits = [u64::MAX; 3];
         self.report(replica, &mut step.shared.envelopes);
         if self.is_waiting() && !self.needs_loan(replica.state.machine()) {

@@ -56,7 +56,7 @@ pub(super) struct Leader {
     run: Run,
     /// The barrier of the reads that arrived at this time, since the last flush. Only a flush can
     /// acknowledge a write, send a heartbeat or give up the lease, so they can share it.
-    barrier: Option<(Time, ReadBarrier)>,
+    shared_barrier: Option<(Time, ReadBarrier)>,
     /// Scratch space for the results of calls that are applied together.
     results: Vec<Completion>,
 }
@@ -71,13 +71,13 @@ impl Leader {
         Leader {
             base,
             outbox: Outbox::default(),
-            watches: Watches::new(replica.machine.secret),
+            watches: Watches::new(replica.machine_config.secret),
             services: Services::new(replica, step.now, counters),
             borrowing: Borrowing::new(),
             principals: Principals::new(replica),
             shares: Shares::default(),
             run: Run::NONE,
-            barrier: None,
+            shared_barrier: None,
             results: Vec::new(),
         }
     }
@@ -97,7 +97,7 @@ impl Leader {
     #[inline]
     pub fn before_flush(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         // Reads share a read barrier only until the next flush.
-        self.barrier = None;
+        self.shared_barrier = None;
 
         // Propose the writes that waited for near caches to drop their keys.
         while let Some(awaited) = self.services.next_released(step.now) {

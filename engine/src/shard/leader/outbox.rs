@@ -287,7 +287,7 @@ fn has_early_control_message(cx: &Context<'_>, step: &Step<'_>, mail: &Mail<'_>)
     // The shards of the bootstrap are the groups `1..=bootstrap_shards`.
     let is_from_split = mail.from > step.shared.bootstrap_shards;
     let lacks_range = matches!(&cx.replica.state, State::Data(it) if it.range().is_none());
-    !cx.replica.is_at(level) || (is_from_split && lacks_range)
+    !cx.replica.has_level(level) || (is_from_split && lacks_range)
 }
 
 /// The number of messages in a batch. `None` if the batch is empty, malformed or over a limit.

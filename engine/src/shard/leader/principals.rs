@@ -18,7 +18,7 @@ use super::base::stage::Proposal;
 use crate::entry::Entry;
 use crate::ids::{Index, SessionId};
 use crate::machine::{Machine, SharedTable, Usage};
-use crate::shard::clients::access::{Sender, Standing};
+use crate::shard::clients::access::{Sender, ShareLimit};
 use crate::shard::clients::responder::Limit;
 use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
@@ -122,16 +122,16 @@ impl Principals {
             self.check_session(machine, SessionId(other), sender.principal)?;
         }
 
-        // Nor may the command settle a delivery, or raise a limit, of another principal.
+        // Nor may the command ack or nack a delivery, or raise a limit, of another principal.
         command.try_each_op(|op| match op.footprint().delivery {
             Some(delivery) => check_delivery(replica, delivery, sender.principal),
             None => Ok(()),
         })?;
-        if footprint.limits.is_some() && sender.standing != Standing::Unrestricted {
+        if footprint.limits.is_some() && sender.share_limit != ShareLimit::Unrestricted {
             check_limit(replica, &command.op, sender.principal)?;
         }
 
-        if is_limited(sender) { self.check_quotas(machine, sender, command) } else { Ok(()) }
+        if has_quota(sender) { self.check_quotas(machine, sender, command) } else { Ok(()) }
     }
 
     #[inline(always)]
@@ -169,15 +169,14 @@ impl Principals {
         used.add(in_flight.copied().unwrap_or_default());
 
         // A quota of 0 means no limit.
-        let is_at = |quota, used| quota > 0 && used >= quota;
+        let is_used_up = |quota, used| quota > 0 && used >= quota;
+        let exceeds_locks = wanted.locks > 0 && is_used_up(sender.locks_max, used.locks);
+        let exceeds_waiters = wanted.waiters > 0 && is_used_up(sender.waiters_max, used.waiters);
 
         // An acquire that finds its lock free does not wait, so the waiter quota does not apply.
-        let limit = if wanted.locks > 0 && is_at(sender.locks_max, used.locks) {
+        let limit = if exceeds_locks {
             Limit::Locks
-        } else if wanted.waiters > 0
-            && is_at(sender.waiters_max, used.waiters)
-            && !self.finds_lock_free(machine, command)
-        {
+        } else if exceeds_waiters && !self.finds_lock_free(machine, command) {
             Limit::Waiters
         } else {
             return Ok(());
@@ -240,7 +239,7 @@ impl Principals {
 }
 
 #[inline]
-fn is_limited(sender: &Sender) -> bool {
+fn has_quota(sender: &Sender) -> bool {
     sender.locks_max | sender.waiters_max != 0
 }
 

@@ -33,15 +33,13 @@ impl Leader {
         query: &Query<'_>,
         read: &Read<'_>,
     ) {
-        let Query { caller, principal, level, ask, deadline } = *query;
-        let shared = self.barrier.filter(|(at, _)| *at == step.now).map(|(_, until)| until);
-        let Some(until) = shared.or_else(|| replica.read_barrier(step)) else {
-            return replica.refuse(step, caller);
+        let Query { caller, principal, level, encoded, deadline } = *query;
+        let Some(barrier) = self.barrier_for_read(replica, step) else {
+            return replica.redirect_to_leader(step, caller);
         };
-        self.barrier = Some((step.now, until));
 
-        if !replica.is_at(level) {
-            return replica.refuse_above(step, caller, level);
+        if !replica.has_level(level) {
+            return replica.refuse_for_level(step, caller, level);
         }
         if principal != PrincipalId::ANONYMOUS
             && self.services.is_foreign(&read.footprint(), principal)
@@ -50,7 +48,22 @@ impl Leader {
         }
 
         self.services.on_read(&mut self.base.with(replica), step, read, principal);
-        self.base.reads.hold(caller, ask, read, until, deadline);
+        self.base.reads.hold(caller, encoded, read, barrier, deadline);
+    }
+
+    /// Returns the barrier of a read that arrives now, or `None` if this replica no longer leads.
+    /// Reads that arrive at the same time share one barrier.
+    #[inline(always)]
+    fn barrier_for_read(&mut self, replica: &mut Replica, step: &Step<'_>) -> Option<ReadBarrier> {
+        if let Some((arrived_at, barrier)) = self.shared_barrier
+            && arrived_at == step.now
+        {
+            return Some(barrier);
+        }
+
+        let barrier = replica.read_barrier(step)?;
+        self.shared_barrier = Some((step.now, barrier));
+        Some(barrier)
     }
 
     /// Answers the waiting reads that have passed their read barrier or reached their deadline,
@@ -76,7 +89,7 @@ impl Leader {
         let mut scan_count = 0;
         for removed_count in 0..self.base.reads.len() {
             let Some((read, _)) = self.base.reads.first() else { break };
-            let is_ready = is_outage_counted && is_barrier_passed(read.until);
+            let is_ready = is_outage_counted && is_barrier_passed(read.barrier);
             let is_timed_out = step.now >= read.deadline;
             if !is_ready && !is_timed_out {
                 break;
@@ -86,7 +99,7 @@ impl Leader {
             // reads from the front of the queue into the CPU cache.
             let position_in_batch = removed_count % PREFETCH_MAX;
             if position_in_batch == 0 {
-                let keys = self.base.reads.asks().map(|ask| ask.read().key());
+                let keys = self.base.reads.encoded_reads().map(|encoded| encoded.read().key());
                 replica.state.prefetch(keys, &mut prefetched);
             }
 
@@ -126,6 +139,8 @@ impl Leader {
         self.base.reads.take();
     }
 
+    /// Has the oldest read wait for whatever `served` says that it lacks. The caller then removes
+    /// the read from the front of the queue.
     #[inline(never)]
     fn postpone_first(
         &mut self,
@@ -136,17 +151,21 @@ impl Leader {
         deadline: Time,
     ) {
         assert!(served != Served::Handled, "a read is answered once");
-        let Some((_, ask)) = self.base.reads.first() else { return };
+        let Some((_, encoded)) = self.base.reads.first() else { return };
+
+        // The read waits for a change, so it becomes a watch.
         if served == Served::NothingToReport {
-            self.watches.begin(step, caller, ask, deadline);
-            return self.watches.note_upgrade(&replica.state, &ask.read());
+            self.watches.begin(step, caller, encoded, deadline);
+            return self.watches.note_upgrade(&replica.state, &encoded.read());
         }
 
-        let kind = ask.kind;
-        let body: Box<[u8]> = ask.body.into();
+        // The read waits for an expiry to be applied, or for room for its reply. Both need a copy
+        // of its body, which lies in the queue's buffer.
+        let kind = encoded.kind;
+        let body: Box<[u8]> = encoded.body.into();
         if served == Served::ExpiryPending {
-            let ask = Encoded { kind, body: &body };
-            return self.await_expiry(replica, step, caller, ask, deadline);
+            let encoded = Encoded { kind, body: &body };
+            return self.await_expiry(replica, step, caller, encoded, deadline);
         }
         self.base.deferred.put(Item::Read { caller, deadline, kind, body }, &mut step.shared.conns);
     }
@@ -158,12 +177,12 @@ impl Leader {
         replica: &mut Replica,
         step: &mut Step<'_>,
         caller: Caller,
-        ask: Encoded<'_>,
+        encoded: Encoded<'_>,
         deadline: Time,
     ) {
         self.base.with(replica).propose_tick(step);
-        let until = ReadBarrier::Applied(self.base.ticked);
-        self.base.reads.hold(caller, ask, &ask.read(), until, deadline);
+        let barrier = ReadBarrier::Applied(self.base.ticked);
+        self.base.reads.hold(caller, encoded, &encoded.read(), barrier, deadline);
     }
 
     /// Sends deferred replies, one connection after the other, as far as this iteration's budget
@@ -206,11 +225,11 @@ impl Leader {
         replica: &mut Replica,
         step: &mut Step<'_>,
         caller: Caller,
-        ask: Encoded<'_>,
+        encoded: Encoded<'_>,
         deadline: Time,
     ) -> bool {
         // The state may have changed, so check the read again. A refusal is sent as the reply.
-        let read = &ask.read();
+        let read = &encoded.read();
         let is_refused = self.services.refuse_if_hidden(replica, step, caller, read);
         if is_refused {
             return true;
@@ -219,7 +238,7 @@ impl Leader {
         match serve(&replica.state, replica.read_at(step.now), step, caller, None, read, deadline) {
             Served::Handled => {}
             Served::Deferred => return false,
-            Served::ExpiryPending => self.await_expiry(replica, step, caller, ask, deadline),
+            Served::ExpiryPending => self.await_expiry(replica, step, caller, encoded, deadline),
             Served::NothingToReport => unreachable!("the read had an answer, and still has one"),
         }
         true

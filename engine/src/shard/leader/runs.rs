@@ -18,7 +18,7 @@ use wire::{Call, Request};
 pub(super) struct Run {
     /// The arrival time of its calls. A later call must not join, because its lease would start
     /// before it was sent.
-    at: Time,
+    arrived_at: Time,
     calls: usize,
     /// The bytes by which it may still grow.
     room: usize,
@@ -27,10 +27,10 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub const NONE: Run = Run { at: Time::ZERO, calls: 0, room: 0, previous: Call::NONE };
+    pub const NONE: Run = Run { arrived_at: Time::ZERO, calls: 0, room: 0, previous: Call::NONE };
 
-    /// Proposes a write, and returns the index of its entry. Returns `None` if the WAL has no room
-    /// or Raft refuses.
+    /// Proposes a write, and returns the index of its entry. Small calls that arrive together are
+    /// packed into one entry, a *run*. Returns `None` if the WAL has no room or Raft refuses.
     #[inline(always)]
     pub fn propose(
         &mut self,
@@ -43,7 +43,7 @@ impl Run {
         let goes_in_run =
             body.len() <= RUN_BODY_BYTES_MAX && run::admits(command) && replica.rules().runs;
         if !goes_in_run {
-            return propose_alone(replica, step, proposal);
+            return replica.propose_if_room(step, kind, body);
         }
 
         // The call's packed size is known only after packing, so check for its upper bound.
@@ -58,10 +58,9 @@ impl Run {
         if !joins_last_run {
             let time = raft.clock(step.now);
             let room = raft.propose_open(kind::RUN, time, packed_bytes_max, RUN_BYTES_MAX).ok()?;
-            *self = Run { at: step.now, room, ..Run::NONE };
+            *self = Run { arrived_at: step.now, room, ..Run::NONE };
 
-            // Reserve WAL space for an entry whose payload is still empty. This adds to
-            // `step.shared.proposed`, as each call does below for its own bytes.
+            // Reserve WAL space for an entry whose payload is still empty.
             let payload_bytes = 0;
             step.take_room(payload_bytes);
         }
@@ -70,7 +69,7 @@ impl Run {
         let bytes = raft.grow(|out| Request::repack(kind, body, &mut self.previous, out));
         self.calls += 1;
         self.room -= bytes;
-        step.shared.proposed += bytes;
+        step.shared.proposed_bytes += bytes;
         Some(raft.last_index())
     }
 
@@ -78,25 +77,6 @@ impl Run {
     /// more call of that many bytes.
     #[inline(always)]
     fn can_take(&self, now: Time, bytes: usize) -> bool {
-        self.at == now && self.calls != RUN_CALLS_MAX && self.room >= bytes
+        self.arrived_at == now && self.calls != RUN_CALLS_MAX && self.room >= bytes
     }
-}
-
-/// Proposes a write as an entry of its own. Returns `None` if the WAL has no room or Raft refuses.
-#[inline(always)]
-fn propose_alone(
-    replica: &mut Replica,
-    step: &mut Step<'_>,
-    proposal: &Proposal<'_>,
-) -> Option<Index> {
-    let Proposal { kind, body, .. } = *proposal;
-    if !step.has_room(body.len()) {
-        return None;
-    }
-
-    let raft = &mut replica.raft;
-    let no_principal = 0;
-    let index = raft.propose(kind, no_principal, raft.clock(step.now), body).ok()?;
-    step.take_room(body.len());
-    Some(index)
 }

@@ -204,8 +204,8 @@ impl Services {
         caller: Caller,
         deadline: Time,
     ) -> Served {
-        let Some((_, ask)) = cx.base.reads.first() else { return Served::Handled };
-        let read = &ask.read();
+        let Some((_, encoded)) = cx.base.reads.first() else { return Served::Handled };
+        let read = &encoded.read();
         let replica = &*cx.replica;
 
         let was_refused = self.refuse_if_blocked(replica, step, caller, read);
@@ -220,7 +220,7 @@ impl Services {
             }
             // Only a peek within its deadline gets messages. A late one gets an error from `serve`.
             Read::Messages(_) if step.now < deadline => {
-                let wanted = Wanted::Peeked(ask.body.into());
+                let wanted = Wanted::Peeked(encoded.body.into());
                 self.answer_with(cx, step, caller, wanted);
                 Served::Handled
             }

@@ -4,13 +4,13 @@
 //! # How it works
 //!
 //! A watch is a read that has no answer yet. It exists only in the leader's memory, never in the
-//! log, and is indexed by the [`Place`] of its subject: a lock, or one grant of a lock. Applying an
-//! entry about a lock marks the affected places, at a cost that does not depend on the number of
-//! watches. After the loop iteration's entries are applied, the watches at the marked places are
-//! evaluated again, place by place, at most [`WATCHES_TURN_MAX`] per iteration. No other watch is
+//! log, and is indexed by its [`Subject`]: a lock, or one grant of a lock. Applying an entry about
+//! a lock marks the affected subjects, at a cost that does not depend on the number of watches.
+//! After the loop iteration's entries are applied, the watches at the marked subjects are evaluated
+//! again, subject by subject, at most [`WATCHES_TURN_MAX`] per iteration. No other watch is
 //! evaluated.
 //!
-//! All cache watches are indexed under a single `Place`. Each cache watch has a cursor, which
+//! All cache watches are indexed under a single `Subject`. Each cache watch has a cursor, which
 //! advances past the changes that the watch has already been checked against.
 //!
 //! A watch that times out gets an empty reply, and its client may ask again.
@@ -50,17 +50,19 @@ use wire::{Code, Kind};
 
 /// The key of a lock watch: (hash of the lock's name, fencing token of the watched grant). A token
 /// of 0 watches for any change to the lock.
-type Place = (u64, u64);
+type Subject = (u64, u64);
 
-/// The single `Place` under which all cache watches are indexed.
-const CACHE_PLACE: Place = (0, u64::MAX);
+/// The single `Subject` under which all cache watches are indexed.
+const CACHE_SUBJECT: Subject = (0, u64::MAX);
+/// The retry delay for a client that finds no room for another watch, in milliseconds.
+const FULL_RETRY_MS: u32 = 1_000;
 /// The reply to a lock watch that times out.
 const NOTHING: LockNotice = LockNotice { waiters: 0, since_ms: 0, mode: LockMode::Exclusive };
 
 /// A pending watch.
 struct Watch {
     caller: Caller,
-    place: Place,
+    subject: Subject,
     /// The end of the wait or the caller's deadline, whichever is earlier.
     ends_at: Time,
     /// The time at which the caller gives up.
@@ -74,15 +76,15 @@ struct Watch {
 pub struct Watches {
     /// The watches by id. Ids increase in order of arrival.
     all: BTreeMap<u64, Watch>,
-    places: BTreeSet<(Place, u64)>,
-    ends: BTreeSet<(Time, u64)>,
+    by_subject: BTreeSet<(Subject, u64)>,
+    by_end_time: BTreeSet<(Time, u64)>,
     /// Maps a connection's (index, generation) to the ids of its watches.
-    conns: BTreeMap<(u32, u32), BTreeSet<u64>>,
-    /// The `Place`s whose watches must be evaluated again. Each comes with the id of the last watch
-    /// evaluated there, after which evaluation resumes.
-    marked: VecDeque<(Place, u64)>,
+    by_conn: BTreeMap<(u32, u32), BTreeSet<u64>>,
+    /// The `Subject`s whose watches must be evaluated again. Each comes with the id of the last
+    /// watch evaluated there, after which evaluation resumes.
+    marked: VecDeque<(Subject, u64)>,
     /// The subset of `marked` for which no watch has been evaluated yet.
-    newly_marked: BTreeSet<Place>,
+    newly_marked: BTreeSet<Subject>,
     /// Maps the hash of a lock's name to the fencing token of the grant that last waited for an
     /// upgrade to exclusive. The watches on that grant are evaluated after every log entry about
     /// the lock, because any such entry may complete the upgrade and give the grant a new token.
@@ -90,7 +92,7 @@ pub struct Watches {
     /// The sequence number of the last cache change that the watches have seen.
     last_change: u64,
     /// The id of the newest watch.
-    number: u64,
+    last_id: u64,
     /// The hash key, which is secret because clients choose lock names.
     secret: Secret,
 }
@@ -105,14 +107,14 @@ impl Watches {
     pub fn new(secret: Secret) -> Watches {
         Watches {
             all: BTreeMap::new(),
-            places: BTreeSet::new(),
-            ends: BTreeSet::new(),
-            conns: BTreeMap::new(),
+            by_subject: BTreeSet::new(),
+            by_end_time: BTreeSet::new(),
+            by_conn: BTreeMap::new(),
             marked: VecDeque::new(),
             newly_marked: BTreeSet::new(),
             upgrading: BTreeMap::new(),
             last_change: 0,
-            number: 0,
+            last_id: 0,
             secret,
         }
     }
@@ -128,31 +130,37 @@ impl Watches {
         if self.is_empty() {
             return Time::MAX;
         }
-        let (ends_at, _) = self.ends.first().expect("each wait ends");
+        let (ends_at, _) = self.by_end_time.first().expect("each wait ends");
         if self.marked.is_empty() { *ends_at } else { Time::ZERO }
     }
 
     /// Turns a read that has no answer yet into a watch. The watch ends no later than `deadline`.
-    pub fn begin(&mut self, step: &mut Step<'_>, caller: Caller, ask: Encoded<'_>, deadline: Time) {
-        let read = &ask.read();
-        let (place, wait_ms) = self.place_and_wait(read);
+    pub fn begin(
+        &mut self,
+        step: &mut Step<'_>,
+        caller: Caller,
+        encoded: Encoded<'_>,
+        deadline: Time,
+    ) {
+        let read = &encoded.read();
+        let (subject, wait_ms) = self.subject_and_wait_ms(read);
         if wait_ms == 0 {
             return reply_empty(step, caller, read);
         }
 
         // Watches are limited per shard, per connection, and by each tenant's share.
         let conn = (caller.conn.index, caller.conn.generation);
-        let conn_watches = self.conns.get(&conn).map_or(0, BTreeSet::len);
+        let conn_watches = self.by_conn.get(&conn).map_or(0, BTreeSet::len);
         if self.all.len() >= WATCHES_MAX || conn_watches >= WATCHES_CLIENT_MAX {
-            return step.responder().error(caller, Code::Busy, Hint::retry(1_000));
+            return step.responder().error(caller, Code::Busy, Hint::retry(FULL_RETRY_MS));
         }
         let watches_per_conn = self
-            .conns
+            .by_conn
             .iter()
             .map(|(&(index, generation), all)| (ConnId { index, generation }, all.len()));
         let fill = Fill::of(self.all.len(), WATCHES_MAX);
         if !step.shared.conns.is_within_share(caller.conn, fill, watches_per_conn) {
-            return step.responder().over_share(caller, "watches", 1_000);
+            return step.responder().over_share(caller, "watches", FULL_RETRY_MS);
         }
 
         // Create no watch if the connection closed while the read waited for its read barrier.
@@ -160,15 +168,15 @@ impl Watches {
             return;
         }
 
-        self.number += 1;
-        let number = self.number;
-        let body = ask.body.into();
+        self.last_id += 1;
+        let id = self.last_id;
+        let body = encoded.body.into();
         let ends_at = deadline.min(step.now + millis(wait_ms));
-        self.places.insert((place, number));
-        self.ends.insert((ends_at, number));
-        self.conns.entry(conn).or_default().insert(number);
-        self.all.insert(number, Watch { caller, place, ends_at, deadline, kind: ask.kind, body });
-        assert!(self.places.len() == self.all.len(), "each watch is indexed by its place");
+        self.by_subject.insert((subject, id));
+        self.by_end_time.insert((ends_at, id));
+        self.by_conn.entry(conn).or_default().insert(id);
+        self.all.insert(id, Watch { caller, subject, ends_at, deadline, kind: encoded.kind, body });
+        assert!(self.by_subject.len() == self.all.len(), "each watch is indexed by its subject");
     }
 
     /// If a new watch is on a grant that is already waiting for an upgrade to exclusive, adds that
@@ -177,16 +185,16 @@ impl Watches {
     pub fn note_upgrade(&mut self, state: &State, read: &Read<'_>) {
         if let Read::LockNotice(LockWatch { name, fence, .. }) = *read
             && state.machine().upgrading_fence(name) == Some(fence)
-            && self.has_watch_at((self.secret.hash(name), fence))
+            && self.is_watched((self.secret.hash(name), fence))
         {
             self.upgrading.insert(self.secret.hash(name), fence);
         }
     }
 
-    /// Returns the `Place` that a read watches, and its maximum wait in milliseconds.
-    fn place_and_wait(&self, read: &Read<'_>) -> (Place, u32) {
+    /// Returns the `Subject` that a read watches, and its maximum wait in milliseconds.
+    fn subject_and_wait_ms(&self, read: &Read<'_>) -> (Subject, u32) {
         match read {
-            Read::Changes(watch) => (CACHE_PLACE, watch.wait_ms),
+            Read::Changes(watch) => (CACHE_SUBJECT, watch.wait_ms),
             Read::LockNotice(watch) => {
                 let fence = if watch.waiters_min == u32::MAX { watch.fence } else { 0 };
                 ((self.secret.hash(watch.name), fence), watch.wait_ms)
@@ -200,16 +208,16 @@ impl Watches {
     fn mark_cache_watches_if_changed(&mut self, last: u64) {
         if last > self.last_change {
             self.last_change = last;
-            self.mark(CACHE_PLACE);
+            self.mark(CACHE_SUBJECT);
         }
     }
 
     /// Advances the cursor of a cache watch that found nothing, so that it is not evaluated against
     /// the same changes again.
-    fn advance_cursor(&mut self, number: u64) {
+    fn advance_cursor(&mut self, id: u64) {
         let cursor = self.last_change + 1;
-        let watch = self.all.get_mut(&number).expect("it was just looked at");
-        if watch.place == CACHE_PLACE
+        let watch = self.all.get_mut(&id).expect("it was just looked at");
+        if watch.subject == CACHE_SUBJECT
             && let Read::Changes(asked) = watch.read()
             && asked.cursor < cursor
         {
@@ -241,33 +249,36 @@ impl Watches {
         }
     }
 
-    /// Queues the watches on `place` to be evaluated again. Returns false if there are none.
-    fn mark(&mut self, place: Place) -> bool {
-        let is_watched = self.has_watch_at(place);
-        let is_new = is_watched && self.newly_marked.insert(place);
+    /// Queues the watches on `subject` to be evaluated again. Returns false if there are none.
+    fn mark(&mut self, subject: Subject) -> bool {
+        let is_watched = self.is_watched(subject);
+        let is_new = is_watched && self.newly_marked.insert(subject);
         if is_new {
-            self.marked.push_back((place, 0));
+            self.marked.push_back((subject, 0));
         }
-        assert!(self.newly_marked.len() <= self.marked.len(), "every newly marked place is queued");
+        assert!(
+            self.newly_marked.len() <= self.marked.len(),
+            "every newly marked subject is queued"
+        );
         is_watched
     }
 
-    fn has_watch_at(&self, place: Place) -> bool {
-        let first = self.places.range((place, 0)..).next();
-        first.is_some_and(|(first, _)| *first == place)
+    fn is_watched(&self, subject: Subject) -> bool {
+        let first = self.by_subject.range((subject, 0)..).next();
+        first.is_some_and(|(first, _)| *first == subject)
     }
 
     /// Returns the id of the next watch that is queued for re-evaluation.
     fn next_marked(&mut self) -> Option<u64> {
-        while let Some((place, seen)) = self.marked.front_mut() {
+        while let Some((subject, seen)) = self.marked.front_mut() {
             if *seen == 0 {
-                self.newly_marked.remove(place);
+                self.newly_marked.remove(subject);
             }
 
-            let rest = (*place, *seen + 1)..=(*place, u64::MAX);
-            if let Some((_, number)) = self.places.range(rest).next() {
-                *seen = *number;
-                return Some(*number);
+            let rest = (*subject, *seen + 1)..=(*subject, u64::MAX);
+            if let Some((_, id)) = self.by_subject.range(rest).next() {
+                *seen = *id;
+                return Some(*id);
             }
             self.marked.pop_front();
         }
@@ -275,22 +286,23 @@ impl Watches {
     }
 
     /// Removes a watch.
-    fn end(&mut self, number: u64) -> Option<Watch> {
-        let watch = self.all.remove(&number)?;
-        let Watch { caller, place, ends_at, .. } = watch;
+    fn end(&mut self, id: u64) -> Option<Watch> {
+        let watch = self.all.remove(&id)?;
+        let Watch { caller, subject, ends_at, .. } = watch;
         let conn = (caller.conn.index, caller.conn.generation);
-        let listed = self.places.remove(&(place, number)) && self.ends.remove(&(ends_at, number));
+        let listed =
+            self.by_subject.remove(&(subject, id)) && self.by_end_time.remove(&(ends_at, id));
         assert!(listed, "every watch is indexed");
 
-        let (name, fence) = place;
-        if self.upgrading.get(&name) == Some(&fence) && !self.has_watch_at(place) {
+        let (name, fence) = subject;
+        if self.upgrading.get(&name) == Some(&fence) && !self.is_watched(subject) {
             self.upgrading.remove(&name);
         }
 
-        if let Some(of_client) = self.conns.get_mut(&conn) {
-            of_client.remove(&number);
+        if let Some(of_client) = self.by_conn.get_mut(&conn) {
+            of_client.remove(&id);
             if of_client.is_empty() {
-                self.conns.remove(&conn);
+                self.by_conn.remove(&conn);
             }
         }
         Some(watch)
@@ -298,22 +310,22 @@ impl Watches {
 
     /// Removes and returns a watch that has timed out.
     fn take_timed_out(&mut self, now: Time) -> Option<Watch> {
-        let (ends_at, number) = *self.ends.first()?;
-        if now < ends_at { None } else { self.end(number) }
+        let (ends_at, id) = *self.by_end_time.first()?;
+        if now < ends_at { None } else { self.end(id) }
     }
 
     /// Removes the watches of a closed connection.
     pub fn forget(&mut self, conn: ConnId) {
-        let of_client = self.conns.get(&(conn.index, conn.generation));
-        for number in of_client.cloned().unwrap_or_default() {
-            self.end(number);
+        let of_client = self.by_conn.get(&(conn.index, conn.generation));
+        for id in of_client.cloned().unwrap_or_default() {
+            self.end(id);
         }
-        assert!(!self.conns.contains_key(&(conn.index, conn.generation)), "nobody is left");
+        assert!(!self.by_conn.contains_key(&(conn.index, conn.generation)), "nobody is left");
     }
 
     /// Answers every pending watch when the replica loses leadership.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) {
-        assert!(self.ends.len() == self.all.len(), "every watch has its timer");
+        assert!(self.by_end_time.len() == self.all.len(), "every watch has its timer");
         for watch in self.all.into_values() {
             step.responder().error(watch.caller, Code::Unavailable, hint);
         }
@@ -322,7 +334,8 @@ impl Watches {
     /// The request bodies of the lock watches that are not queued for evaluation.
     #[cfg(any(test, feature = "simulator"))]
     pub fn bodies(&self) -> impl Iterator<Item = &[u8]> {
-        let is_marked = |watch: &Watch| self.marked.iter().any(|(place, _)| *place == watch.place);
+        let is_marked =
+            |watch: &Watch| self.marked.iter().any(|(subject, _)| *subject == watch.subject);
         let of_locks =
             self.all.values().filter(|watch| matches!(watch.read(), Read::LockNotice(_)));
         let rest = of_locks.filter(move |watch| !is_marked(watch));
@@ -358,8 +371,8 @@ impl Watches {
         self.mark_cache_watches_if_changed(cx.replica.state.last_change());
 
         for _ in 0..WATCHES_TURN_MAX {
-            let Some(number) = self.next_marked() else { break };
-            let watch = &self.all[&number];
+            let Some(id) = self.next_marked() else { break };
+            let watch = &self.all[&id];
             let caller = watch.caller;
 
             // Try to answer the watch. Timeouts are left to `end_timed_out`.
@@ -367,22 +380,22 @@ impl Watches {
             let no_probe = None;
             match serve(&cx.replica.state, at, step, caller, no_probe, &watch.read(), no_deadline) {
                 // The watch has nothing to report yet, and keeps waiting.
-                Served::NothingToReport => self.advance_cursor(number),
+                Served::NothingToReport => self.advance_cursor(id),
                 // The output budget has no room for the reply.
                 Served::Deferred => {
-                    self.turn_into_deferred_read(number, cx, step);
+                    self.turn_into_deferred_read(id, cx, step);
                     break;
                 }
                 // The watch is answered. `ExpiryPending` does not occur here, because neither a
                 // lock watch nor a cache watch waits for an expiry to be applied.
-                Served::Handled | Served::ExpiryPending => drop(self.end(number)),
+                Served::Handled | Served::ExpiryPending => drop(self.end(id)),
             }
         }
     }
 
     /// Ends a watch without a reply, and queues its request as a read that is answered later.
-    fn turn_into_deferred_read(&mut self, number: u64, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        let watch = self.end(number).expect("it was just looked at");
+    fn turn_into_deferred_read(&mut self, id: u64, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        let watch = self.end(id).expect("it was just looked at");
         let Watch { caller, deadline, kind, body, .. } = watch;
         let item = Item::Read { caller, deadline, kind, body };
         cx.base.deferred.put(item, &mut step.shared.conns);

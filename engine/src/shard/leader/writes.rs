@@ -9,7 +9,7 @@ use super::shares::Write;
 use crate::budget::node::Shortage;
 use crate::ids::Index;
 use crate::machine::{Applied, Completion, Holder, Outcome, SharedTable, Wake};
-use crate::shard::clients::access::Standing;
+use crate::shard::clients::access::ShareLimit;
 use crate::shard::clients::caller::{CallId, Caller};
 use crate::shard::clients::responder::Hint;
 use crate::shard::clients::timings::Timings;
@@ -40,11 +40,11 @@ impl Leader {
         proposal: &Proposal<'_>,
         command: &Command<'_>,
     ) {
-        if !replica.is_at(proposal.level) {
-            return replica.refuse_above(step, proposal.caller, proposal.level);
+        if !replica.has_level(proposal.level) {
+            return replica.refuse_for_level(step, proposal.caller, proposal.level);
         }
         if proposal.sender.is_authenticated() {
-            let is_refused = self.refuses(replica, step, proposal, command);
+            let is_refused = self.refuses_for_principal(replica, step, proposal, command);
             if is_refused {
                 return;
             }
@@ -95,7 +95,7 @@ impl Leader {
     /// the principal's quota or its share of a table's capacity. Returns true if the write was
     /// refused.
     #[inline(never)]
-    fn refuses(
+    fn refuses_for_principal(
         &mut self,
         replica: &Replica,
         step: &mut Step<'_>,
@@ -137,7 +137,7 @@ impl Leader {
             return Err(Refusal::Foreign);
         }
 
-        if proposal.sender.standing == Standing::Unrestricted {
+        if proposal.sender.share_limit == ShareLimit::Unrestricted {
             return Ok(());
         }
         self.check_shares(replica, step, proposal, command).map_err(Refusal::Share)
@@ -228,7 +228,7 @@ impl Leader {
             // session with the session id that this write uses, or the sender may have used up its
             // quota.
             let is_refused = proposal.sender.is_authenticated()
-                && self.refuses(replica, step, proposal, command);
+                && self.refuses_for_principal(replica, step, proposal, command);
             if is_refused {
                 continue;
             }
@@ -343,7 +343,7 @@ impl Leader {
             Outcome::Refused { code, detail: Some(detail) } => {
                 return responder.detailed_error(caller, code, &detail);
             }
-            Outcome::Receipts(receipts) => return step.receipts(caller, &receipts),
+            Outcome::Receipts(receipts) => return step.reply_with_receipts(caller, &receipts),
 
             // These name queue messages, which the services send.
             Outcome::Delivered { id, delivery } => Wanted::Popped((id, delivery)),
@@ -426,21 +426,24 @@ fn refuses_wider_filter(
     caller: Caller,
     request: &QueueSubscribe<'_>,
 ) -> bool {
-    let Some(address) =
-        Address::parse(request.name).filter(|_| request.how == SubscriptionAction::Set)
-    else {
+    if request.how != SubscriptionAction::Set {
         return false;
-    };
+    }
+    let Some(address) = Address::parse(request.name) else { return false };
 
+    // A caller who may subscribe to the topic may set any filter.
     let need = Need { verbs: TOPIC_SUBSCRIBED, scope: Scope::Name(address.topic) };
     if step.shared.conns.tenant_of(caller.conn).rights.meets(need) {
         return false;
     }
 
-    match replica.state.machine().widens_filter(request) {
-        Some(false) => return false,
-        Some(true) => step.responder().deny(caller, &Denial::Lacks(need)),
-        None => step.responder().error(caller, Code::TopicChanged, Hint::NONE),
+    let Some(is_wider) = replica.state.machine().widens_filter(request) else {
+        // The request names another version than the current one, so it cannot be checked.
+        step.responder().error(caller, Code::TopicChanged, Hint::NONE);
+        return true;
+    };
+    if is_wider {
+        step.responder().deny(caller, &Denial::Lacks(need));
     }
-    true
+    is_wider
 }

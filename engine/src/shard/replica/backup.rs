@@ -24,7 +24,7 @@
 use super::Replica;
 use super::pages::FileWork;
 use super::reads::ReadBarrier;
-use super::snapshots::OutgoingSnapshot;
+use super::snapshots::{OutgoingSnapshot, Point};
 use crate::effects::Note;
 use crate::ids::{Index, Term};
 use crate::limits::{BACKUP_IDLE_MS_MAX, SNAPSHOT_PIECE_BYTES_MAX};
@@ -36,6 +36,7 @@ use alloc::vec::Vec;
 use wire::Code;
 use wire::message::{BackupPiece, BackupReady};
 
+const MIB: u64 = 1 << 20;
 /// The time after which a backup that is not being read is dropped.
 const IDLE_MAX: Duration = Duration::from_millis(BACKUP_IDLE_MS_MAX);
 /// The retry delay, in milliseconds, sent to a client that requests a backup while another is in
@@ -65,7 +66,7 @@ struct BackupFiles {
 }
 
 impl BackupFiles {
-    fn total(&self) -> u64 {
+    fn total_bytes(&self) -> u64 {
         self.ends.last().map_or(0, |(_, end)| *end)
     }
 
@@ -79,14 +80,14 @@ impl BackupFiles {
 
 enum BackupState {
     /// The backup waits for its read barrier.
-    Asked { caller: Caller, until: ReadBarrier },
+    Asked { caller: Caller, barrier: ReadBarrier },
     /// The backup's snapshot is being made, or will start once another snapshot has finished. It
     /// must cover at least log index `from`.
     Making { caller: Caller, from: Index },
     /// The snapshot is complete, and the backup waits until these pages have been written to files.
     AwaitingFiles { caller: Caller, snapshot: OutgoingSnapshot, pages: Vec<u64> },
     /// The backup can be read.
-    Ready { snapshot: OutgoingSnapshot, touched: Time },
+    Ready { snapshot: OutgoingSnapshot, last_used_at: Time },
 }
 
 impl Backup {
@@ -99,8 +100,8 @@ impl Backup {
                 // A retry replaces the earlier request, which gets no reply.
                 step.shared.conns.abandon(core::mem::replace(waiting, caller));
             }
-            BackupState::Ready { snapshot, touched } => {
-                *touched = step.now;
+            BackupState::Ready { snapshot, last_used_at } => {
+                *last_used_at = step.now;
                 reply_ready(step, caller, snapshot, &self.files, cache_bytes_max);
             }
         }
@@ -126,7 +127,9 @@ impl Replica {
     /// The time at which an idle backup is dropped.
     pub(in crate::shard) fn backup_ends_at(&self) -> Time {
         match &self.backup {
-            Some(Backup { state: BackupState::Ready { touched, .. }, .. }) => *touched + IDLE_MAX,
+            Some(Backup { state: BackupState::Ready { last_used_at, .. }, .. }) => {
+                *last_used_at + IDLE_MAX
+            }
             _ => Time::MAX,
         }
     }
@@ -137,13 +140,15 @@ impl Replica {
             if backup.id != id {
                 return step.responder().error(caller, Code::Busy, Hint::retry(BUSY_RETRY_MS));
             }
-            return backup.resume(step, caller, self.machine.cache_bytes_max);
+            return backup.resume(step, caller, self.machine_config.cache_bytes_max);
         }
 
         // Only a leader can start a backup, and not while a split pauses the shard.
-        let Some(until) = self.read_barrier(step) else { return self.refuse(step, caller) };
+        let Some(barrier) = self.read_barrier(step) else {
+            return self.redirect_to_leader(step, caller);
+        };
         if self.state.is_paused() {
-            return self.refuse(step, caller);
+            return self.redirect_to_leader(step, caller);
         }
 
         // The whole snapshot will be in memory.
@@ -153,8 +158,8 @@ impl Replica {
             let text = alloc::format!(
                 "a backup of {} needs {} MiB of memory, and its leader has {} MiB free. Retry, lower the cache size, or raise --memory",
                 self.group.shard_name(),
-                needed.div_ceil(1 << 20),
-                free >> 20
+                needed.div_ceil(MIB),
+                free / MIB
             );
             return step.responder().busy(caller, &text);
         }
@@ -162,7 +167,7 @@ impl Replica {
         assert!(self.backup.is_none(), "a group has one backup at a time");
         self.backup = Some(Backup {
             id,
-            state: BackupState::Asked { caller, until },
+            state: BackupState::Asked { caller, barrier },
             files: BackupFiles::default(),
         });
     }
@@ -175,15 +180,15 @@ impl Replica {
         id: [u8; 16],
         offset: u64,
     ) {
-        let Some(Backup { state: BackupState::Ready { snapshot, touched }, files, .. }) =
+        let Some(Backup { state: BackupState::Ready { snapshot, last_used_at }, files, .. }) =
             self.backup.as_mut().filter(|backup| backup.id == id)
         else {
             return step.responder().error(caller, Code::BackupGone, Hint::NONE);
         };
-        *touched = step.now;
+        *last_used_at = step.now;
 
         // A backup consists of the page files followed by the snapshot.
-        let Some(snapshot_offset) = offset.checked_sub(files.total()) else {
+        let Some(snapshot_offset) = offset.checked_sub(files.total_bytes()) else {
             // The offset lies in a page file, which may have to be read from disk, so the request
             // becomes pending. Only one can be pending, so an earlier one must retry.
             let earlier_read = files.pending_read.replace((caller, offset));
@@ -221,13 +226,13 @@ impl Replica {
         let passed = self.barrier_test();
         let Some(Backup { state, .. }) = &mut self.backup else { return };
         match state {
-            BackupState::Asked { caller, until } => {
-                if passed(*until) {
+            BackupState::Asked { caller, barrier } => {
+                if passed(*barrier) {
                     *state = BackupState::Making { caller: *caller, from: self.applied };
                 }
             }
             BackupState::Making { .. } | BackupState::AwaitingFiles { .. } => {}
-            BackupState::Ready { touched, .. } if step.now < *touched + IDLE_MAX => {}
+            BackupState::Ready { last_used_at, .. } if step.now < *last_used_at + IDLE_MAX => {}
             BackupState::Ready { .. } => self.drop_backup(step),
         }
     }
@@ -277,7 +282,7 @@ impl Replica {
         let remaining = &pages[files.ends.len()..];
         for &page in remaining {
             match self.pages.file_bytes(page) {
-                Some(bytes) => files.ends.push((page, files.total() + u64::from(bytes))),
+                Some(bytes) => files.ends.push((page, files.total_bytes() + u64::from(bytes))),
                 // The page's file is not ready yet. A later call continues here.
                 None if self.pages.has(page) => return,
                 // This replica does not have the page at all.
@@ -289,8 +294,8 @@ impl Replica {
         let placeholder = BackupState::Making { caller: *caller, from: Index::ZERO };
         let awaiting = core::mem::replace(state, placeholder);
         if let BackupState::AwaitingFiles { caller, snapshot, .. } = awaiting {
-            reply_ready(step, caller, &snapshot, files, self.machine.cache_bytes_max);
-            *state = BackupState::Ready { snapshot, touched: step.now };
+            reply_ready(step, caller, &snapshot, files, self.machine_config.cache_bytes_max);
+            *state = BackupState::Ready { snapshot, last_used_at: step.now };
         }
     }
 
@@ -377,8 +382,8 @@ fn reply_ready(
     files: &BackupFiles,
     cache_bytes_max: u64,
 ) {
-    let (Index(index), Term(term)) = snapshot.point();
-    let total = files.total() + snapshot.total();
+    let Point { index: Index(index), term: Term(term) } = snapshot.point();
+    let total = files.total_bytes() + snapshot.total();
     let ready = BackupReady { index, term, total, cache_bytes_max };
     step.responder().reply(caller, BackupReady::KIND, |b| ready.encode(b));
 }

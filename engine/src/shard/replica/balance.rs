@@ -148,7 +148,7 @@ impl Balance {
 
     /// Returns true if a node could take over as leader now: it is responding, is not suspected to
     /// be down, and has nearly the whole log.
-    pub fn is_able(
+    pub fn can_take_over(
         &self,
         now: Time,
         raft: &Raft,
@@ -177,17 +177,18 @@ impl Balance {
         peers: &Peers,
     ) -> Option<NodeId> {
         let suspected = &peers.suspected;
-        let heard =
-            raft.successors(now, u64::MAX).map(|it| it.node).filter(|it| !suspected.contains(it));
+        let any_lag = u64::MAX;
+        let responsive = raft.successors(now, any_lag).map(|follower| follower.node);
+        let candidates = responsive.filter(|node| !suspected.contains(node));
         let tie_breaker = |node: NodeId| {
             xxhash_rust::xxh64::xxh64(&wire::bytes::u32_bytes(node.0), raft.group().0.into())
         };
 
-        heard.max_by_key(|&node| {
+        candidates.max_by_key(|&node| {
             (
                 Some(node) != failed,
                 peers.has_room(now, node),
-                self.is_able(now, raft, node, suspected),
+                self.can_take_over(now, raft, node, suspected),
                 node == self.preferred,
                 tie_breaker(node),
             )
@@ -219,23 +220,25 @@ impl Balance {
 
         // The first reason that yields a target wins: this node's disk has stalled, this node has
         // no free client connection, or the preferred leader has kept up for long enough.
-        let mut to = self.away_from_disk(now, raft, is_up, has_room);
+        let mut to = self.target_if_disk_stalled(now, raft, is_up, has_room);
         if peers.is_exhausted && to.is_none() {
-            to = self.away_from_clients(now, raft, peers);
+            to = self.target_to_offload_clients(now, raft, peers);
         }
         if to.is_none() {
-            to = self.back_to_preferred(now, node, raft, has_room);
+            to = self.preferred_if_kept_up(now, node, raft, has_room);
         }
 
         let to = to?;
         assert!(to != node, "nobody hands over to itself");
         assert!(!suspected.contains(&to), "the target is not suspected to be down");
+
+        // Each transfer lengthens the delay before leadership next goes to the preferred leader.
         self.clear();
         self.transfers += 1;
         Some(to)
     }
 
-    fn back_to_preferred(
+    fn preferred_if_kept_up(
         &mut self,
         now: Time,
         node: NodeId,
@@ -259,7 +262,12 @@ impl Balance {
     }
 
     #[cold]
-    fn away_from_clients(&mut self, now: Time, raft: &Raft, peers: &Peers) -> Option<NodeId> {
+    fn target_to_offload_clients(
+        &mut self,
+        now: Time,
+        raft: &Raft,
+        peers: &Peers,
+    ) -> Option<NodeId> {
         let passed = now.since(self.offloaded_at);
         let pause = self.offload_pause;
         if passed < pause {
@@ -267,7 +275,7 @@ impl Balance {
         }
 
         let to = self.best_transferee(now, raft, None, peers)?;
-        if !peers.has_room(now, to) || !self.is_able(now, raft, to, &peers.suspected) {
+        if !peers.has_room(now, to) || !self.can_take_over(now, raft, to, &peers.suspected) {
             return None;
         }
 
@@ -278,7 +286,7 @@ impl Balance {
         Some(to)
     }
 
-    fn away_from_disk(
+    fn target_if_disk_stalled(
         &mut self,
         now: Time,
         raft: &Raft,

@@ -15,7 +15,7 @@ impl Replica {
     ///
     /// This is safe even if a follower's build is too old for those entries. That follower refuses
     /// the entry that raised the level, so it never stores any later entry.
-    pub(in crate::shard) fn is_at(&self, level: Level) -> bool {
+    pub(in crate::shard) fn has_level(&self, level: Level) -> bool {
         level <= self.state.level()
     }
 
@@ -27,7 +27,12 @@ impl Replica {
     }
 
     /// Refuses a request that needs a higher feature level than the shard's.
-    pub(in crate::shard) fn refuse_above(&self, step: &mut Step<'_>, caller: Caller, level: Level) {
+    pub(in crate::shard) fn refuse_for_level(
+        &self,
+        step: &mut Step<'_>,
+        caller: Caller,
+        level: Level,
+    ) {
         assert!(level > self.state.level(), "the shard is below that level");
         if self.raft.log().term_at(self.applied) == Some(self.raft.term()) {
             return step.responder().level_too_low(caller, level, self.state.level());

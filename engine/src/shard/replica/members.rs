@@ -53,8 +53,12 @@ impl Replica {
             return self.ask_if_orphaned(step);
         }
 
-        let next =
-            self.moves.next(step.now, &self.raft, &step.shared.peers.linked, step.shared.may_add);
+        let next = self.moves.next(
+            step.now,
+            &self.raft,
+            &step.shared.peers.linked,
+            step.shared.may_add_learner,
+        );
         let Some(change) = next else { return };
 
         // Propose the change. If it is refused, it is tried again later.
@@ -63,7 +67,7 @@ impl Replica {
         let group = self.group;
         if let MemberChange::AddLearner { node, incarnation } = change {
             // Only one learner catches up at a time, so keep the other shards from adding one.
-            step.shared.may_add = false;
+            step.shared.may_add_learner = false;
 
             // Send `Join` now, so that the new learner's node creates its replica before the first
             // entry arrives.
@@ -105,7 +109,7 @@ impl Replica {
         step: &mut Step<'_>,
         change: MemberChange,
     ) -> Result<Index, ChangeError> {
-        let room = step.shared.proposed + MEMBERS_BYTES_MAX + ENTRY_ROOM_BYTES;
+        let room = step.shared.proposed_bytes + MEMBERS_BYTES_MAX + ENTRY_ROOM_BYTES;
         if !step.shared.wal.has_internal_room(room) {
             return Err(ChangeError::Busy);
         }

@@ -35,7 +35,7 @@ use super::clients::responder::Hint;
 use super::step::Step;
 use crate::budget::node::Footprint;
 use crate::effects::Note;
-use crate::ids::{GroupId, Index, NodeId, Term};
+use crate::ids::{GroupId, Index, NodeId};
 use crate::machine::{self, Prefetched};
 use crate::raft::{Member, Message, Raft};
 use crate::time::Elapsed;
@@ -47,9 +47,10 @@ use checks::Checks;
 use feed::{Feeder, Forming};
 use moves::Moves;
 use pages::PageStore;
-use snapshots::Snapshots;
+use snapshots::{Point, Snapshots};
 use state::State;
-use wire::Code;
+use wire::peer::Append;
+use wire::{Code, Kind};
 
 /// One replica of a shard.
 pub struct Replica {
@@ -58,11 +59,11 @@ pub struct Replica {
     pub(super) raft: Raft,
     pub(super) state: State,
     /// The parameters of this shard's state machine.
-    pub(super) machine: machine::MachineConfig,
+    pub(super) machine_config: machine::MachineConfig,
     pub(super) applied: Index,
     /// The state machine's next deadline. It is cached here, so that an idle shard's state machine
     /// is never accessed.
-    pub(super) due: Option<Elapsed>,
+    pub(super) next_deadline: Option<Elapsed>,
     /// Scratch space for the hash table positions of keys that were prefetched into the CPU cache.
     pub(super) prefetched: Prefetched,
     pub(super) pages: PageStore,
@@ -95,10 +96,10 @@ pub struct Replica {
     /// True if the replica has caught up with all committed entries at least once since it was
     /// opened.
     pub(super) has_caught_up: bool,
-    /// The log index of the last reported Raft configuration. `members` lists that configuration's
-    /// members.
-    members_at: Index,
-    members: Vec<Member>,
+    /// The log index of the last reported Raft configuration.
+    reported_members_index: Index,
+    /// The members of that configuration.
+    reported_members: Vec<Member>,
 }
 
 impl Replica {
@@ -106,17 +107,15 @@ impl Replica {
     /// applied.
     pub(super) fn new(
         node: NodeId,
-        raft: Raft,
+        mut raft: Raft,
         balance: Balance,
         moves: Moves,
         state: State,
-        machine: machine::MachineConfig,
-        snapshot: (Index, Term),
+        machine_config: machine::MachineConfig,
+        snapshot: Point,
     ) -> Replica {
-        let mut raft = raft;
         let applied = raft.applied();
-        let (snapshot_index, _) = snapshot;
-        assert!(applied >= snapshot_index, "the state includes the snapshot");
+        assert!(applied >= snapshot.index, "the state includes the snapshot");
         assert!(raft.commit() >= applied, "only what is committed is in it");
 
         // Advance Raft's clock to the state machine's clock. After a snapshot, the log may have no
@@ -127,9 +126,9 @@ impl Replica {
             group: raft.group(),
             node,
             raft,
-            due: state.next_deadline(),
+            next_deadline: state.next_deadline(),
             state,
-            machine,
+            machine_config,
             applied,
             prefetched: Prefetched::default(),
             pages: PageStore::default(),
@@ -148,8 +147,8 @@ impl Replica {
             transferee: None,
             resignations: None,
             has_caught_up: false,
-            members_at: Index::ZERO,
-            members: Vec::new(),
+            reported_members_index: Index::ZERO,
+            reported_members: Vec::new(),
         }
     }
 
@@ -268,30 +267,43 @@ impl Replica {
         self.raft.lag_bytes(|node| self.hosts().any(|it| it == node))
     }
 
+    /// Proposes an entry within the limits for clients' entries, and reserves its space in the WAL.
+    /// Returns its index, or `None` if the WAL has no room or Raft refuses.
+    #[inline(always)]
+    pub(super) fn propose_if_room(
+        &mut self,
+        step: &mut Step<'_>,
+        kind: Kind,
+        payload: &[u8],
+    ) -> Option<Index> {
+        if !step.has_room(payload.len()) {
+            return None;
+        }
+
+        let time = self.raft.clock(step.now);
+        let no_principal = 0;
+        let index = self.raft.propose(kind, no_principal, time, payload).ok()?;
+        step.take_room(payload.len());
+        Some(index)
+    }
+
     /// Passes a peer's message to Raft.
     #[inline]
     pub(super) fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message<'_>) {
         // A replica may free (unload) its state to make room for the leader's snapshot. A piece of
         // a snapshot can start that, and until it is over some messages are treated as lost.
-        let may_defer = self.is_unloaded || matches!(message, Message::Snapshot(_));
-        let is_deferred = may_defer && self.defers(step, &message);
-        if is_deferred {
+        let concerns_unload = self.is_unloaded || matches!(message, Message::Snapshot(_));
+        let is_dropped = concerns_unload && self.drops_for_unload(step, &message);
+        if is_dropped {
             return;
         }
 
         self.raft.on_message(step.now, from, message, &mut step.shared.out);
 
         if !self.has_caught_up
-            && let Message::Append(append) = message
+            && let Message::Append(append) = &message
         {
-            // The replica has caught up once it reaches the leader's commit index, provided that
-            // the entry there is of the current term. A new leader's commit index may be out of
-            // date until it commits such an entry.
-            let commit = self.raft.commit();
-            self.has_caught_up = !self.is_unloaded
-                && commit.0 >= append.commit
-                && append.term == self.raft.term().0
-                && self.raft.log().term_at(commit) == Some(self.raft.term());
+            self.has_caught_up = self.has_reached_commit_of(append);
         }
 
         // Raft only accepts a piece of a snapshot. Its bytes are stored here.
@@ -300,6 +312,17 @@ impl Replica {
         {
             self.on_piece(&install, piece.bytes);
         }
+    }
+
+    /// True if the replica has reached the commit index in the current leader's `append`, and the
+    /// entry there is of the current term. A new leader's commit index may be out of date until it
+    /// commits such an entry.
+    fn has_reached_commit_of(&self, append: &Append<'_>) -> bool {
+        let commit = self.raft.commit();
+        !self.is_unloaded
+            && commit.0 >= append.commit
+            && append.term == self.raft.term().0
+            && self.raft.log().term_at(commit) == Some(self.raft.term())
     }
 
     /// True if the replica waits for its WAL records to become durable.
@@ -313,19 +336,19 @@ impl Replica {
         self.raft.on_applied(self.applied.min(self.raft.commit()));
 
         let index = self.raft.log().configuration_index();
-        if index != self.members_at && index <= self.applied {
-            self.members_at = index;
+        if index != self.reported_members_index && index <= self.applied {
+            self.reported_members_index = index;
             // Report only if the members differ. Some configuration entries change only the group's
             // timeouts.
-            if self.members != self.raft.configuration().members() {
-                self.members = self.raft.configuration().members().to_vec();
+            if self.reported_members != self.raft.configuration().members() {
+                self.reported_members = self.raft.configuration().members().to_vec();
                 step.effects.notes.push(Note::Members { group: self.group, index });
             }
         }
     }
 
     /// Redirects a caller to the leader.
-    pub(super) fn refuse(&mut self, step: &mut Step<'_>, caller: Caller) {
+    pub(super) fn redirect_to_leader(&mut self, step: &mut Step<'_>, caller: Caller) {
         match self.raft.leader().filter(|leader| *leader != self.node) {
             Some(leader) => {
                 let hint = Hint { node: Some(leader), engine: step.shared.engine, retry_ms: 0 };

@@ -91,13 +91,13 @@ impl Moves {
     }
 
     /// Returns the membership change that the leader should try now, if any. `linked` lists the
-    /// reachable nodes, and `may_add` is true if a learner may be added now.
+    /// reachable nodes, and `may_add_learner` is true if a learner may be added now.
     pub fn next(
         &mut self,
         now: Time,
         raft: &Raft,
         linked: &BTreeSet<NodeId>,
-        may_add: bool,
+        may_add_learner: bool,
     ) -> Option<MemberChange> {
         assert!(!self.wanted.is_empty(), "a placement has a voter");
         if now < self.not_before || raft.change_in_flight().is_some() || self.is_done(raft) {
@@ -105,6 +105,7 @@ impl Moves {
         }
         self.not_before = now + STEP_EVERY;
 
+        // A follower is absent if its node has lost the replica, or a part of its log.
         if let Some(lost) = raft.progress().iter().find(|follower| follower.is_absent()) {
             raft.configuration().member(lost.node).map(remove)
         } else if let Some(learner) = self.unwanted_learner(raft) {
@@ -114,7 +115,7 @@ impl Moves {
             Some(self.promote_or_make_room(learner, raft, linked))
         } else if let Some(voter) = self.replaced_voter(raft, linked) {
             Some(remove(voter))
-        } else if may_add {
+        } else if may_add_learner {
             self.add_missing_node(raft, linked)
         } else {
             None

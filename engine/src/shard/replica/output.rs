@@ -49,7 +49,8 @@ impl Replica {
             // which this engine learns of from its peers. Reporting "no leader" would make this
             // node's other engines forget that leader.
             let is_leaderless = matches!(note, Note::Leader { leader: None, .. });
-            if !(is_leaderless && self.is_forming()) {
+            let is_misleading = is_leaderless && self.is_forming();
+            if !is_misleading {
                 step.effects.notes.push(note);
             }
         }

@@ -38,7 +38,7 @@ impl Replica {
         let applied = self.applied;
         let commit = self.raft.commit();
         let confirmed_at = self.raft.confirmed_at();
-        move |until| match until {
+        move |barrier| match barrier {
             ReadBarrier::Confirmed(at) => applied >= commit && confirmed_at >= Some(at),
             ReadBarrier::Applied(index) => applied >= index,
         }

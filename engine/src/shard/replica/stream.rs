@@ -59,13 +59,13 @@ impl Replica {
     fn sendable_file(&self) -> Option<(Point, u64)> {
         let durable = self.snapshots.durable();
         let has_later_entries = durable.next() >= self.raft.log().first_index();
-        self.stream.file.filter(|((index, _), _)| *index == durable && has_later_entries)
+        self.stream.file.filter(|(point, _)| point.index == durable && has_later_entries)
     }
 
     /// Offers a file in place of any earlier offer, and frees the snapshots that are being sent or
     /// received.
     fn offer_existing_file(&mut self, step: &Step<'_>, point: Point, bytes: u64) {
-        let (index, term) = point;
+        let Point { index, term } = point;
         self.raft.withdraw_offer();
         self.snapshots.retain_only(None, None);
         self.raft.on_snapshot_ready(step.now, index, term, bytes);
@@ -94,7 +94,7 @@ impl Replica {
     pub fn on_snapshot_damaged(&mut self) {
         self.snapshots.is_damaged = true;
         let durable = self.snapshots.durable();
-        self.stream.file.take_if(|((index, _), _)| *index == durable);
+        self.stream.file.take_if(|(point, _)| point.index == durable);
         if !self.snapshots.is_in_memory() {
             self.raft.withdraw_offer();
         }
@@ -124,7 +124,7 @@ impl Replica {
                 super::codec::encode(group, &Body::Snapshot(piece), self.raft.log(), bytes, out);
             }
             None => {
-                self.stream.file.take_if(|((index, _), _)| *index == piece.index);
+                self.stream.file.take_if(|(point, _)| point.index == piece.index);
                 self.raft.withdraw_offer();
             }
         }

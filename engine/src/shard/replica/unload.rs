@@ -49,7 +49,7 @@ impl Replica {
 
     /// True if a message must be treated as lost, because the state is being unloaded or reloaded.
     #[cold]
-    pub(super) fn defers(&mut self, step: &mut Step<'_>, message: &Message<'_>) -> bool {
+    pub(super) fn drops_for_unload(&mut self, step: &mut Step<'_>, message: &Message<'_>) -> bool {
         match message {
             Message::Snapshot(_) if self.is_unloaded => self.defers_pieces(),
             Message::Snapshot(piece) => self.advance_unload(step, piece),
@@ -131,7 +131,7 @@ impl Replica {
         let is_saved = self.snapshots.durable() == self.applied && !self.has_damaged_snapshot();
         if is_saved && !self.snapshots.is_busy() {
             self.unloaded = self.state.machine().footprint();
-            self.replace(State::Data(Box::new(Machine::new(self.machine))));
+            self.replace(State::Data(Box::new(Machine::new(self.machine_config))));
             self.is_unloaded = true;
         } else {
             self.make_snapshot();
@@ -147,7 +147,7 @@ impl Replica {
     pub(super) fn begin_reload(&mut self, step: &mut Step<'_>) {
         if self.reload.is_none() && self.raft.receiving().is_none() && !self.snapshots.is_busy() {
             assert_eq!(self.snapshots.durable(), self.applied, "the disk has the unloaded state");
-            let restoring = self.state.restore_begin(&self.machine);
+            let restoring = self.state.restore_begin(&self.machine_config);
             self.reload =
                 Some(Box::new(Reload { restoring, pieces: VecDeque::new(), has_begun: false }));
             step.effects.reads.push(SnapshotRead::Whole(self.group, self.applied));

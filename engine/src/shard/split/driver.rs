@@ -111,12 +111,15 @@ impl Driver {
     ) -> Option<Kind> {
         assert!(replica.state.machine().phase() == Phase::Frozen, "only a frozen state is divided");
         let cut = replica.state.machine().cut().expect("a frozen state has a cut");
-        let child = GroupId::of_shard(cut.range.halves()[1].shard);
-        if replica.group == child || self.live_child == Some(child) {
+        let [_, child_range] = cut.range.halves();
+        let child = GroupId::of_shard(child_range.shard);
+        let has_child_taken_its_half = self.live_child == Some(child);
+        if replica.group == child || has_child_taken_its_half {
             payload.put_u32(replica.group.shard().expect("the meta shard is never split"));
             return Some(kind::SPLIT_TAKE);
         }
 
+        // Ask the child repeatedly whether it has done so. Its answer sets `live_child`.
         if step.now >= self.ask_at {
             self.ask_at = step.now + RETRY;
             let ask = SplitAsk { parent: replica.group.0 };
@@ -131,7 +134,7 @@ impl Driver {
         let applied_term = replica.raft.log().term_at(replica.applied);
         assert!(applied_term == Some(replica.raft.term()), "earlier terms are applied");
 
-        let room = step.shared.proposed + payload.len() + ENTRY_ROOM_BYTES;
+        let room = step.shared.proposed_bytes + payload.len() + ENTRY_ROOM_BYTES;
         self.wake_at = step.now + RETRY;
         if step.shared.wal.has_internal_room(room)
             && let Ok(index) = replica.raft.propose_internal(step.now, kind, payload)

@@ -2,7 +2,7 @@
 
 use crate::effects::Effects;
 use crate::entry;
-use crate::ids::{ConnId, GroupId, Incarnation, Index, NodeId, SessionId, Term};
+use crate::ids::{ConnId, GroupId, Incarnation, NodeId, SessionId};
 use crate::level::{Kinds, Level};
 use crate::machine::{self, Slice};
 use crate::raft::{
@@ -77,7 +77,7 @@ impl World {
         let raft = Raft::new(raft, PersistentState::default(), now);
         let wanted = crate::placement::Replicas { nodes, observers: Vec::new(), preferred: ME };
         let aim = (Balance::new(G.0, ME, Duration::from_secs(5)), Moves::new(&wanted));
-        let shard = Shard::new(ME, raft, aim, state, machine, (Index::ZERO, Term::ZERO));
+        let shard = Shard::new(ME, raft, aim, state, machine, crate::shard::Point::NONE);
         let mut shared = Shared::new(0, Kinds::REAL, ReadMode::Lease, wal);
         shared.peers.linked = (2..=voters).map(NodeId).collect();
         let mut world =
@@ -128,21 +128,21 @@ impl World {
         let caller = self.caller();
         let mut body = Vec::new();
         CacheGet { key }.encode(&mut body);
-        let ask = Encoded { kind: CacheGet::KIND, body: &body };
+        let encoded = Encoded { kind: CacheGet::KIND, body: &body };
         let query = Query {
             caller,
             principal: PrincipalId::ANONYMOUS,
             level: Level::OLDEST,
-            ask,
+            encoded,
             deadline: Time::MAX,
         };
-        self.step(|shard, step| shard.on_read(step, &query, &ask.read()));
+        self.step(|shard, step| shard.on_read(step, &query, &encoded.read()));
     }
 
     /// Ends the loop iteration. Its WAL records are not durable yet.
     pub fn turn(&mut self) {
         self.step(|shard, step| shard.end_turn(step));
-        self.shared.proposed = 0;
+        self.shared.proposed_bytes = 0;
         self.shared.conns.end_turn();
         let sent = &mut self.sent;
         self.effects.peers.drain(|to, bytes| sent.push((NodeId(to), bytes.clone())));

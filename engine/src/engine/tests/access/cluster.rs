@@ -37,7 +37,7 @@ fn meta_leader(trio: &Trio) -> usize {
 
 fn change(trio: &mut Trio, edit: impl FnOnce(&mut Policy)) {
     let at = meta_leader(trio);
-    let mut policy = trio.engines[at].nodes.policy().clone();
+    let mut policy = trio.engines[at].meta.policy().clone();
     edit(&mut policy);
     send(trio, at, ADMIN, AuthWrite { policy: &policy.to_bytes() });
     trio.deliver();

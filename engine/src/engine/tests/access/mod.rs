@@ -206,7 +206,7 @@ impl Site {
     }
 
     fn policy(&self) -> Policy {
-        self.node.engine.nodes.policy().clone()
+        self.node.engine.meta.policy().clone()
     }
 
     /// Changes the policy as the admin. Returns the error codes of the frames that the other

@@ -61,12 +61,12 @@ impl Base {
         assert!(replica.raft.is_leader(), "only a leader has this state");
         Base {
             term: replica.raft.term(),
-            calls: Calls::new(replica.machine.secret),
+            calls: Calls::new(replica.machine_config.secret),
             stage: Stage::default(),
             reads: HeldReads::default(),
             deferred: Deferred::default(),
             outage: Outage::Counted,
-            renewals: Renewals::new(replica.machine.secret),
+            renewals: Renewals::new(replica.machine_config.secret),
             ticked: Index::ZERO,
             retry_at: now,
             raised: Index::ZERO,
@@ -106,7 +106,7 @@ impl Base {
         if is_tick_in_flight {
             return None;
         }
-        let deadline = replica.due?;
+        let deadline = replica.next_deadline?;
 
         // A tick is needed at the deadline, or earlier to record the clock in the log.
         let raft = &replica.raft;

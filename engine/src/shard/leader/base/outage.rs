@@ -45,8 +45,24 @@ pub enum Outage {
 pub struct Poll {
     began: Time,
     ask_at: Time,
-    /// Each voter's measurement of the outage, and the time at which its reply arrived.
-    answers: BTreeMap<NodeId, (Elapsed, Time)>,
+    answers: BTreeMap<NodeId, Answer>,
+}
+
+/// A voter's measurement of the outage.
+struct Answer {
+    measured: Elapsed,
+    arrived_at: Time,
+}
+
+impl Answer {
+    /// The measurement, advanced by the time since it arrived. Zero means that the voter has no
+    /// usable reading, so it stays zero.
+    fn as_of(&self, now: Time) -> Elapsed {
+        match self.measured {
+            Elapsed::ZERO => Elapsed::ZERO,
+            measured => measured + now.since(self.arrived_at),
+        }
+    }
 }
 
 impl Outage {
@@ -102,7 +118,7 @@ impl Context<'_> {
         if let Outage::Asking(poll) = &mut self.base.outage
             && self.base.term == Term(reply.term)
         {
-            poll.answers.insert(from, (Elapsed(reply.time), now));
+            poll.answers.insert(from, Answer { measured: Elapsed(reply.time), arrived_at: now });
         }
     }
 
@@ -184,15 +200,11 @@ impl Context<'_> {
         let Outage::Asking(poll) = &self.base.outage else { unreachable!("it is asking") };
         let configuration = self.replica.raft.configuration();
 
-        // A measurement advances with the time since its reply arrived. Zero means that the voter
-        // has no usable reading, so it stays zero.
         let measure = |node: NodeId| {
             if node == self.replica.node {
-                return Some(self.replica.measurement(&step.shared.readings, step.now));
-            }
-            match *poll.answers.get(&node)? {
-                (Elapsed::ZERO, _) => Some(Elapsed::ZERO),
-                (time, arrived_at) => Some(time + step.now.since(arrived_at)),
+                Some(self.replica.measurement(&step.shared.readings, step.now))
+            } else {
+                poll.answers.get(&node).map(|answer| answer.as_of(step.now))
             }
         };
 

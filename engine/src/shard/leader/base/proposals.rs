@@ -39,7 +39,7 @@ impl Context<'_> {
         let clock = self.replica.raft.clock(step.now);
         let needs_tick = self
             .replica
-            .due
+            .next_deadline
             .is_some_and(|deadline| deadline <= clock || self.is_clock_replication_due(step.now));
 
         // After a refused proposal, the next tick waits for `retry_at`.
@@ -118,7 +118,7 @@ impl Context<'_> {
     /// Proposes the stickiness period: the time for which a follower refuses votes after hearing
     /// from its leader. A refused proposal is retried later.
     fn propose_stickiness(&mut self, step: &mut Step<'_>) {
-        let bytes = step.shared.proposed + MEMBERS_BYTES_MAX + ENTRY_ROOM_BYTES;
+        let bytes = step.shared.proposed_bytes + MEMBERS_BYTES_MAX + ENTRY_ROOM_BYTES;
         if !step.shared.wal.has_internal_room(bytes) {
             return;
         }
@@ -135,7 +135,7 @@ impl Context<'_> {
     /// clock can fall back.
     fn is_clock_replication_due(&self, now: Time) -> bool {
         let replicated = self.replica.raft.log().last_time();
-        self.replica.due.is_some()
+        self.replica.next_deadline.is_some()
             && self.replica.raft.clock(now) >= replicated + CLOCK_REPLICATED_EVERY
     }
 
@@ -143,7 +143,7 @@ impl Context<'_> {
     /// A restarted replica's clock resumes from its newest log entry, so it would be far behind if
     /// that entry were old.
     pub fn replicate_clock(&mut self, step: &mut Step<'_>) {
-        if self.replica.due.is_some() {
+        if self.replica.next_deadline.is_some() {
             self.propose_tick(step);
         }
     }
@@ -179,15 +179,15 @@ impl Context<'_> {
         kind: Kind,
         payload: &[u8],
     ) -> Option<Index> {
-        let bytes = step.shared.proposed + payload.len() + ENTRY_ROOM_BYTES;
+        let bytes = step.shared.proposed_bytes + payload.len() + ENTRY_ROOM_BYTES;
         if !step.shared.wal.has_internal_room(bytes) {
             return None;
         }
 
-        let since =
+        let needed_level =
             step.shared.kinds.since(kind).expect("a build knows what it proposes by itself");
         let awaits_outage = self.base.outage.is_pending() && kind != kind::OUTAGE;
-        if !self.replica.is_at(since) || awaits_outage {
+        if !self.replica.has_level(needed_level) || awaits_outage {
             return None;
         }
 

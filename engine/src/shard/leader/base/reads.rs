@@ -40,7 +40,7 @@ pub struct Query<'a> {
     /// The feature level that the request needs.
     pub level: Level,
     /// The request's kind and bytes.
-    pub ask: Encoded<'a>,
+    pub encoded: Encoded<'a>,
     /// The time at which the caller gives up, or [`Time::MAX`].
     pub deadline: Time,
 }
@@ -51,7 +51,7 @@ pub struct HeldRead {
     /// The sender of the request.
     pub caller: Caller,
     /// The read barrier that must be passed before the read is answered.
-    pub until: ReadBarrier,
+    pub barrier: ReadBarrier,
     /// The time at which the caller gives up; [`Time::MAX`] = never.
     pub deadline: Time,
     /// True if the read may have to scan many keys or messages.
@@ -71,20 +71,27 @@ pub struct HeldReads {
 }
 
 impl HeldReads {
-    /// Queues a read to wait for the read barrier `until`. `read` is the decoded form of `ask`.
+    /// Queues a read to wait for `barrier`. `read` is the decoded form of `encoded`.
     #[inline]
     pub fn hold(
         &mut self,
         caller: Caller,
-        ask: Encoded<'_>,
+        encoded: Encoded<'_>,
         read: &Read<'_>,
-        until: ReadBarrier,
+        barrier: ReadBarrier,
         deadline: Time,
     ) {
-        let Encoded { kind, body } = ask;
+        let Encoded { kind, body } = encoded;
         let scans = read.footprint().scans;
         let body_bytes = body.len();
-        self.held.push_back(HeldRead { caller, until, deadline, is_scan: scans, kind, body_bytes });
+        self.held.push_back(HeldRead {
+            caller,
+            barrier,
+            deadline,
+            is_scan: scans,
+            kind,
+            body_bytes,
+        });
         self.bodies.extend_from_slice(body);
     }
 
@@ -97,7 +104,7 @@ impl HeldReads {
     }
 
     /// Iterates over the read requests that are being held back, oldest first.
-    pub fn asks(&self) -> impl Iterator<Item = Encoded<'_>> {
+    pub fn encoded_reads(&self) -> impl Iterator<Item = Encoded<'_>> {
         let mut rest = &self.bodies[self.taken..];
         self.held.iter().map(move |read| {
             let (body, behind) = rest.split_at(read.body_bytes);
@@ -249,13 +256,20 @@ mod tests {
         let mut reads = HeldReads::default();
         let mut next = 0;
         for n in 0..100 {
-            let ask = Encoded { kind: kind(n), body: &body(n) };
-            reads.hold(caller(n), ask, &Read::Policy, ReadBarrier::Applied(Index(n)), Time::MAX);
-            let asks = reads.asks().map(|ask| (ask.kind, ask.body.to_vec()));
-            assert!(asks.eq((next..=n).map(|n| (kind(n), body(n)))));
+            let encoded = Encoded { kind: kind(n), body: &body(n) };
+            reads.hold(
+                caller(n),
+                encoded,
+                &Read::Policy,
+                ReadBarrier::Applied(Index(n)),
+                Time::MAX,
+            );
+            let encoded_reads =
+                reads.encoded_reads().map(|encoded| (encoded.kind, encoded.body.to_vec()));
+            assert!(encoded_reads.eq((next..=n).map(|n| (kind(n), body(n)))));
             if n % 3 > 0 {
-                let (first, ask) = reads.first().expect("one was held");
-                assert_eq!((first.caller.request, ask.body), (next, &body(next)[..]));
+                let (first, encoded) = reads.first().expect("one was held");
+                assert_eq!((first.caller.request, encoded.body), (next, &body(next)[..]));
                 assert_eq!(reads.take().expect("one was held").caller.request, next);
                 next += 1;
             }

@@ -23,7 +23,7 @@
 
 use crate::level::Level;
 use crate::limits::{STAGED_BYTES_MAX, STAGED_MAX, STAGED_RESERVED};
-use crate::shard::clients::access::{Sender, Standing};
+use crate::shard::clients::access::{Sender, ShareLimit};
 use crate::shard::clients::caller::{CallId, Caller};
 use crate::share::Fill;
 use crate::time::Time;
@@ -104,7 +104,7 @@ pub struct Stage {
     /// The writes that have a deadline, earliest first.
     deadlines: BTreeSet<(Time, Awaited, u64)>,
     /// The next write's ticket, which gives its order of arrival.
-    ticket: u64,
+    next_ticket: u64,
     /// The total size of the staged writes' bodies, in bytes.
     bytes: usize,
 }
@@ -130,21 +130,23 @@ impl Stage {
     /// principal's share of the stage.
     pub fn put(&mut self, awaited: Awaited, request: &Proposal<'_>) -> Result<(), StageFull> {
         let facts = wire::Request::facts_of(request.kind);
-        let gives_back = facts.is_some_and(|facts| facts.gives_back);
-        let slots = STAGED_MAX + if gives_back { STAGED_RESERVED } else { 0 };
+        let is_release = facts.is_some_and(|facts| facts.gives_back);
 
-        // Requests that release a resource, such as a lock, are small, so they are exempt from the
-        // byte limit.
-        let lacks_bytes = self.bytes + request.body.len() > STAGED_BYTES_MAX && !gives_back;
-        if lacks_bytes || self.waiting.len() >= slots {
+        // Requests that release a resource, such as a lock, have reserved slots. They are small, so
+        // they are exempt from the byte limit, and from the principal's share too.
+        let has_room = if is_release {
+            self.waiting.len() < STAGED_MAX + STAGED_RESERVED
+        } else {
+            self.waiting.len() < STAGED_MAX
+                && self.bytes + request.body.len() <= STAGED_BYTES_MAX
+                && self.is_within_share(request)
+        };
+        if !has_room {
             return Err(StageFull);
         }
-        if !gives_back && !self.is_within_share(request) {
-            return Err(StageFull);
-        }
 
-        let ticket = self.ticket;
-        self.ticket += 1;
+        let ticket = self.next_ticket;
+        self.next_ticket += 1;
         self.bytes += request.body.len();
         if request.deadline < Time::MAX {
             self.deadlines.insert((request.deadline, awaited, ticket));
@@ -155,7 +157,7 @@ impl Stage {
     }
 
     fn is_within_share(&self, request: &Proposal<'_>) -> bool {
-        if request.sender.standing == Standing::Unrestricted {
+        if request.sender.share_limit == ShareLimit::Unrestricted {
             return true;
         }
 
@@ -296,12 +298,15 @@ mod tests {
         let large = alloc::vec![0; STAGED_BYTES_MAX / 64];
         for (body, unit) in [(&b"small"[..], STAGED_MAX / 64), (&large[..], 1)] {
             let mut stage = Stage::default();
-            let senders =
-                [(2, Standing::Tenant), (3, Standing::Tenant), (1, Standing::Unrestricted)];
-            let staged = senders.map(|(id, standing)| {
+            let senders = [
+                (2, ShareLimit::Restricted),
+                (3, ShareLimit::Restricted),
+                (1, ShareLimit::Unrestricted),
+            ];
+            let staged = senders.map(|(id, share_limit)| {
                 let sender = Sender {
                     principal: wire::auth::PrincipalId(id),
-                    standing,
+                    share_limit,
                     ..Sender::ANONYMOUS
                 };
                 let write = Proposal { sender, ..request(0, Time::MAX, CachePut::KIND, body) };

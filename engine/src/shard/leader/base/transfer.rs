@@ -54,7 +54,7 @@ impl Context<'_> {
         }
 
         let suspected = &step.shared.peers.suspected;
-        if !self.replica.balance.is_able(step.now, &self.replica.raft, to, suspected) {
+        if !self.replica.balance.can_take_over(step.now, &self.replica.raft, to, suspected) {
             return Err(Code::NodeBehind);
         }
         if !step.shared.peers.has_room(step.now, to) || self.replica.raft.is_transferring() {

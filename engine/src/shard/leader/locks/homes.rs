@@ -34,7 +34,7 @@ pub struct Homes {
 impl Homes {
     /// Records that a transaction waits in a shard. If the table is full, the record that expires
     /// first is dropped.
-    pub fn remember(&mut self, now: Time, wait: WaitId, group: GroupId, lasts: Duration) {
+    pub fn remember(&mut self, now: Time, wait: WaitId, group: GroupId, remember_for: Duration) {
         while self.ends.first().is_some_and(|(end, ..)| *end <= now) {
             self.forget_first();
         }
@@ -45,8 +45,8 @@ impl Homes {
         }
         assert!(self.waits.len() < CYCLE_WAITS_MAX, "there is room for it");
 
-        self.waits.insert((wait, group), now + lasts);
-        self.ends.insert((now + lasts, wait, group));
+        self.waits.insert((wait, group), now + remember_for);
+        self.ends.insert((now + remember_for, wait, group));
         assert!(self.waits.len() == self.ends.len(), "each record has one expiry");
     }
 
@@ -107,8 +107,8 @@ mod tests {
     fn at_the_limit_the_record_that_expires_first_is_dropped() {
         let mut homes = Homes::default();
         for number in 0..=CYCLE_WAITS_MAX as u64 {
-            let lasts = Duration::from_nanos(if number == 5 { 1 } else { 1_000 });
-            homes.remember(Time(0), wait(number, 1), GroupId(1), lasts);
+            let remember_for = Duration::from_nanos(if number == 5 { 1 } else { 1_000 });
+            homes.remember(Time(0), wait(number, 1), GroupId(1), remember_for);
         }
         assert_eq!(homes.waits.len(), CYCLE_WAITS_MAX);
         assert_eq!(homes.waits_of(wait(5, 1).by).count(), 0);

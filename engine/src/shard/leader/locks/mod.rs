@@ -115,7 +115,7 @@ pub struct Deadlocks {
     /// with its read barrier.
     to_confirm: VecDeque<(ReadBarrier, Confirmation)>,
     /// Maps each deadlock victim's wait to the log index of the entry that was proposed to end it.
-    ending: BTreeMap<WaitId, Index>,
+    proposed_refusals: BTreeMap<WaitId, Index>,
     /// The reported waits of the transactions that this shard tracks. A transaction's id selects
     /// its tracking (home) shard.
     homes: Homes,
@@ -133,7 +133,7 @@ impl Deadlocks {
             holder_cursors: BTreeMap::new(),
             wake_at: Time::MAX,
             to_confirm: VecDeque::new(),
-            ending: BTreeMap::new(),
+            proposed_refusals: BTreeMap::new(),
             homes: Homes::default(),
             counts,
         }
@@ -251,8 +251,8 @@ impl Deadlocks {
         let is_long_wait = checks >= CHECKS_UNREPORTED;
         if is_stable || is_long_wait {
             // The home shard remembers the report for this long, unless a later check renews it.
-            let lasts = RECORD_INTERVALS * delay + RECORD_MARGIN;
-            let report = ProbeMessage::Waits { wait: wait.id, lasts };
+            let remember_for = RECORD_INTERVALS * delay + RECORD_MARGIN;
+            let report = ProbeMessage::Waits { wait: wait.id, remember_for };
             self.send_probe(cx, step, home(&wait.id.by, step.shared.layout), &report);
         }
 
@@ -293,8 +293,8 @@ impl Deadlocks {
             Ok(None) => return false,
             // A malformed probe is treated as lost.
             Err(_) => {}
-            Ok(Some(ProbeMessage::Waits { wait, lasts })) => {
-                self.homes.remember(step.now, wait, from, lasts);
+            Ok(Some(ProbeMessage::Waits { wait, remember_for })) => {
+                self.homes.remember(step.now, wait, from, remember_for);
             }
             Ok(Some(ProbeMessage::Seek(transaction, search))) => {
                 self.seek(cx, step, &transaction, &search)
@@ -325,16 +325,17 @@ impl Deadlocks {
     /// path holds the awaited lock, a cycle is found. Otherwise the search goes on to the lock's
     /// holders.
     fn follow(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, wait: WaitId, search: Search) {
-        let Search { probes, mut path } = search;
+        let Search { probes: probe_budget, mut path } = search;
         assert!(path.len() < CYCLE_MEMBERS_MAX, "the path has room for a closing edge");
         let group = cx.replica.group;
 
         // Look for a transaction on the path that holds the awaited lock. Search backwards, because
         // the last such transaction closes the shortest cycle.
-        for at in (0..path.len()).rev() {
-            if let Some((_, fence)) = cx.replica.state.blocking_grant(&wait, &path[at].wait.by) {
+        for cycle_start in (0..path.len()).rev() {
+            let transaction = &path[cycle_start].wait.by;
+            if let Some((_, fence)) = cx.replica.state.blocking_grant(&wait, transaction) {
                 path.push(Edge { group, wait, fence });
-                return self.begin_confirmation(cx, step, path.split_off(at));
+                return self.begin_confirmation(cx, step, path.split_off(cycle_start));
             }
         }
 
@@ -352,10 +353,12 @@ impl Deadlocks {
             self.holder_cursors.insert(wait, cursor);
         }
 
-        // Ask each holder's home shard where that holder waits. The branches share the probes.
-        for ((holder, fence), share) in holders.iter().zip(shares(probes, holders.len())) {
+        // Ask each holder's home shard where that holder waits. The search may send only
+        // `probe_budget` more probes, which its branches divide among them.
+        let branch_budgets = shares(probe_budget, holders.len());
+        for ((holder, fence), probes) in holders.iter().zip(branch_budgets) {
             path.push(Edge { group, wait, fence: *fence });
-            let search = Search { probes: share, path: path.clone() };
+            let search = Search { probes, path: path.clone() };
             let to = home(holder, step.shared.layout);
             self.send_probe(cx, step, to, &ProbeMessage::Seek(*holder, search));
             path.pop();
@@ -374,9 +377,10 @@ impl Deadlocks {
         let youngest = (0..edges.len()).max_by_key(|at| edges[*at].wait.by);
         edges.rotate_left(youngest.expect("a cycle has members"));
 
-        // The leader that confirms the first edge overwrites `began`.
-        let began = (cx.replica.raft.term(), Time::ZERO);
-        let cycle = Confirmation { began, edges, confirmed: 0, locks: Vec::new() };
+        // The leader that confirms the first edge overwrites these two.
+        let began_term = cx.replica.raft.term();
+        let began_at = Time::ZERO;
+        let cycle = Confirmation { began_term, began_at, edges, confirmed: 0, locks: Vec::new() };
         self.send_probe(cx, step, cycle.edges[0].group, &ProbeMessage::Confirm(cycle));
     }
 
@@ -407,7 +411,8 @@ impl Deadlocks {
     fn confirm(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mut cycle: Confirmation) {
         // The round begins here, and the cycle's age is measured from this moment.
         if cycle.confirmed == 0 {
-            cycle.began = (cx.replica.raft.term(), step.now);
+            cycle.began_term = cx.replica.raft.term();
+            cycle.began_at = step.now;
         }
 
         let is_intact = confirm_local_edges(cx.replica, &mut cycle);
@@ -432,11 +437,10 @@ impl Deadlocks {
     fn refuse_youngest(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, cycle: &Confirmation) {
         assert!(cycle.confirmed > 0, "the youngest's own wait was seen again");
 
-        // Drop a cycle that is too old. If the term has changed, `began` is from another leader's
-        // clock, so the cycle's age is unknown.
-        let (term, began) = cycle.began;
-        let is_old = step.now.since(began) > millis(CYCLE_AGE_MS_MAX);
-        if term != cx.replica.raft.term() || is_old {
+        // Drop a cycle that is too old. If the term has changed, `began_at` is from another
+        // leader's clock, so the cycle's age is unknown.
+        let is_old = step.now.since(cycle.began_at) > millis(CYCLE_AGE_MS_MAX);
+        if cycle.began_term != cx.replica.raft.term() || is_old {
             return;
         }
 
@@ -452,8 +456,8 @@ impl Deadlocks {
 
         // Each member's search finds the same cycle, so do not propose an entry if one for this
         // wait is already in flight.
-        self.ending.retain(|_, index| *index > cx.replica.applied);
-        if self.ending.contains_key(&wait) {
+        self.proposed_refusals.retain(|_, index| *index > cx.replica.applied);
+        if self.proposed_refusals.contains_key(&wait) {
             return;
         }
 
@@ -462,19 +466,17 @@ impl Deadlocks {
             return;
         }
 
-        // If the entry cannot be proposed now, a later search finds the cycle again.
+        // If the entry cannot be proposed now, a later search finds the cycle again. A new leader
+        // proposes nothing until it has counted any outage.
         let mut payload = Vec::new();
         Deadlock { wait, holder, cycle: victim_detail(cycle) }.encode(&mut payload);
-        if cx.base.outage.is_pending() || !step.has_room(payload.len()) {
+        if cx.base.outage.is_pending() {
             return;
         }
 
-        let time = cx.replica.raft.clock(step.now);
-        let no_principal = 0;
-        let proposed = cx.replica.raft.propose(kind::DEADLOCK, no_principal, time, &payload);
-        if let Ok(index) = proposed {
-            step.take_room(payload.len());
-            self.ending.insert(wait, index);
+        let proposed = cx.replica.propose_if_room(step, kind::DEADLOCK, &payload);
+        if let Some(index) = proposed {
+            self.proposed_refusals.insert(wait, index);
             self.counts.broken += 1;
             // Wake at once, so that the next loop iteration flushes the entry.
             self.wake_at = Time::ZERO;

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! u8 tag, then
-//! 1  waits:    lasts u32 in ms | wait                        to the home of the transaction that waits
+//! 1  waits:    remember_for u32 in ms | wait                 to the home of the transaction that waits
 //! 2  seek:     probes u16 | transaction | path               to the home of a transaction: where does it wait?
 //! 3  follow:   probes u16 | wait | path                      to the shard where it waits: for whom?
 //! 4  confirm:  confirmed u8 | term u64 | began u64 | edges u8 | path | the locks' names: u16 length, bytes
@@ -61,9 +61,10 @@ pub struct Search {
 /// A suspected deadlock cycle, whose wait-for edges are being confirmed one at a time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Confirmation {
-    /// The term of the leader that began confirming the cycle, and the start time on that leader's
-    /// clock.
-    pub began: (Term, Time),
+    /// The term of the leader that began confirming the cycle.
+    pub began_term: Term,
+    /// The time at which the confirmation began, on that leader's clock.
+    pub began_at: Time,
     /// The cycle's edges, starting with the youngest transaction's wait. The last edge is a wait
     /// for that transaction.
     pub edges: Vec<Edge>,
@@ -82,7 +83,7 @@ pub enum ProbeMessage {
         /// The id of the transaction's waiting call.
         wait: WaitId,
         /// The time for which the transaction's home shard must remember the wait.
-        lasts: Duration,
+        remember_for: Duration,
     },
     /// Asks a transaction's home shard to forward a search to the shards in which the transaction
     /// waits.
@@ -99,8 +100,9 @@ impl ProbeMessage {
     /// Appends the encoded message.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            ProbeMessage::Waits { wait, lasts } => {
-                let ms = u32::try_from(lasts.as_millis()).expect("it is remembered for seconds");
+            ProbeMessage::Waits { wait, remember_for } => {
+                let ms =
+                    u32::try_from(remember_for.as_millis()).expect("it is remembered for seconds");
                 out.put_u8(WAITS);
                 out.put_u32(ms);
                 wait.put(out);
@@ -117,12 +119,13 @@ impl ProbeMessage {
                 wait.put(out);
                 put_path(&search.path, out);
             }
-            ProbeMessage::Confirm(Confirmation { began: (term, at), edges, confirmed, locks }) => {
+            ProbeMessage::Confirm(cycle) => {
+                let Confirmation { began_term, began_at, edges, confirmed, locks } = cycle;
                 let count = |of: usize| u8::try_from(of).expect("a cycle's length is limited");
                 out.put_u8(CONFIRM);
                 out.put_u8(count(*confirmed));
-                out.put_u64(term.0);
-                out.put_u64(at.0);
+                out.put_u64(began_term.0);
+                out.put_u64(began_at.0);
                 out.put_u8(count(edges.len()));
 
                 put_path(edges, out);
@@ -144,18 +147,18 @@ impl ProbeMessage {
         let from = &mut Reader::new(bytes);
         let message = match from.u8()? {
             WAITS => {
-                let lasts = millis(from.u32()?);
-                ProbeMessage::Waits { wait: WaitId::take(from)?, lasts }
+                let remember_for = millis(from.u32()?);
+                ProbeMessage::Waits { wait: WaitId::take(from)?, remember_for }
             }
             SEEK => {
                 let probes = from.u16()?;
                 let transaction = TransactionId::take(from)?;
-                ProbeMessage::Seek(transaction, Search { probes, path: take_all(from)? })
+                ProbeMessage::Seek(transaction, Search { probes, path: take_path(from)? })
             }
             FOLLOW => {
                 let probes = from.u16()?;
                 let wait = WaitId::take(from)?;
-                ProbeMessage::Follow(wait, Search { probes, path: take_all(from)? })
+                ProbeMessage::Follow(wait, Search { probes, path: take_path(from)? })
             }
             CONFIRM => ProbeMessage::Confirm(take_confirmation(from)?),
             _ => return Ok(None),
@@ -179,8 +182,8 @@ fn take_edge(from: &mut Reader<'_>) -> Result<Edge, Short> {
 /// Decodes the remaining bytes as a suspected cycle.
 fn take_confirmation(from: &mut Reader<'_>) -> Result<Confirmation, Short> {
     let confirmed = usize::from(from.u8()?);
-    let term = Term(from.u64()?);
-    let at = Time(from.u64()?);
+    let began_term = Term(from.u64()?);
+    let began_at = Time(from.u64()?);
     let count = from.u8()?;
     let edges = (0..count).map(|_| take_edge(from)).collect::<Result<Vec<_>, _>>()?;
 
@@ -194,12 +197,12 @@ fn take_confirmation(from: &mut Reader<'_>) -> Result<Confirmation, Short> {
     if !is_cycle || confirmed > edges.len() {
         return Err(Short);
     }
-    Ok(Confirmation { began: (term, at), edges, confirmed, locks })
+    Ok(Confirmation { began_term, began_at, edges, confirmed, locks })
 }
 
 /// Decodes the remaining bytes as a path of wait-for edges. The path must be shorter than
 /// `CYCLE_MEMBERS_MAX`, to leave room for the edge that closes a cycle.
-fn take_all(from: &mut Reader<'_>) -> Result<Vec<Edge>, Short> {
+fn take_path(from: &mut Reader<'_>) -> Result<Vec<Edge>, Short> {
     let mut path = Vec::new();
     while !from.is_empty() {
         path.push(take_edge(from)?);
@@ -226,12 +229,13 @@ mod tests {
     fn probes_round_trip_and_truncated_ones_are_rejected() {
         let search = Search { probes: 12, path: path(3) };
         let confirmation = |edges, locks| {
-            let began = (Term(5), Time(77));
-            ProbeMessage::Confirm(Confirmation { began, edges, confirmed: 2, locks })
+            let began_term = Term(5);
+            let began_at = Time(77);
+            ProbeMessage::Confirm(Confirmation { began_term, began_at, edges, confirmed: 2, locks })
         };
         let name = |bytes: usize| alloc::vec![b'x'; bytes].into_boxed_slice();
         for message in [
-            ProbeMessage::Waits { wait: wait(1), lasts: Duration::from_millis(112) },
+            ProbeMessage::Waits { wait: wait(1), remember_for: Duration::from_millis(112) },
             ProbeMessage::Seek(wait(2).by, search.clone()),
             ProbeMessage::Follow(wait(3), search),
             ProbeMessage::Follow(wait(3), Search { probes: 1, path: Vec::new() }),

@@ -40,7 +40,7 @@ struct ColdAnswer {
     wanted: Wanted,
     pages: Vec<u64>,
     /// The time at which the reply stops waiting for its pages, and the caller is told to retry.
-    until: Time,
+    times_out_at: Time,
 }
 
 impl ColdAnswer {
@@ -78,7 +78,7 @@ impl Deliveries {
     /// retry.
     #[inline]
     pub fn wake_at(&self) -> Time {
-        self.cold.front().map_or(Time::MAX, |cold| cold.until)
+        self.cold.front().map_or(Time::MAX, |cold| cold.times_out_at)
     }
 
     /// Answers all waiting requests. Called when the replica loses leadership.
@@ -186,7 +186,7 @@ impl Deliveries {
             caller: step.shared.conns.timings.on_deferred(step.now, caller),
             wanted: wanted.clone(),
             pages,
-            until: step.now + millis(PAGE_WAIT_MS_MAX),
+            times_out_at: step.now + millis(PAGE_WAIT_MS_MAX),
         });
         cx.replica.pages.wake();
     }
@@ -204,7 +204,7 @@ impl Deliveries {
             if cold.is_ready(cx.replica) {
                 let ready = self.cold.remove(at).expect("it is there");
                 self.answer_with(cx, step, ready.caller, ready.wanted);
-            } else if cold.until <= step.now {
+            } else if cold.times_out_at <= step.now {
                 let timed_out = self.cold.remove(at).expect("it is there");
                 step.responder().error(timed_out.caller, Code::Unavailable, Hint::retry(20));
             } else {

@@ -46,7 +46,7 @@ pub struct Inquiry {
     cursor: LossCursor,
     /// The log index of the last proposed removal. No further removal is proposed until this index
     /// is applied.
-    proposed: Index,
+    removal_index: Index,
 }
 
 impl Inquiry {
@@ -57,7 +57,7 @@ impl Inquiry {
             ask_at: Time::ZERO,
             has_more: false,
             cursor: LossCursor::default(),
-            proposed: Index::ZERO,
+            removal_index: Index::ZERO,
         }
     }
 
@@ -103,7 +103,7 @@ impl Inquiry {
 
         // Once no member can read the page, remove its messages, with one entry in flight at a
         // time.
-        let is_in_flight = inquiry.proposed > replica.applied;
+        let is_in_flight = inquiry.removal_index > replica.applied;
         if !is_in_flight && inquiry.is_unanimous(other_members(replica), step.now) {
             inquiry.remove_lost(cx, step);
         }
@@ -125,7 +125,7 @@ impl Inquiry {
     /// those that this step finds. Sets `has_more` if the event loop's next iteration is to
     /// continue. The scan wraps around, and ends only when no message uses the page.
     fn remove_lost(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        assert!(self.proposed <= cx.replica.applied, "the last removal is applied");
+        assert!(self.removal_index <= cx.replica.applied, "the last removal is applied");
         assert!(cx.replica.pages.is_unreadable(self.page), "a readable page is never given up");
 
         let machine = cx.replica.state.machine();
@@ -144,7 +144,7 @@ impl Inquiry {
                 // The proposal was refused. A later call retries from the same cursor.
                 return;
             };
-            self.proposed = index;
+            self.removal_index = index;
 
             let group = cx.replica.group;
             let messages = Box::new(loss.messages());

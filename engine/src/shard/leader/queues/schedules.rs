@@ -208,7 +208,7 @@ pub fn refuses_schedule(
     }
 
     if ticks_at(Level::EXTENDED_SCHEDULES) && cron::read_zone(schedule.zone, level).is_some() {
-        replica.refuse_above(step, caller, Level::EXTENDED_SCHEDULES);
+        replica.refuse_for_level(step, caller, Level::EXTENDED_SCHEDULES);
     } else {
         step.responder().error(caller, Code::BadSchedule, Hint::NONE);
     }

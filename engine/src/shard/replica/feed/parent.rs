@@ -40,9 +40,7 @@ pub(in crate::shard) struct Feeder {
     heard_at: Time,
     /// The last time at which the meta shard's state called for this split.
     wanted_at: Time,
-    /// The child's position in the last `FeedAsk` that was answered, as `[last, seed, received]`,
-    /// and the time of the answer. The three numbers are the fields of `FeedAsk` with those names.
-    answered: Option<([u64; 3], Time)>,
+    answered: Option<Answered>,
     seed: Seed,
     /// The time since which the child has needed only log entries, and no snapshot.
     follows_since: Option<Time>,
@@ -51,6 +49,13 @@ pub(in crate::shard) struct Feeder {
     /// The time at which to send the next readiness report to the leader, or the next `FeedOffer`
     /// to the child.
     pub report_at: Time,
+}
+
+/// The last request of the child that was answered.
+#[derive(Clone, Copy)]
+struct Answered {
+    ask: FeedAsk,
+    at: Time,
 }
 
 /// The state of the *seed*: the snapshot that is sent to a child which needs entries that are no
@@ -70,12 +75,12 @@ impl Feeder {
         GroupId::of_shard(self.range.halves()[1].shard)
     }
 
-    /// True if the child's latest request, for `position`, repeats one that was just answered. If
-    /// the child still asks `ASK_EVERY / 2` after the answer, the answer was probably lost.
-    fn has_just_answered(&self, position: [u64; 3]) -> bool {
-        self.answered.is_some_and(|(answered_position, answered_at)| {
-            answered_position == position && self.heard_at < answered_at + ASK_EVERY / 2
-        })
+    /// True if `ask`, the child's latest request, asks for the same data as one that was just
+    /// answered. If the child still asks `ASK_EVERY / 2` after the answer, that was probably lost.
+    fn has_just_answered(&self, ask: &FeedAsk) -> bool {
+        let Some(answered) = &self.answered else { return false };
+        let position = |ask: &FeedAsk| (ask.last, ask.seed, ask.received);
+        position(&answered.ask) == position(ask) && self.heard_at < answered.at + ASK_EVERY / 2
     }
 
     /// The log index after which the child shard still needs the parent's entries.
@@ -189,18 +194,21 @@ impl Replica {
     /// Answers the child's request, and reports the child's readiness to the leader. Stops copying
     /// if the child has gone silent and the meta shard no longer calls for the split.
     pub(in crate::shard) fn advance_feed(&mut self, step: &mut Step<'_>) {
-        let Some(&Feeder { range, ask, heard_at, .. }) = self.feeder.as_deref() else { return };
+        let Some(feeder) = &self.feeder else { return };
+        let range = feeder.range;
 
         // Once the parent has narrowed its range, it accepts writes again. The log that it retains
         // for the child then grows, so it gives up on the child sooner.
         let timeout = if self.has_taken_half(range) { CHILD_SILENT_LATER } else { CHILD_SILENT };
-        let is_child_silent = step.now >= heard_at + timeout;
+        let is_child_silent = step.now >= feeder.heard_at + timeout;
 
         if is_child_silent {
             self.stop_feeding(step.now, timeout);
         } else {
             let last_to_send = self.feeds_up_to(range);
-            if let (Some(ask), Some(last)) = (ask, last_to_send) {
+            if let Some(ask) = feeder.ask
+                && let Some(last) = last_to_send
+            {
                 self.answer(step, &ask, last);
             }
             self.pin_log_for_child(range);
@@ -276,12 +284,11 @@ impl Replica {
         }
     }
 
-    /// Sends the child its next entries, up to `last_to_send`, or the next piece of the seed.
+    /// Answers the request of a split's child shard. Sends the next log entries, up to
+    /// `last_to_send`, or the next piece of the seed, which is the snapshot that it starts from.
     fn send_answer(&mut self, step: &mut Step<'_>, ask: &FeedAsk, last_to_send: Index) {
         let Some(feeder) = &mut self.feeder else { return };
-
-        let position = [ask.last, ask.seed, ask.received];
-        if feeder.has_just_answered(position) {
+        if feeder.has_just_answered(ask) {
             return;
         }
 
@@ -315,7 +322,7 @@ impl Replica {
             return;
         }
 
-        feeder.answered = Some((position, step.now));
+        feeder.answered = Some(Answered { ask: *ask, at: step.now });
     }
 
     /// Requests a seed once the node has the memory for a copy of the shard. After the cut it must
@@ -469,17 +476,16 @@ impl Replica {
     /// snapshot's index and term. If the split has already frozen the shard, these are the index
     /// and term of the `SPLIT` entry, because the state has not changed since that entry.
     pub(in crate::shard) fn begin_seed(&mut self, applied: Point) -> Option<Point> {
-        let (applied_index, _) = applied;
-        assert!(applied_index == self.applied, "a seed is made of the applied state");
+        assert!(applied.index == self.applied, "a seed is made of the applied state");
         let range = self.feeder.as_ref().filter(|_| self.is_seed_due())?.range;
-        let cut = self.cut_of(range).map(|cut| (Index(cut.index), Term(cut.epoch)));
+        let cut =
+            self.cut_of(range).map(|cut| Point { index: Index(cut.index), term: Term(cut.epoch) });
         assert!(cut.is_none() || self.state.machine().phase() == Phase::Frozen, "nothing is taken");
 
         let point = cut.unwrap_or(applied);
-        let (index, _) = point;
-        assert!(index <= self.applied, "a seed stands for an applied entry");
-        self.set_seed(Seed::Making(index));
-        self.raft.pin_log(Some(index));
+        assert!(point.index <= self.applied, "a seed stands for an applied entry");
+        self.set_seed(Seed::Making(point.index));
+        self.raft.pin_log(Some(point.index));
         Some(point)
     }
 
@@ -527,11 +533,11 @@ fn advance_to_next_piece<'a>(
     ask: &FeedAsk,
     leads: u8,
 ) -> FeedPiece<'a> {
-    let (Index(index), Term(term)) = seed.point();
+    let point = seed.point();
     let total = seed.total();
     let offset = next_offset(seed, ask);
     seed.free_before(offset);
 
     let bytes = seed.piece_at(offset).expect("the offset lies in the seed");
-    FeedPiece { index, term, offset, total, leads, bytes }
+    FeedPiece { index: point.index.0, term: point.term.0, offset, total, leads, bytes }
 }

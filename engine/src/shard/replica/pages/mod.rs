@@ -146,7 +146,7 @@ impl PageStore {
             match event {
                 PageEvent::Sealed(page, bodies) => {
                     self.recycle(bodies.memory());
-                    self.hold(page, bodies, NEVER_NEEDED);
+                    self.keep_in_memory(page, bodies, NEVER_NEEDED);
                     // Mark the page as unsaved even if it has a file from before a restart. That
                     // file has not been verified, so replace it with this copy, which was rebuilt
                     // from the WAL.
@@ -193,7 +193,7 @@ impl PageStore {
 
     /// Keeps a page in memory, in place of any earlier copy. `needed_at` is the time of its last
     /// use, which decides when it is evicted.
-    fn hold(&mut self, page: u64, bodies: BodyPage, needed_at: Time) {
+    fn keep_in_memory(&mut self, page: u64, bodies: BodyPage, needed_at: Time) {
         // If the page was being fetched from a peer, write it even if its file exists: the file may
         // be damaged.
         let is_unsaved =
@@ -619,7 +619,7 @@ impl Replica {
     /// Does the `work` for which a page's `bodies` were read.
     fn finish_read(&mut self, step: &mut Step<'_>, page: u64, work: FileWork, bodies: BodyPage) {
         match work {
-            FileWork::Load => self.pages.hold(page, bodies, step.now),
+            FileWork::Load => self.pages.keep_in_memory(page, bodies, step.now),
             FileWork::Rewrite => self.rewrite_without_unused(step, page, &bodies),
             // The file was read only to be checked or passed on.
             FileWork::Lend => {}

@@ -55,7 +55,7 @@ impl ReplayedPages {
                         store.files.insert(page, file_size);
                     } else {
                         // The page fits, or there are no page files, or the write failed.
-                        store.hold(page, bodies, NEVER_NEEDED);
+                        store.keep_in_memory(page, bodies, NEVER_NEEDED);
                     }
                 }
                 // None of the page's bodies is in use any more.

@@ -126,12 +126,13 @@ impl Directory {
     ) {
         assert!(self.near_caches.is_empty(), "no near cache has polled yet");
         if near_caches == [NOBODY] {
-            self.closed_until = None;
+            self.earlier_leases_until = None;
         }
 
         let unnotified: BTreeSet<NearCacheId> = near_caches.iter().copied().collect();
         let missed = (!near_caches.is_empty()).then(|| unnotified.clone());
-        let call = self.closed_until.map(|_| RollCall { began, inherited, missed, unnotified });
+        let call =
+            self.earlier_leases_until.map(|_| RollCall { began, inherited, missed, unnotified });
         self.lease_holders = LeaseHolders { newest: near_caches.to_vec(), is_changed: true, call };
     }
 
@@ -141,11 +142,11 @@ impl Directory {
         let Some(RollCall { missed: Some(missed), .. }) = &mut self.lease_holders.call else {
             return;
         };
-        assert!(self.closed_until.is_some(), "no key is written during the roll call");
+        assert!(self.earlier_leases_until.is_some(), "no key is written during the roll call");
 
         missed.remove(&near_cache.0);
         if missed.is_empty() {
-            self.closed_until = Some(now);
+            self.earlier_leases_until = Some(now);
         }
     }
 

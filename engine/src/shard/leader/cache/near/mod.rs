@@ -98,11 +98,11 @@ pub struct Directory {
     /// The keys that are in at least one near cache.
     keys: BTreeMap<CacheKey, CachedKey>,
     /// The number of cached entries in all near caches.
-    count: usize,
+    entry_count: usize,
     /// The last key that was invalidated to keep the total number of cached entries within its
     /// limit. The next key to invalidate for that reason is the one after it, so that all keys take
     /// turns.
-    cursor: Option<CacheKey>,
+    last_victim: Option<CacheKey>,
     /// Each near cache's timer, for the timeout of its poll or the expiry of its lease.
     timers: BTreeSet<(Time, SessionId)>,
     /// The near caches whose poll should be answered at once.
@@ -112,7 +112,7 @@ pub struct Directory {
     /// The unanswered polls of near caches that were removed.
     orphaned_polls: Vec<Caller>,
     /// The last ticket issued. A ticket identifies the invalidation that staged writes wait for.
-    ticket: u64,
+    last_ticket: u64,
     /// The log index of the last proposed write, in a table indexed by key hash. A key may not be
     /// cached until the index in its slot is applied. Empty until the first near cache polls.
     last_write_by_slot: Vec<Index>,
@@ -122,14 +122,14 @@ pub struct Directory {
     untracked_up_to: Index,
     /// The time until which near caches may serve entries that earlier leaders granted. `None` if
     /// there are no such entries.
-    closed_until: Option<Time>,
+    earlier_leases_until: Option<Time>,
     /// The log index of the last proposed `NEAR_CACHE_LEASE` entry, which records until when leases
     /// may exist.
-    leases_logged: Index,
+    lease_entry_index: Index,
     /// No near cache may cache a new key before this time. The pause keeps a write of several keys
     /// from starving: while the write waits for key A to be invalidated, key B could be cached
     /// again, and so on.
-    paused_until: Time,
+    caching_paused_until: Time,
     lease_holders: LeaseHolders,
     /// The near cache statistics, including counts from earlier leader terms.
     counts: NearCacheStatus,
@@ -146,15 +146,15 @@ struct NearCacheState {
     principal: PrincipalId,
     epoch: u64,
     /// The time at which the near cache's lease expires.
-    until: Time,
+    lease_until: Time,
     keys: BTreeSet<CacheKey>,
     /// The last key invalidated to keep this near cache within its entry limit. Such keys are
     /// chosen round-robin.
-    cursor: Option<CacheKey>,
+    last_victim: Option<CacheKey>,
     /// The unacknowledged invalidations, oldest first.
     invalidations: VecDeque<Invalidation>,
     /// The sequence number of the last invalidation.
-    last: u64,
+    last_invalidation: u64,
     /// The keys that this near cache owns and is asked to release, because other clients want them.
     /// Unlike invalidations, these recalls have no sequence numbers, because no write waits for
     /// their acknowledgement.
@@ -191,9 +191,9 @@ struct CachedKey {
     content: CachedContent,
     /// The ticket that identifies the key's current invalidation, or 0 if there is none. Writes of
     /// the key wait for it.
-    awaited: u64,
+    invalidation_ticket: u64,
     /// The time at which the key's invalidation began.
-    since: Option<Time>,
+    invalidation_began: Option<Time>,
 }
 
 /// The kind of entry that near caches have for a key. All holders of a key have the same kind.
@@ -212,20 +212,20 @@ impl Directory {
         Directory {
             near_caches: BTreeMap::new(),
             keys: BTreeMap::new(),
-            count: 0,
-            cursor: None,
+            entry_count: 0,
+            last_victim: None,
             timers: BTreeSet::new(),
             to_notify: VecDeque::new(),
             released: VecDeque::new(),
             orphaned_polls: Vec::new(),
-            ticket: 0,
+            last_ticket: 0,
             last_write_by_slot: Vec::new(),
             untracked_up_to: Index::ZERO,
-            closed_until: None,
-            paused_until: Time::ZERO,
+            earlier_leases_until: None,
+            caching_paused_until: Time::ZERO,
             lease_holders: LeaseHolders::default(),
             counts: NearCacheStatus::default(),
-            leases_logged: Index::ZERO,
+            lease_entry_index: Index::ZERO,
             secret,
         }
     }
@@ -234,7 +234,7 @@ impl Directory {
     #[inline]
     pub fn is_idle(&self) -> bool {
         self.near_caches.is_empty()
-            && self.closed_until.is_none()
+            && self.earlier_leases_until.is_none()
             && self.released.is_empty()
             && self.orphaned_polls.is_empty()
     }
@@ -243,7 +243,7 @@ impl Directory {
     pub fn status(&self) -> NearCacheStatus {
         NearCacheStatus {
             near_caches: self.near_caches.len() as u64,
-            cached_entries: self.count as u64,
+            cached_entries: self.entry_count as u64,
             ..self.counts
         }
     }
@@ -276,14 +276,15 @@ impl Directory {
         }
 
         let timer = self.timers.first().map_or(Time::MAX, |(at, _)| *at);
-        self.closed_until.map_or(timer, |opens| timer.min(opens))
+        self.earlier_leases_until.map_or(timer, |opens| timer.min(opens))
     }
 
-    /// Resets the directory for a new leader. Until `closed_until`, near caches may still serve
-    /// entries that earlier leaders granted, so writes must wait.
-    fn begin(&mut self, closed_until: Option<Time>) {
+    /// Resets the directory for a new leader. Until `earlier_leases_until`, near caches may still
+    /// serve entries that earlier leaders granted, so writes must wait.
+    fn begin(&mut self, earlier_leases_until: Option<Time>) {
         assert!(self.orphaned_polls.is_empty(), "whoever asked was answered");
-        *self = Directory { closed_until, counts: self.counts, ..Directory::new(self.secret) };
+        *self =
+            Directory { earlier_leases_until, counts: self.counts, ..Directory::new(self.secret) };
     }
 
     fn slot(&self, key: &[u8]) -> usize {
@@ -303,36 +304,38 @@ impl Directory {
     fn invalidate(&mut self, now: Time, key: &[u8]) -> Option<Awaited> {
         // The directory does not know which keys earlier leaders granted, so every write waits
         // while their leases may last.
-        let has_earlier_leases = self.closed_until.is_some();
-        if has_earlier_leases {
+        if self.earlier_leases_until.is_some() {
             return Some(EARLIER_LEASES);
         }
 
         // A key that is not cached needs no wait. If its invalidation has begun, join that one.
         let (key, record) = self.keys.get_key_value(key)?;
         if record.is_being_invalidated() {
-            return Some(Awaited::Invalidation(record.awaited));
+            return Some(Awaited::Invalidation(record.invalidation_ticket));
         }
 
         // Begin a new invalidation. The next ticket identifies it to the writes that wait for it.
         let key = Arc::clone(key);
-        self.ticket += 1;
+        self.last_ticket += 1;
         let record = self.keys.get_mut(&key).expect("it was just found");
-        record.awaited = self.ticket;
-        record.since = Some(now);
+        record.invalidation_ticket = self.last_ticket;
+        record.invalidation_began = Some(now);
         assert!(!record.holders.is_empty(), "a recorded key has a holder");
 
         // Queue the invalidation for each holder, under that near cache's next sequence number.
         self.counts.invalidations += record.holders.len() as u64;
         for id in &record.holders {
             let near_cache = self.near_caches.get_mut(id).expect("a holder is in the directory");
-            near_cache.last += 1;
-            let invalidation =
-                Invalidation { number: near_cache.last, key: Arc::clone(&key), since: now };
+            near_cache.last_invalidation += 1;
+            let invalidation = Invalidation {
+                number: near_cache.last_invalidation,
+                key: Arc::clone(&key),
+                since: now,
+            };
             near_cache.invalidations.push_back(invalidation);
             self.to_notify.push_back(*id);
         }
-        Some(Awaited::Invalidation(self.ticket))
+        Some(Awaited::Invalidation(self.last_ticket))
     }
 
     /// Invalidates a key in all near caches, for a reason other than a write of that key.
@@ -345,20 +348,17 @@ impl Directory {
     fn make_room(&mut self, now: Time, id: SessionId) {
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return };
         let is_almost_full = |count: usize, limit: usize| count >= limit - limit / RESERVE_PART;
-        let range_after = |cursor: Option<CacheKey>| {
-            (cursor.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
-        };
 
-        // The victim is the key after the cursor, and becomes the new cursor. Chaining all keys
-        // behind the `rest` makes the cursor wrap around at the last key.
+        // The keys take turns: the victim is the key after the last victim, or else the first key.
         let victim = if is_almost_full(near_cache.keys.len(), NEAR_CACHE_ENTRIES_MAX) {
-            let rest = near_cache.keys.range(range_after(near_cache.cursor.take()));
-            near_cache.cursor = rest.chain(&near_cache.keys).next().cloned();
-            near_cache.cursor.clone()
-        } else if is_almost_full(self.count, NEAR_CACHE_ENTRIES_TOTAL_MAX) {
-            let rest = self.keys.range(range_after(self.cursor.take()));
-            self.cursor = rest.chain(&self.keys).next().map(|(key, _)| Arc::clone(key));
-            self.cursor.clone()
+            let mut later = near_cache.keys.range(keys_after(near_cache.last_victim.take()));
+            near_cache.last_victim = later.next().or_else(|| near_cache.keys.first()).cloned();
+            near_cache.last_victim.clone()
+        } else if is_almost_full(self.entry_count, NEAR_CACHE_ENTRIES_TOTAL_MAX) {
+            let mut later = self.keys.range(keys_after(self.last_victim.take()));
+            let next = later.next().or_else(|| self.keys.first_key_value());
+            self.last_victim = next.map(|(key, _)| Arc::clone(key));
+            self.last_victim.clone()
         } else {
             None
         };
@@ -401,14 +401,14 @@ impl Directory {
             return;
         }
 
-        self.count -= 1;
+        self.entry_count -= 1;
         if !record.holders.is_empty() {
             return;
         }
 
         // If writes wait for this key, leave it in `self.keys` until `next_released` lets them
         // proceed. That prevents the key from being cached again before they are proposed.
-        match record.awaited {
+        match record.invalidation_ticket {
             0 => drop(self.keys.remove(key)),
             _ => self.released.push_back(Arc::clone(key)),
         }
@@ -418,8 +418,8 @@ impl Directory {
     /// propose the writes that waited for it, because near caches may cache the key again from now
     /// on.
     pub fn next_released(&mut self, now: Time) -> Option<Awaited> {
-        if self.closed_until.is_some_and(|until| until <= now) {
-            self.closed_until = None;
+        if self.earlier_leases_until.is_some_and(|until| until <= now) {
+            self.earlier_leases_until = None;
             self.counts.closed += self.lease_holders.end_call(now);
             return Some(EARLIER_LEASES);
         }
@@ -427,13 +427,13 @@ impl Directory {
         let key = self.released.pop_front()?;
         let record = self.keys.remove(&key).expect("it is kept for the writes");
         assert!(record.holders.is_empty(), "a released key has no holder");
-        assert!(record.awaited > 0, "a released key has a ticket");
+        assert!(record.invalidation_ticket > 0, "a released key has a ticket");
 
-        let waited = record.since.map_or(Duration::ZERO, |since| now.since(since));
+        let waited = record.invalidation_began.map_or(Duration::ZERO, |since| now.since(since));
         self.counts.drops += 1;
         self.counts.waited += waited;
         self.counts.waited_max = self.counts.waited_max.max(waited);
-        Some(Awaited::Invalidation(record.awaited))
+        Some(Awaited::Invalidation(record.invalidation_ticket))
     }
 
     /// Removes the record of a near cache whose entries have all been dropped or are no longer
@@ -456,7 +456,7 @@ impl Directory {
     fn next_due(&mut self, now: Time) -> Option<SessionId> {
         let (_, id) = *self.timers.first().filter(|(at, _)| *at <= now)?;
         let near_cache = &self.near_caches[&id];
-        if now < near_cache.until {
+        if now < near_cache.lease_until {
             return Some(id);
         }
 
@@ -476,8 +476,8 @@ impl Directory {
     fn reset_timer(&mut self, id: SessionId) {
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return };
         let at = match &near_cache.pending_poll {
-            Some(poll) => poll.answer_at.min(near_cache.until),
-            None => near_cache.until,
+            Some(poll) => poll.answer_at.min(near_cache.lease_until),
+            None => near_cache.lease_until,
         };
 
         self.timers.remove(&(near_cache.timer_at, id));
@@ -491,7 +491,7 @@ impl Directory {
     /// it drops all of its entries.
     fn on_poll(&mut self, now: Time, poll: &CacheFollow, last_log_index: Index) -> bool {
         let id = SessionId(poll.agent);
-        let until = now + LEASE;
+        let lease_until = now + LEASE;
 
         match self.near_caches.get_mut(&id) {
             Some(near_cache) if near_cache.epoch > poll.epoch => false,
@@ -502,7 +502,7 @@ impl Directory {
                 // A near cache that does not acknowledge in time gets no renewal, so it delays
                 // writers only until its lease expires.
                 if near_cache.may_renew(now) {
-                    near_cache.until = until;
+                    near_cache.lease_until = lease_until;
                 }
 
                 for key in &dropped_keys {
@@ -516,23 +516,23 @@ impl Directory {
                 // That acknowledges every pending invalidation.
                 self.counts.acknowledged += near_cache.invalidations.len() as u64;
                 self.forget(id);
-                self.begin_epoch(now, poll, until, last_log_index)
+                self.begin_epoch(now, poll, lease_until, last_log_index)
             }
             None => {
                 // The near cache is new, so the log's list of lease holders may lack it.
                 self.lease_holders.note_change();
-                self.begin_epoch(now, poll, until, last_log_index)
+                self.begin_epoch(now, poll, lease_until, last_log_index)
             }
         }
     }
 
     /// Starts the poll's epoch for a near cache that has no record, with a lease that expires at
-    /// `until`. Returns false if there are too many near caches.
+    /// `lease_until`. Returns false if there are too many near caches.
     fn begin_epoch(
         &mut self,
         now: Time,
         poll: &CacheFollow,
-        until: Time,
+        lease_until: Time,
         last_log_index: Index,
     ) -> bool {
         let id = SessionId(poll.agent);
@@ -547,13 +547,13 @@ impl Directory {
         if self.near_caches.len() >= NEAR_CACHES_MAX {
             return false;
         }
-        self.register(id, poll.epoch, until, last_log_index);
+        self.register(id, poll.epoch, lease_until, last_log_index);
         self.reset_timer(id);
         true
     }
 
-    /// Adds an empty record for a near cache whose lease expires at `until`.
-    fn register(&mut self, id: SessionId, epoch: u64, until: Time, last_log_index: Index) {
+    /// Adds an empty record for a near cache whose lease expires at `lease_until`.
+    fn register(&mut self, id: SessionId, epoch: u64, lease_until: Time, last_log_index: Index) {
         if self.near_caches.is_empty() {
             self.start_tracking_writes(last_log_index);
         }
@@ -561,20 +561,20 @@ impl Directory {
         let near_cache = NearCacheState {
             principal: PrincipalId::ANONYMOUS,
             epoch,
-            until,
+            lease_until,
             keys: BTreeSet::new(),
-            cursor: None,
+            last_victim: None,
             invalidations: VecDeque::new(),
-            last: 0,
+            last_invalidation: 0,
             recalls: BTreeSet::new(),
             // A closed near cache gets no renewal. Its record is kept for one lease period only so
             // that its delayed polls have no effect.
             is_cut_off: epoch == EPOCH_CLOSED,
             pending_poll: None,
-            timer_at: until,
+            timer_at: lease_until,
         };
         self.near_caches.insert(id, near_cache);
-        self.timers.insert((until, id));
+        self.timers.insert((lease_until, id));
     }
 
     /// Starts to track the writes that follow `last_log_index`, for the first near cache. Earlier
@@ -601,7 +601,7 @@ impl Directory {
         self.make_room(now, id);
 
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return false };
-        let has_lease = near_cache.epoch == fill.epoch && now < near_cache.until;
+        let has_lease = near_cache.epoch == fill.epoch && now < near_cache.lease_until;
 
         // The log may have an unapplied write of this key: among the entries that the directory has
         // not tracked, or as the last write that it recorded in the key's hash slot.
@@ -616,13 +616,13 @@ impl Directory {
 
         // No key is cached while writes wait for the leases of earlier leaders, or during a pause
         // that lets a write of several keys proceed.
-        let has_earlier_leases = self.closed_until.is_some();
-        let is_caching_suspended = has_earlier_leases || now < self.paused_until;
+        let is_caching_suspended =
+            self.earlier_leases_until.is_some() || now < self.caching_paused_until;
         if !has_lease || conflicts || is_caching_suspended || may_be_outdated {
             return false;
         }
 
-        if self.count >= NEAR_CACHE_ENTRIES_TOTAL_MAX
+        if self.entry_count >= NEAR_CACHE_ENTRIES_TOTAL_MAX
             || near_cache.keys.len() >= NEAR_CACHE_ENTRIES_MAX
         {
             return false;
@@ -638,19 +638,24 @@ impl Directory {
         let record =
             self.keys.entry(key).or_insert_with(|| CachedKey { content, ..CachedKey::default() });
         let is_new_holder = record.holders.insert(id);
-        self.count += usize::from(is_new_holder);
+        self.entry_count += usize::from(is_new_holder);
 
-        assert!(record.awaited == 0, "a key is not granted while a write waits");
-        assert!(self.count <= NEAR_CACHE_ENTRIES_TOTAL_MAX, "cached entries are bounded");
+        assert!(!record.is_being_invalidated(), "a key is not granted while a write waits");
+        assert!(self.entry_count <= NEAR_CACHE_ENTRIES_TOTAL_MAX, "cached entries are bounded");
         true
     }
+}
+
+/// The range of the keys after `key`, or of all keys if it is `None`.
+fn keys_after(key: Option<CacheKey>) -> (Bound<CacheKey>, Bound<CacheKey>) {
+    (key.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
 }
 
 impl CachedKey {
     /// True from the start of the key's invalidation until its record is removed.
     #[inline]
     fn is_being_invalidated(&self) -> bool {
-        self.awaited > 0
+        self.invalidation_ticket > 0
     }
 }
 
@@ -677,7 +682,8 @@ impl NearCacheState {
     /// and the encoded keys to invalidate or recall.
     fn next_invalidations(&mut self) -> (u64, Vec<u8>) {
         let mut keys = Vec::new();
-        let before = self.invalidations.front().map_or(self.last, |oldest| oldest.number - 1);
+        let before =
+            self.invalidations.front().map_or(self.last_invalidation, |oldest| oldest.number - 1);
         let mut last = before;
         for Invalidation { number, key, .. } in &self.invalidations {
             if keys.len() + key.len() > NEAR_CACHE_UPDATE_BYTES_MAX {
@@ -686,7 +692,10 @@ impl NearCacheState {
             put_key(&mut keys, key);
             last = *number;
         }
-        assert!(last >= before && last <= self.last, "invalidations are sent in order");
+        assert!(
+            last >= before && last <= self.last_invalidation,
+            "invalidations are sent in order"
+        );
 
         for key in &core::mem::take(&mut self.recalls) {
             put_key(&mut keys, key);

@@ -66,7 +66,7 @@ impl NearCaches {
     /// state, and also in the log entries that are not applied yet.
     pub fn new(replica: &Replica, now: Time, counts: NearCacheStatus) -> NearCaches {
         let raft = &replica.raft;
-        let secret = replica.machine.secret;
+        let secret = replica.machine_config.secret;
         let mut directory = Directory { counts, ..Directory::new(secret) };
 
         if let State::Data(machine) = &replica.state {
@@ -128,11 +128,14 @@ impl NearCaches {
     ) -> bool {
         let awaits = self.awaits_invalidation(cx, step, proposal, command);
         if awaits {
-            self.directory.paused_until = step.now + LEASE;
+            self.directory.caching_paused_until = step.now + LEASE;
         }
         awaits
     }
 
+    /// Starts to invalidate the cached keys of a write, and stages the write until that is done.
+    /// Refuses the write as busy if a near cache owns one of its keys, or if a new leader cannot
+    /// tell yet whether it must wait. Returns false if the write may be proposed now.
     #[cold]
     fn await_invalidation(
         &mut self,
@@ -142,7 +145,7 @@ impl NearCaches {
         command: &Command<'_>,
     ) -> bool {
         let is_owned = self.recalls_owners(cx.replica, command);
-        if is_owned || self.is_early(cx.replica, command) {
+        if is_owned || self.must_await_inherited_entries(cx.replica, command) {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(1));
             return true;
         }
@@ -151,7 +154,7 @@ impl NearCaches {
         // so its other keys are checked again when that one completes.
         let mut awaited = None;
         for key in command.keys_written() {
-            if !self.is_uncacheable(cx.replica, step.now, key) {
+            if !self.is_exempt_from_earlier_leases(cx.replica, step.now, key) {
                 awaited = self.directory.invalidate(step.now, key).or(awaited);
             }
         }
@@ -181,7 +184,10 @@ impl NearCaches {
             // Do not recall a key from the near cache that is claiming it. An owner may repeat a
             // claim whose reply was lost.
             Op::Cache(CacheOp::Own(it)) => Some(SessionId(it.agent)),
-            Op::Cache(CacheOp::Update(it)) if it.claims > 0 => Some(SessionId(it.agent)),
+            Op::Cache(CacheOp::Update(update)) => {
+                let claims_ownership = update.claims > 0;
+                claims_ownership.then_some(SessionId(update.agent))
+            }
             _ => None,
         };
 
@@ -196,12 +202,12 @@ impl NearCaches {
     }
 
     /// True if a new leader cannot tell yet whether this write must wait for near caches (see
-    /// `is_uncacheable`). One of the write's keys is in a namespace that forbids near caching, but
-    /// unapplied log entries of earlier leaders could still change that setting.
+    /// `is_exempt_from_earlier_leases`). One of the write's keys is in a namespace that forbids
+    /// near caching, but unapplied log entries of earlier leaders could still change that setting.
     ///
     /// The caller refuses the write as busy, so that it is retried shortly. Staging it could take
     /// much longer, because it would wait for the leases of any failed near caches to expire.
-    fn is_early(&self, replica: &Replica, command: &Command<'_>) -> bool {
+    fn must_await_inherited_entries(&self, replica: &Replica, command: &Command<'_>) -> bool {
         let seems_uncacheable = |key| forbids_near_caching(&replica.state, key);
         self.directory.lease_holders.inherited().is_some_and(|last| replica.applied < last)
             && command.keys_written().any(seems_uncacheable)
@@ -212,7 +218,7 @@ impl NearCaches {
     /// applied, and the key's namespace has forbidden near caching for two lease periods.
     ///
     /// Always false if the leader is not waiting for such lease holders.
-    fn is_uncacheable(&self, replica: &Replica, now: Time, key: &[u8]) -> bool {
+    fn is_exempt_from_earlier_leases(&self, replica: &Replica, now: Time, key: &[u8]) -> bool {
         if self.directory.lease_holders.inherited().is_none_or(|last| replica.applied < last) {
             return false;
         }
@@ -231,7 +237,7 @@ impl NearCaches {
 
     #[cold]
     fn note_in_directory(&mut self, command: &Command<'_>, index: Index) {
-        assert!(index > self.directory.leases_logged, "it is the newest entry");
+        assert!(index > self.directory.lease_entry_index, "it is the newest entry");
         for key in command.keys_written() {
             self.directory.note_written(key, index);
             self.write_hot.on_written(key);
@@ -292,7 +298,7 @@ impl NearCaches {
     fn log_leases(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         // Wait until the previous entry is applied. A shard without lease holders, now or in the
         // logged list, has nothing to record.
-        let previous_index = self.directory.leases_logged;
+        let previous_index = self.directory.lease_entry_index;
         let is_in_flight = previous_index > cx.replica.applied;
         if is_in_flight || !self.directory.has_holder_list() {
             return;
@@ -307,7 +313,8 @@ impl NearCaches {
 
         let horizon = millis(NEAR_CACHE_HORIZON_MS);
         let clock = cx.replica.raft.clock(step.now);
-        let ends_soon = cx.replica.state.machine().copies_until() < clock + horizon / 2;
+        let logged_until = cx.replica.state.machine().copies_until();
+        let ends_soon = logged_until < clock + horizon / 2;
         let has_holders = self.directory.holders().next().is_some();
 
         let near_caches = match changed_list {
@@ -325,7 +332,7 @@ impl NearCaches {
         let payload: Vec<u8> = [&u64_bytes(until.0), near_caches.as_flattened()].concat();
 
         if let Some(index) = cx.propose_own(step, kind::NEAR_CACHE_LEASE, &payload) {
-            self.directory.leases_logged = index;
+            self.directory.lease_entry_index = index;
             self.directory.lease_holders.on_proposed(near_caches);
         }
     }
@@ -350,11 +357,13 @@ impl NearCaches {
         match read {
             DirectoryRead::Follow(poll) => self.serve_follow(replica, step, caller, &poll),
             DirectoryRead::Announce(announcement) => {
-                // An announcement counts only if it answers this leader's roll call.
-                if announcement.tenure == replica.raft.term().0 {
+                // A near cache announces that it has dropped the entries from earlier leaders. That
+                // counts only if it is addressed to this leader's term.
+                let announced_term = announcement.tenure;
+                if announced_term == replica.raft.term().0 {
                     self.directory.on_announced(step.now, SessionId(announcement.agent));
                 }
-                step.responder().done(caller, 0, replica.applied);
+                step.responder().done_without_token(caller, replica.applied);
             }
             DirectoryRead::Show { key } => {
                 let shown = self.show_entry(replica, step.now, key);
@@ -365,7 +374,7 @@ impl NearCaches {
             }
             DirectoryRead::Report(report) => {
                 self.questions.on_report(replica, step, &report);
-                step.responder().done(caller, 0, replica.applied);
+                step.responder().done_without_token(caller, replica.applied);
             }
         }
     }
@@ -380,11 +389,13 @@ impl NearCaches {
             if let Some(holder) = record.holders.first() {
                 shown.agent = near_cache_number(holder.0);
             }
-            shown.waited_ms = record.since.map_or(0, |since| ms(now.since(since)));
+            shown.waited_ms = record.invalidation_began.map_or(0, |since| ms(now.since(since)));
         }
 
-        let closed =
-            self.directory.closed_until.filter(|_| !self.is_uncacheable(replica, now, key));
+        let closed = self
+            .directory
+            .earlier_leases_until
+            .filter(|_| !self.is_exempt_from_earlier_leases(replica, now, key));
         shown.closed_ms = closed.map_or(0, |until| ms(until.since(now)));
         shown.restless = self.write_hot.has(key).into();
         shown
@@ -405,9 +416,10 @@ impl NearCaches {
         // Grant a lease only after the log records it, so that every later leader waits for the
         // lease to end.
         let machine = replica.state.machine();
-        let is_backed = machine.copies_until() >= replica.raft.clock(now) + LEASE
+        let logged_until = machine.copies_until();
+        let is_lease_logged = logged_until >= replica.raft.clock(now) + LEASE
             && self.directory.lease_holders.lists(machine.near_caches(), id);
-        if !is_backed {
+        if !is_lease_logged {
             return answer_without_lease(replica, step, caller);
         }
 
@@ -422,8 +434,9 @@ impl NearCaches {
 
         // Answer the poll at once if there are invalidations or recalls to send, or if the near
         // cache held an earlier leader's lease and must be told of the leader change.
-        let has_news = !near_cache.invalidations.is_empty() || !near_cache.recalls.is_empty();
-        let is_due = has_news || self.directory.lease_holders.must_notify(id);
+        let has_keys_to_send =
+            !near_cache.invalidations.is_empty() || !near_cache.recalls.is_empty();
+        let is_due = has_keys_to_send || self.directory.lease_holders.must_notify(id);
         if is_due {
             self.directory.to_notify.push_back(id);
         }
@@ -498,18 +511,23 @@ impl NearCaches {
     ) -> bool {
         assert!(self.parked.len() <= PARKED_MAX, "parked lookups are bounded");
 
-        let until = now + PARKED_FOR_MAX;
-        let parks = self.directory.is_being_written(fill.key, replica.applied)
-            && until < deadline
-            && self.parked.len() < PARKED_MAX
-            && !self.write_hot.has(fill.key)
-            && !forbids_near_caching(&replica.state, fill.key);
-        if parks {
-            let &CacheFill { agent: near_cache, epoch, key } = fill;
-            let key = key.into();
-            self.parked.push(Parked { caller, deadline, until, near_cache, epoch, key });
+        let &CacheFill { agent: near_cache, epoch, key } = fill;
+        if !self.directory.is_being_written(key, replica.applied) {
+            return false;
         }
-        parks
+
+        let until = now + PARKED_FOR_MAX;
+        if until >= deadline || self.parked.len() >= PARKED_MAX {
+            return false;
+        }
+
+        // Waiting is pointless if the key may not be cached after the write either.
+        if self.write_hot.has(key) || forbids_near_caching(&replica.state, key) {
+            return false;
+        }
+
+        self.parked.push(Parked { caller, deadline, until, near_cache, epoch, key: key.into() });
+        true
     }
 
     /// Answers the delayed lookups whose key's write has been applied, or that have waited long
@@ -561,6 +579,8 @@ impl NearCaches {
     ) -> Served {
         let at = replica.read_at(step.now);
         let &Read::Fill { fill, keeps_absence } = read else { unreachable!("it is a fill") };
+        let serve_uncached =
+            |step: &mut Step<'_>| serve(&replica.state, at, step, caller, probe, read, deadline);
 
         // Every entry has an expiry time, which is `Elapsed::MAX` if the entry has no TTL.
         let entry_expiry = replica.state.machine().entry_deadline(fill.key);
@@ -569,7 +589,7 @@ impl NearCaches {
         // A read that has timed out, or that finds no key and may not cache that absence, is served
         // as an ordinary read.
         if step.now >= deadline || (is_missing && !keeps_absence) {
-            return serve(&replica.state, at, step, caller, probe, read, deadline);
+            return serve_uncached(step);
         }
 
         let view = replica.state.read(probe, read, at);
@@ -581,7 +601,7 @@ impl NearCaches {
             }
             (View::Refused(Code::KeyUnknown), _) if keeps_absence => Cacheable::ABSENCE,
             // The ordinary path sends any other result, and a value whose reply must be deferred.
-            _ => return serve(&replica.state, at, step, caller, probe, read, deadline),
+            _ => return serve_uncached(step),
         };
 
         let keep_ms = self.grant_keep_ms(replica, step.now, at.clock, &fill, &found);
@@ -636,7 +656,7 @@ impl Cacheable<'_> {
         Cacheable { content: CachedContent::Absence, version: 0, value: &[], expiry: Elapsed::MAX };
 }
 
-/// What the log records about the leases that earlier leaders granted to near caches.
+/// The log's record of the leases that earlier leaders granted to near caches.
 struct LoggedLeases<'a> {
     /// The latest time that was logged as the end of the leases.
     until: Elapsed,
@@ -713,7 +733,7 @@ fn hides(now: Time, directory: &mut Directory, state: &State, key: &[u8]) -> boo
         return false;
     }
 
-    let may_be_cached = directory.closed_until.is_some() || directory.has_value(key);
+    let may_be_cached = directory.earlier_leases_until.is_some() || directory.has_value(key);
     if !may_be_cached {
         return false;
     }

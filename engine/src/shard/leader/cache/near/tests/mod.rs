@@ -45,7 +45,7 @@ fn a_write_waits_until_each_near_cache_has_dropped_its_entry() {
     );
     directory.on_poll(Time(3), &poll(2, 3, 1), LAST);
     assert_eq!(directory.next_released(Time(3)), Some(awaited));
-    assert_eq!((directory.count, directory.keys.len()), (0, 0));
+    assert_eq!((directory.entry_count, directory.keys.len()), (0, 0));
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn a_near_cache_that_never_acknowledges_gets_no_renewal() {
     directory.invalidate(Time(2), b"k").expect("there is a copy");
     let late = Time(2) + LEASE;
     directory.on_poll(late, &poll(1, 3, 0), LAST);
-    assert!(directory.near_caches[&SessionId([1; 16])].until < late + LEASE);
+    assert!(directory.near_caches[&SessionId([1; 16])].lease_until < late + LEASE);
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_near_cache_has_entries_up_to_a_limit() {
         directory.grant(Time(1), &CacheFill { key: &key, ..fill(1, 3) }, CachedContent::Value, LAST)
     });
     assert_eq!(fills.filter(|is_kept| *is_kept).count(), NEAR_CACHE_ENTRIES_MAX - 1);
-    assert_eq!(directory.count, NEAR_CACHE_ENTRIES_MAX);
+    assert_eq!(directory.entry_count, NEAR_CACHE_ENTRIES_MAX);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn an_excessive_acknowledgement_covers_no_other_near_cache_and_no_later_invalida
     directory.on_poll(Time(2), &poll(1, 3, u64::MAX), LAST);
     directory.invalidate(Time(3), b"k").expect("there are two copies");
     directory.on_poll(Time(4), &poll(2, 3, u64::MAX), LAST);
-    assert_eq!((directory.next_released(Time(4)), directory.count), (None, 1));
+    assert_eq!((directory.next_released(Time(4)), directory.entry_count), (None, 1));
 }
 
 #[test]
@@ -140,17 +140,24 @@ fn a_near_cache_gets_new_entries_however_many_it_had_before() {
             LAST
         ));
         if number % 1_000 == 0 {
-            directory.on_poll(Time(1), &poll(1, 3, directory.near_caches[&id].last), LAST);
+            directory.on_poll(
+                Time(1),
+                &poll(1, 3, directory.near_caches[&id].last_invalidation),
+                LAST,
+            );
             while directory.next_released(Time(1)).is_some() {}
         }
     }
-    assert!(directory.count < NEAR_CACHE_ENTRIES_MAX && directory.keys.len() == directory.count);
+    assert!(
+        directory.entry_count < NEAR_CACHE_ENTRIES_MAX
+            && directory.keys.len() == directory.entry_count
+    );
 }
 
 #[test]
 fn a_key_invalidated_for_room_is_not_granted_again_before_the_acknowledgement() {
     let mut directory = directory_with_holders(2);
-    directory.count += NEAR_CACHE_ENTRIES_TOTAL_MAX - 3;
+    directory.entry_count += NEAR_CACHE_ENTRIES_TOTAL_MAX - 3;
     assert!(directory.grant(
         Time(1),
         &CacheFill { key: b"other", ..fill(1, 3) },
@@ -161,7 +168,7 @@ fn a_key_invalidated_for_room_is_not_granted_again_before_the_acknowledgement() 
         directory.near_caches.values().all(|near_cache| near_cache.invalidations.len() == 1),
         "both have a copy of k"
     );
-    directory.count -= NEAR_CACHE_ENTRIES_TOTAL_MAX - 3;
+    directory.entry_count -= NEAR_CACHE_ENTRIES_TOTAL_MAX - 3;
     assert!(!directory.grant(Time(1), &fill(2, 3), CachedContent::Value, LAST));
 }
 

@@ -271,7 +271,8 @@ impl Leader {
     /// the key, because no near cache may serve the old value afterwards.
     fn read(&mut self, now: Time, key_index: u8) {
         let key = KEYS[usize::from(key_index)];
-        let may_be_cached = self.directory.closed_until.is_some() || self.directory.has_value(key);
+        let may_be_cached =
+            self.directory.earlier_leases_until.is_some() || self.directory.has_value(key);
         let hides = !self.directory.is_idle() && may_be_cached;
         if !(hides && self.directory.invalidate(now, key).is_some()) {
             self.keys[usize::from(key_index)] = KeyState::Missed;
@@ -340,7 +341,7 @@ impl Leader {
 
     /// Models `NearCaches::log_leases`.
     fn log_leases(&mut self) {
-        if self.directory.leases_logged > self.applied || !self.directory.has_holder_list() {
+        if self.directory.lease_entry_index > self.applied || !self.directory.has_holder_list() {
             return;
         }
         let changed = self.directory.next_holder_list();
@@ -351,7 +352,7 @@ impl Leader {
                 changed.unwrap_or_else(|| self.directory.lease_holders.newest().to_vec());
             let bit = |id: &[u8; 16]| if *id == NOBODY { HOLDERS_NOBODY } else { 1 << (id[0] - 1) };
             self.tail.push(Entry::LeaseHolders(near_caches.iter().map(bit).sum()));
-            self.directory.leases_logged = self.last();
+            self.directory.lease_entry_index = self.last();
             self.directory.lease_holders.on_proposed(near_caches);
         }
     }
@@ -460,9 +461,9 @@ impl Leader {
 
     pub fn view(&self) -> View {
         let ends = |awaited: &Awaited| match awaited {
-            Awaited::Invalidation(0) => self.directory.closed_until.is_some(),
+            Awaited::Invalidation(0) => self.directory.earlier_leases_until.is_some(),
             Awaited::Invalidation(ticket) => {
-                self.directory.keys.values().any(|it| it.awaited == *ticket)
+                self.directory.keys.values().any(|it| it.invalidation_ticket == *ticket)
             }
             Awaited::Transfer | Awaited::Room | Awaited::Loan => false,
         };
@@ -478,7 +479,7 @@ impl Leader {
                 self.staged.iter().any(|(_, staged)| usize::from(staged.key_index) == key_index);
             let is_proposed =
                 self.proposed().any(|write| usize::from(write.key_index) == key_index);
-            let closed = self.directory.closed_until.is_some();
+            let closed = self.directory.earlier_leases_until.is_some();
             pair::of_leader([near_cache.is_some(), is_cached, waits, is_proposed, closed])
         };
         let pairs = std::array::from_fn(|client_index| {
@@ -518,18 +519,18 @@ impl Leader {
         let Directory {
             near_caches,
             keys,
-            count: _,
-            cursor: _,
+            entry_count: _,
+            last_victim: _,
             timers: _,
             to_notify,
             released,
             orphaned_polls,
-            ticket: _,
+            last_ticket: _,
             last_write_by_slot: _,
             untracked_up_to: unseen,
-            closed_until,
-            leases_logged,
-            paused_until: _,
+            earlier_leases_until,
+            lease_entry_index,
+            caching_paused_until: _,
             lease_holders,
             counts: _,
             secret: _,
@@ -541,22 +542,28 @@ impl Leader {
                 .pending_poll
                 .as_ref()
                 .map(|pending_poll| (pending_poll.caller.request, pending_poll.answer_at));
-            (id.0[0], near_cache.epoch, near_cache.until, &near_cache.keys).hash(&mut key);
+            (id.0[0], near_cache.epoch, near_cache.lease_until, &near_cache.keys).hash(&mut key);
             (
                 &near_cache.invalidations,
                 &near_cache.recalls,
-                near_cache.last,
+                near_cache.last_invalidation,
                 pending_poll,
                 near_cache.timer_at,
             )
                 .hash(&mut key);
         }
         for (name, record) in keys {
-            (name, record.awaited > 0).hash(&mut key);
+            (name, record.invalidation_ticket > 0).hash(&mut key);
             record.holders.iter().for_each(|id| id.0[0].hash(&mut key));
         }
         assert!(to_notify.is_empty(), "a step sends all invalidations");
-        (orphaned_polls.is_empty(), released, ahead(*unseen), closed_until, ahead(*leases_logged))
+        (
+            orphaned_polls.is_empty(),
+            released,
+            ahead(*unseen),
+            earlier_leases_until,
+            ahead(*lease_entry_index),
+        )
             .hash(&mut key);
         self.written.map(|places| places.map(ahead)).hash(&mut key);
         let staged =
