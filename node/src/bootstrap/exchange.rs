@@ -33,9 +33,11 @@ const REQUEST_WITHIN: Duration = Duration::from_secs(2);
 const FRAME_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of frames in one exchange.
 const FRAMES_MAX: usize = 8;
+/// The request id of an error that concerns the whole connection.
+const NO_REQUEST: u64 = 0;
 
 /// A hello without a node id or a cluster id.
-pub const NOBODY: PeerHello = PeerHello {
+pub const ANONYMOUS_HELLO: PeerHello = PeerHello {
     cluster: [0; 16],
     incarnation: [0; 16],
     node: 0,
@@ -127,7 +129,7 @@ fn greet(
     let peer_has_cluster = peer_hello.cluster != ClusterId::NONE.0;
     if peer_has_cluster && !has_cluster {
         // The driver gets the peer's engine count together with the announcement.
-        exchange.engines = peer_hello.engines;
+        exchange.peer_engines = peer_hello.engines;
         // Ignore a missing or truncated announcement, because the peer sends it again when this
         // node next asks.
         let _ = exchange.receive_announcement(driver);
@@ -141,8 +143,8 @@ fn greet(
 ///
 /// Returns `None` if the member cannot be queried, or if the cluster's feature level allows any
 /// count.
-fn required_engines(security: Option<&Security>, address: &str, time: Duration) -> Option<u32> {
-    let (mut exchange, welcome) = ask_as_client(security, address, time).ok()?;
+fn required_engines(security: Option<&Security>, address: &str, timeout: Duration) -> Option<u32> {
+    let (mut exchange, welcome) = ask_as_client(security, address, timeout).ok()?;
     let mut read_level = || {
         exchange.send(ClusterRead::KIND, |b| ClusterRead { reserved: 0 }.encode(b)).ok()?;
         // An older build answers `ClusterRead` with an error. The level is then `None`, which
@@ -162,22 +164,21 @@ pub fn call(
     security: Option<&Security>,
     address: impl ToSocketAddrs,
     call: &RollCall,
-    time: Duration,
+    timeout: Duration,
 ) -> Result<RollCallReply, ExchangeError> {
-    let mut exchange = Exchange::open(security, address, time)?;
+    let mut exchange = Exchange::open(security, address, timeout)?;
     exchange.send(RollCall::KIND, |b| call.encode(b))?;
     RollCallReply::view(exchange.receive_reply(RollCallReply::KIND)?).map_err(malformed)
 }
 
-/// Exchanges hellos with the node at `address`, with a timeout of `time`. Returns that node's
-/// hello.
+/// Exchanges hellos with the node at `address`, and returns that node's hello.
 pub fn ask_within(
     security: Option<&Security>,
     address: &str,
     hello: &PeerHello,
-    time: Duration,
+    timeout: Duration,
 ) -> Result<PeerHello, ExchangeError> {
-    Exchange::open(security, address, time)?.hello(hello)
+    Exchange::open(security, address, timeout)?.hello(hello)
 }
 
 /// Greets the node at `address` with `hello`, and returns its identity. The incarnation is zero if
@@ -186,19 +187,19 @@ pub fn identify(
     security: Option<&Security>,
     address: &str,
     hello: &PeerHello,
-    time: Duration,
+    timeout: Duration,
 ) -> Result<PeerHello, ExchangeError> {
-    match ask_within(security, address, hello, time) {
+    match ask_within(security, address, hello, timeout) {
         // A member refuses a stranger. Connect as a client instead, because the `Welcome` reply
         // also identifies the node.
         Err(ExchangeError::Refused { .. }) => {}
         answer => return answer,
     }
 
-    let (exchange, welcome) = ask_as_client(security, address, time)?;
+    let (exchange, welcome) = ask_as_client(security, address, timeout)?;
     let Welcome { cluster, node, engines, .. } = welcome;
     gate::check_node(gate::admit_peer(None, exchange.channel.remote())?, node)?;
-    Ok(PeerHello { cluster, node, engines, ..NOBODY })
+    Ok(PeerHello { cluster, node, engines, ..ANONYMOUS_HELLO })
 }
 
 /// Connects to `address` as a client, and returns the connection and its `Welcome`.
@@ -208,19 +209,22 @@ pub fn identify(
 fn ask_as_client(
     security: Option<&Security>,
     address: &str,
-    time: Duration,
+    timeout: Duration,
 ) -> Result<(Exchange, Welcome), ExchangeError> {
-    let mut exchange = Exchange::open(security, address, time)?;
+    let mut exchange = Exchange::open(security, address, timeout)?;
+    let is_tls = exchange.channel.remote().is_some();
     let credentials =
-        exchange.channel.remote().map(|_| format!("principal:{}", PrincipalId::ADMIN.0));
+        if is_tls { format!("principal:{}", PrincipalId::ADMIN.0) } else { String::new() };
+
+    // The hello accepts any cluster, has no session, and asks for engine 0, which every node has.
     let hello = Hello {
-        cluster: [0; 16],
+        cluster: ClusterId::NONE.0,
         client: [0; 16],
         engine: 0,
         version_min: VERSION,
         version_max: VERSION,
         name: b"scout",
-        credentials: credentials.as_deref().unwrap_or_default().as_bytes(),
+        credentials: credentials.as_bytes(),
     };
 
     exchange.send(Hello::KIND, |b| hello.encode(b))?;
@@ -301,27 +305,27 @@ pub struct Exchange {
     bytes: Vec<u8>,
     used: usize,
     /// The member list from the last [`Nodes`] frame; empty if none has arrived.
-    nodes: Vec<u8>,
+    member_list: Vec<u8>,
     /// The engine count in the other side's `PeerHello`, or zero if none was recorded.
-    engines: u32,
+    peer_engines: u32,
 }
 
 impl Exchange {
     fn open(
         security: Option<&Security>,
         address: impl ToSocketAddrs,
-        time: Duration,
+        timeout: Duration,
     ) -> io::Result<Exchange> {
-        Channel::dial(security, address, time).map(Exchange::new)
+        Channel::dial(security, address, timeout).map(Exchange::new)
     }
 
-    /// Takes over a connection from a data thread. All reads must finish within `time`.
-    pub fn over(socket: Socket, time: Duration) -> io::Result<Exchange> {
-        Channel::adopt(socket, time).map(Exchange::new)
+    /// Takes over a connection from a data thread. All reads must finish within `timeout`.
+    pub fn over(socket: Socket, timeout: Duration) -> io::Result<Exchange> {
+        Channel::adopt(socket, timeout).map(Exchange::new)
     }
 
     fn new(channel: Channel) -> Exchange {
-        Exchange { channel, bytes: Vec::new(), used: 0, nodes: Vec::new(), engines: 0 }
+        Exchange { channel, bytes: Vec::new(), used: 0, member_list: Vec::new(), peer_engines: 0 }
     }
 
     fn hello(&mut self, hello: &PeerHello) -> Result<PeerHello, ExchangeError> {
@@ -371,7 +375,7 @@ impl Exchange {
     /// record). A malformed body is ignored.
     ///
     /// Returns this node's hello as the reply to `PeerHello` and `Birth`. Returns `None` for other
-    /// frames, or if `driver` has stopped.
+    /// frames, while this node is checking whether it is a copy, or if `driver` has stopped.
     fn on_announcement_frame(
         &mut self,
         driver: &Arc<Driver>,
@@ -379,22 +383,25 @@ impl Exchange {
         body: &[u8],
     ) -> Option<PeerHello> {
         match kind {
+            // The first two frames are stored until the bootstrap record arrives.
             PeerHello::KIND => {
-                self.engines = PeerHello::view(body).map_or(0, |it| it.engines);
-                driver.feed(|it, _| it.may_answer().then(|| it.hello()))?
+                self.peer_engines = PeerHello::view(body).map_or(0, |it| it.engines);
+                driver
+                    .feed(|bootstrap, _| bootstrap.may_answer().then(|| bootstrap.hello()))
+                    .flatten()
             }
             Nodes::KIND => {
-                self.nodes = Nodes::view(body).map_or(vec![], |m| m.nodes.to_vec());
+                self.member_list = Nodes::view(body).map_or(vec![], |frame| frame.nodes.to_vec());
                 None
             }
             // Apply the announcement and build the reply in one `feed` call. If the announcement
             // makes this node a member, `driver` may stop at once. A second `feed` would then
             // return `None`, and the peer would get no reply.
-            Birth::KIND => driver.feed(|it, _| {
-                if let Ok(bootstrap) = Birth::view(body) {
-                    it.on_announcement(&bootstrap, &self.nodes, self.engines);
+            Birth::KIND => driver.feed(|bootstrap, _| {
+                if let Ok(record) = Birth::view(body) {
+                    bootstrap.on_announcement(&record, &self.member_list, self.peer_engines);
                 }
-                it.hello()
+                bootstrap.hello()
             }),
             _ => None,
         }
@@ -429,7 +436,7 @@ impl Exchange {
 
     fn deny(&mut self, cause: Cause, refusal: &Refusal) -> io::Result<()> {
         gate::log(cause, || self.channel.address(), &refusal.text);
-        self.refuse_with(0, refusal.code, &refusal.text)
+        self.refuse_with(NO_REQUEST, refusal.code, &refusal.text)
     }
 
     /// Checks that the connection may send a frame. Only a peer may send peer frames, and a node id
@@ -498,7 +505,7 @@ impl Exchange {
     /// Receives and answers the request that follows a hello named [`gate::QUESTION_NAME`].
     fn answer_question(&mut self, driver: &Arc<Driver>, peer_list: PeerList) -> io::Result<()> {
         let Ok((question, _)) = self.receive()? else {
-            return self.refuse(0, Code::BadFrame);
+            return self.refuse(NO_REQUEST, Code::BadFrame);
         };
 
         // `tercet cluster add-node` sends a `PeerHello` to learn a new node's id and incarnation,
@@ -506,7 +513,7 @@ impl Exchange {
         // token. Answering anyway is safe: neither value is a secret, and the request's body is not
         // parsed.
         if question.kind == PeerHello::KIND {
-            let own_hello = driver.feed(|it, _| it.hello());
+            let own_hello = driver.feed(|bootstrap, _| bootstrap.hello());
             if let Some(own_hello) = own_hello.filter(|it| it.cluster == ClusterId::NONE.0) {
                 return self.answer_hello(question.request, &own_hello);
             }
@@ -523,7 +530,7 @@ impl Exchange {
         peer_list: PeerList,
     ) -> io::Result<()> {
         let mut text = Code::NotReady.advice().to_owned();
-        let peers = driver.feed(|it, _| it.waiting_for().to_owned());
+        let peers = driver.feed(|bootstrap, _| bootstrap.waiting_for().to_owned());
         if let Some(peers) = peers
             && peer_list == PeerList::Shown
             && !peers.is_empty()
@@ -539,7 +546,7 @@ impl Exchange {
         let (Header { kind, request, .. }, body) = match self.receive()? {
             Ok((header, body)) => (header, body.to_vec()),
             Err(error) => {
-                self.refuse(0, code_of_invalid_frame(&error))?;
+                self.refuse(NO_REQUEST, code_of_invalid_frame(&error))?;
                 return Ok(false);
             }
         };
@@ -592,7 +599,7 @@ impl Exchange {
     /// or `driver` has stopped.
     fn answer_roll_call(&mut self, driver: &Arc<Driver>, body: &[u8]) -> io::Result<()> {
         let Ok(call) = RollCall::view(body) else { return Ok(()) };
-        let reply = driver.feed(|it, now| it.on_call(now, &call));
+        let reply = driver.feed(|bootstrap, now| bootstrap.on_call(now, &call));
         let Some(reply) = reply else { return Ok(()) };
         self.send(RollCallReply::KIND, |b| reply.encode(b))
     }

@@ -113,12 +113,12 @@ pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
     let bootstrap = Bootstrap::start(clock::now(), config, disk);
 
     let running = Running { bootstrap, dir, manifest };
-    let state = State { running: Some(running), outcome: None, announcers: Vec::new() };
+    let state = State { running: Some(running), outcome: None, announcer_threads: Vec::new() };
     let driver = Arc::new(Driver {
         state: Mutex::new(state),
         startup,
         security,
-        exchanges: AtomicUsize::new(0),
+        incoming_exchanges: AtomicUsize::new(0),
     });
     let outcome = driver.serve(listener, stop);
     driver.shut_down();
@@ -130,7 +130,7 @@ struct Driver {
     startup: Startup,
     security: Option<Arc<Security>>,
     /// The number of incoming bootstrap exchanges in progress.
-    exchanges: AtomicUsize,
+    incoming_exchanges: AtomicUsize,
 }
 
 struct State {
@@ -139,7 +139,7 @@ struct State {
     running: Option<Running>,
     outcome: Option<Result<Manifest, JoinError>>,
     /// The threads that send the bootstrap announcement to other nodes.
-    announcers: Vec<JoinHandle<()>>,
+    announcer_threads: Vec<JoinHandle<()>>,
 }
 
 struct Running {
@@ -182,12 +182,12 @@ impl Driver {
             // Answer each connection on its own thread, and drop one that exceeds the limit.
             // A failed accept is ignored, because the other side retries.
             if let Ok((stream, _)) = listener.accept()
-                && self.exchanges.load(Ordering::Acquire) < EXCHANGES_MAX
+                && self.incoming_exchanges.load(Ordering::Acquire) < EXCHANGES_MAX
             {
-                self.exchanges.fetch_add(1, Ordering::AcqRel);
+                self.incoming_exchanges.fetch_add(1, Ordering::AcqRel);
                 self.spawn(move |driver| {
                     exchange::answer(driver, stream);
-                    driver.exchanges.fetch_sub(1, Ordering::AcqRel);
+                    driver.incoming_exchanges.fetch_sub(1, Ordering::AcqRel);
                 })?;
             }
         }
@@ -200,10 +200,10 @@ impl Driver {
         // Drop the bootstrap state, and with it the `DataDir`, so that an exchange thread that
         // outlives `join_cluster` cannot keep the data directory locked.
         state.running = None;
-        let announcers = std::mem::take(&mut state.announcers);
+        let announcer_threads = std::mem::take(&mut state.announcer_threads);
         drop(state);
 
-        for announcer in announcers {
+        for announcer in announcer_threads {
             // Ignore the result, because a thread that panicked has already reported its panic.
             let _ = announcer.join();
         }
@@ -243,17 +243,19 @@ impl Driver {
             BootstrapAction::Ask(question) => {
                 self.spawn(move |driver| {
                     let (answer, reply) = exchange::ask(driver, &question);
-                    driver.feed(|it, now| it.on_answer(now, question.node, answer, reply));
+                    driver.feed(|bootstrap, now| {
+                        bootstrap.on_answer(now, question.node, answer, reply)
+                    });
                 })?;
             }
             BootstrapAction::Identify { address, hello } => {
                 self.spawn(move |driver| {
                     let found = driver.identify(address, hello);
-                    driver.feed(|it, _| it.on_identified(found));
+                    driver.feed(|bootstrap, _| bootstrap.on_identified(found));
                 })?;
             }
             BootstrapAction::Announce { address, hello, frames } => {
-                state.announcers.push(self.spawn(move |driver| {
+                state.announcer_threads.push(self.spawn(move |driver| {
                     let security = driver.security.as_deref();
                     if let Err(why) = exchange::announce(security, &address, &hello, &frames) {
                         info!(

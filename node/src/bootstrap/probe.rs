@@ -5,7 +5,7 @@
 //! omits this node's id. Otherwise the probed node would take the connection for a new peer link,
 //! and replace its established link to this node.
 
-use super::exchange::{self, Exchange, NOBODY};
+use super::exchange::{self, ANONYMOUS_HELLO, Exchange};
 use crate::mailbox::Question;
 use crate::net::Socket;
 use std::sync::Arc;
@@ -31,7 +31,8 @@ impl Prober {
         Prober { running: Arc::default(), security }
     }
 
-    /// Starts a probe, and returns at once. The probe's thread replies to `asker`.
+    /// Starts a probe, which finds out which node listens at `question.address`, and returns at
+    /// once. The probe's thread replies to `asker`.
     pub fn send(&self, asker: Socket, question: Question) {
         let Question { request, address } = question;
         // If the socket cannot be set up, drop the request. That only closes the asker's
@@ -50,7 +51,7 @@ impl Prober {
         let security = self.security.clone();
         let probe = move || {
             let identified =
-                exchange::identify(security.as_deref(), &address, &NOBODY, PROBE_TIMEOUT);
+                exchange::identify(security.as_deref(), &address, &ANONYMOUS_HELLO, PROBE_TIMEOUT);
             drop(running_ref);
             let _ = match identified {
                 Ok(hello) => asker.answer_hello(request, &hello),

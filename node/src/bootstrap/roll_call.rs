@@ -117,24 +117,13 @@ fn call_periodically(
     call: &RollCall,
     ended: &Receiver<()>,
 ) {
-    let mut resolved: Option<(Instant, Vec<SocketAddr>)> = None;
+    let mut resolver = CachingResolver::new(address);
     let mut has_warned = false;
-    let mut next = Instant::now() + CALL_EVERY;
+    let mut next_call_at = Instant::now() + CALL_EVERY;
 
-    while ended.recv_deadline(next) == Err(RecvTimeoutError::Timeout) {
-        next = Instant::now() + CALL_EVERY;
-
-        let is_stale = resolved.as_ref().is_some_and(|(at, _)| at.elapsed() >= RESOLVE_EVERY);
-        if is_stale {
-            resolved = None;
-        }
-        let (_, targets) = resolved.get_or_insert_with(|| {
-            // A name that cannot be resolved has no targets, so the call below fails.
-            let targets = address.to_socket_addrs().into_iter().flatten().collect();
-            (Instant::now(), targets)
-        });
-
-        let Ok(reply) = exchange::call(security, &targets[..], call, CALL_TIMEOUT) else {
+    while ended.recv_deadline(next_call_at) == Err(RecvTimeoutError::Timeout) {
+        next_call_at = Instant::now() + CALL_EVERY;
+        let Ok(reply) = exchange::call(security, resolver.targets(), call, CALL_TIMEOUT) else {
             continue;
         };
 
@@ -147,6 +136,29 @@ fn call_periodically(
                 "cluster {restored}, restored from a backup of this cluster, answers at {address}, the address of node {node}. Both clusters are running and may grant the same lock. Stop the one that you do not want"
             );
         }
+    }
+}
+
+/// Resolves one address, and reuses the result for `RESOLVE_EVERY`.
+struct CachingResolver<'a> {
+    address: &'a str,
+    targets: Vec<SocketAddr>,
+    resolved_at: Option<Instant>,
+}
+
+impl CachingResolver<'_> {
+    fn new(address: &str) -> CachingResolver<'_> {
+        CachingResolver { address, targets: Vec::new(), resolved_at: None }
+    }
+
+    /// Returns the socket addresses. There are none if the name cannot be resolved.
+    fn targets(&mut self) -> &[SocketAddr] {
+        let is_stale = self.resolved_at.is_none_or(|at| at.elapsed() >= RESOLVE_EVERY);
+        if is_stale {
+            self.targets = self.address.to_socket_addrs().into_iter().flatten().collect();
+            self.resolved_at = Some(Instant::now());
+        }
+        &self.targets
     }
 }
 

@@ -18,10 +18,10 @@ use std::sync::{Arc, OnceLock};
 pub(super) struct Common {
     pub plan: Plan,
     pub addresses: AddressBook,
-    pub posts: Vec<Post<ToCore>>,
+    pub mailboxes: Vec<Post<ToCore>>,
     /// For each data thread, the byte budget for the frames in its mailbox that engines on other
     /// threads have sent.
-    pub across: Vec<AcrossAllowance>,
+    pub cross_engine_budgets: Vec<AcrossAllowance>,
     pub counters: Vec<Arc<Counters>>,
     /// Each engine's use of memory and disk space at the last measurement.
     pub footprints: Vec<AtomicCell<Footprint>>,
@@ -34,7 +34,7 @@ pub(super) struct Common {
     /// mailbox cannot lose it.
     pub stopping: AtomicBool,
     /// The first fatal error.
-    pub broken: Latch,
+    pub first_fatal: Latch,
     /// Set once the data directory is known to be deleted.
     pub lost_files: OnceLock<Fatal>,
 }
@@ -43,8 +43,8 @@ impl Common {
     /// Asks every thread to end.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
-        for post in &self.posts {
-            post.ring();
+        for mailbox in &self.mailboxes {
+            mailbox.ring();
         }
     }
 
@@ -52,7 +52,7 @@ impl Common {
     /// mailbox is full.
     pub fn fail(&self, engine: u32, reason: Fatal) {
         tracing::error!(engine, "{reason}");
-        self.broken.set(engine, reason);
+        self.first_fatal.set(engine, reason);
         self.plan.to_control.ring();
     }
 }

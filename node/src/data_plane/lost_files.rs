@@ -45,8 +45,8 @@ impl DataPlane {
         if let Some(error) = backup_dirs_error {
             tracing::warn!("cannot create the directories for a backup: {error}");
         }
-        for post in &self.common.posts {
-            post.ring();
+        for mailbox in &self.common.mailboxes {
+            mailbox.ring();
         }
     }
 

@@ -38,7 +38,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
-use worker::{Pause, Worker, WorkerSetup};
+use worker::{EngineFailure, Pause, Worker, WorkerSetup};
 
 /// The number of entries in each of glommio's own rings.
 const GLOMMIO_RING_DEPTH: usize = 16;
@@ -49,7 +49,7 @@ const GLOMMIO_PREEMPT: Duration = Duration::from_secs(1);
 pub struct DataPlane {
     common: Arc<Common>,
     threads: Vec<JoinHandle<Result<(), Fatal>>>,
-    stamper: JoinHandle<()>,
+    stamp_writer: JoinHandle<()>,
 }
 
 /// Starts every thread and opens every engine.
@@ -73,33 +73,33 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
         assert!(cpus.len() >= thread_count, "every thread has a CPU, or none has");
     }
 
-    let mut posts = Vec::with_capacity(thread_count);
+    let mut mailboxes = Vec::with_capacity(thread_count);
     let mut inboxes = Vec::with_capacity(thread_count);
     for _ in 0..thread_count {
         let (post, inbox) =
             mailbox(CORE_MAILBOX_MAX).map_err(io_failed("creating a thread's mailbox"))?;
-        posts.push(post);
+        mailboxes.push(post);
         inboxes.push(inbox);
     }
 
-    let (common, stamper) = start_common(plan, posts)?;
+    let (common, stamp_writer) = start_common(plan, mailboxes)?;
 
     // Each thread opens its engines, and reports the result. `await_reports` reads until every
     // sender is dropped, including this one.
-    let (ready, opened) = mpsc::channel();
+    let (report_sender, report_receiver) = mpsc::channel();
     let mut threads = Vec::with_capacity(thread_count);
     for (thread, inbox) in inboxes.into_iter().enumerate() {
         let common = Arc::clone(&common);
         let setup = WorkerSetup { thread, inbox, common, make_front: make_front.clone() };
-        match spawn_thread(backend, setup, ready.clone()) {
+        match spawn_thread(backend, setup, report_sender.clone()) {
             Ok(handle) => threads.push(handle),
-            Err(error) => _ = ready.send(Err(StartError::Executor(error.to_string()))),
+            Err(error) => _ = report_sender.send(Err(StartError::Executor(error.to_string()))),
         }
     }
-    drop(ready);
+    drop(report_sender);
 
-    let plane = DataPlane { common, threads, stamper };
-    if let Err(error) = await_reports(&opened, thread_count) {
+    let plane = DataPlane { common, threads, stamp_writer };
+    if let Err(error) = await_reports(&report_receiver, thread_count) {
         plane.stop();
         // Ignore the threads' exit results, because the startup error is the one to report.
         let _ = plane.join();
@@ -113,28 +113,29 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
 /// handle.
 fn start_common(
     plan: Plan,
-    posts: Vec<Post<ToCore>>,
+    mailboxes: Vec<Post<ToCore>>,
 ) -> Result<(Arc<Common>, JoinHandle<()>), StartError> {
+    // All engines start with the same member list, so any engine's configuration will do.
     let identity = Identity::of(&(plan.make_config)(0));
     let addresses = AddressBook::new(&plan.peers, identity.addresses());
     let addresses = addresses.map_err(io_failed("starting the resolver"))?;
-    let (stamps, stamper) =
+    let (stamps, stamp_writer) =
         stamps::start(&plan.data_dir).map_err(io_failed("starting a thread"))?;
 
     let common = Common {
         addresses,
-        posts,
-        across: (0..plan.threads).map(|_| Default::default()).collect(),
+        mailboxes,
+        cross_engine_budgets: (0..plan.threads).map(|_| Default::default()).collect(),
         counters: (0..plan.threads).map(|_| Arc::default()).collect(),
         footprints: (0..plan.engines).map(|_| Default::default()).collect(),
         timings: ArrayQueue::new(TIMINGS_MAX),
         stamps,
         stopping: AtomicBool::new(false),
-        broken: Latch::default(),
+        first_fatal: Latch::default(),
         lost_files: OnceLock::new(),
         plan,
     };
-    Ok((Arc::new(common), stamper))
+    Ok((Arc::new(common), stamp_writer))
 }
 
 /// Returns a function that converts an I/O error to a [`StartError`] that names the failed step.
@@ -142,22 +143,22 @@ fn io_failed(what: &'static str) -> impl FnOnce(std::io::Error) -> StartError {
     move |error| StartError::Io { what: what.to_owned(), error }
 }
 
-/// Starts a data thread, which reports on `ready` whether its engines opened.
+/// Starts a data thread, which reports on `report_sender` whether its engines opened.
 fn spawn_thread(
     backend: Backend,
     setup: WorkerSetup,
-    ready: Ready,
+    report_sender: ReportSender,
 ) -> std::io::Result<JoinHandle<Result<(), Fatal>>> {
     let builder = thread::Builder::new().name(format!("tercet-core-{}", setup.thread));
-    builder.spawn(move || run_thread(backend, setup, ready))
+    builder.spawn(move || run_thread(backend, setup, report_sender))
 }
 
 /// Waits until every thread has reported whether its engines opened, and returns the first error.
 fn await_reports(
-    opened: &mpsc::Receiver<Result<(), StartError>>,
+    report_receiver: &mpsc::Receiver<Result<(), StartError>>,
     thread_count: usize,
 ) -> Result<(), StartError> {
-    let reports: Vec<Result<(), StartError>> = opened.iter().collect();
+    let reports: Vec<Result<(), StartError>> = report_receiver.iter().collect();
     let report_count = reports.len();
     for report in reports {
         report?;
@@ -172,11 +173,15 @@ fn await_reports(
 
 /// The channel on which a thread reports whether its engines opened. A failed send means that the
 /// node is stopping.
-type Ready = mpsc::Sender<Result<(), StartError>>;
+type ReportSender = mpsc::Sender<Result<(), StartError>>;
 
 /// Pins the calling thread to its CPU, and runs the thread's engines. They run in a glommio task
 /// under io_uring, and directly on the thread under epoll.
-fn run_thread(backend: Backend, setup: WorkerSetup, ready: Ready) -> Result<(), Fatal> {
+fn run_thread(
+    backend: Backend,
+    setup: WorkerSetup,
+    report_sender: ReportSender,
+) -> Result<(), Fatal> {
     let cpu = setup.common.plan.cpus.as_ref().map(|cpus| cpus[setup.thread]);
     let why_not_started = match backend {
         Backend::Uring => {
@@ -187,7 +192,7 @@ fn run_thread(backend: Backend, setup: WorkerSetup, ready: Ready) -> Result<(), 
                     .preempt_timer(GLOMMIO_PREEMPT);
             match builder.make() {
                 Ok(executor) => {
-                    return executor.run(serve(setup, ready, || async {
+                    return executor.run(serve(setup, report_sender, || async {
                         glommio::executor().yield_now().await
                     }));
                 }
@@ -195,13 +200,13 @@ fn run_thread(backend: Backend, setup: WorkerSetup, ready: Ready) -> Result<(), 
             }
         }
         Backend::Epoll => match cpu.map_or(Ok(()), pin) {
-            Ok(()) => return block_on(serve(setup, ready, || async {})),
+            Ok(()) => return block_on(serve(setup, report_sender, || async {})),
             Err(error) => format!("pinning a thread failed: {error}"),
         },
     };
 
     // The engines never ran. `start_with` returns that error, so the thread itself ends normally.
-    let _ = ready.send(Err(StartError::Executor(why_not_started)));
+    let _ = report_sender.send(Err(StartError::Executor(why_not_started)));
     Ok(())
 }
 
@@ -217,7 +222,7 @@ fn pin(cpu: usize) -> rustix::io::Result<()> {
 /// Opens a thread's engines, and runs them until the thread is told to stop or cannot go on.
 async fn serve<F: Future>(
     setup: WorkerSetup,
-    ready: Ready,
+    report_sender: ReportSender,
     yield_now: impl Fn() -> F,
 ) -> Result<(), Fatal> {
     let common = Arc::clone(&setup.common);
@@ -225,21 +230,21 @@ async fn serve<F: Future>(
         Ok(worker) => worker,
         Err(error) => {
             // `start_with` returns the error, so the thread itself ends normally.
-            let _ = ready.send(Err(error));
+            let _ = report_sender.send(Err(error));
             return Ok(());
         }
     };
 
     // `start_with` waits until every thread has dropped its sender.
-    let _ = ready.send(Ok(()));
-    drop(ready);
+    let _ = report_sender.send(Ok(()));
+    drop(report_sender);
 
     loop {
         match worker.run() {
-            // Another thread has rung the mailbox's doorbell.
-            Ok(Pause::Rung) => _ = yield_now().await,
+            // The event loop yields to the executor only after another thread has woken it.
+            Ok(Pause::DoorbellRung) => _ = yield_now().await,
             Ok(Pause::Stopped) => return Ok(()),
-            Err((engine, reason)) => {
+            Err(EngineFailure { engine, reason }) => {
                 common.fail(engine, reason.clone());
                 return Err(reason);
             }
@@ -250,7 +255,7 @@ async fn serve<F: Future>(
 impl DataPlane {
     /// The number of data threads.
     pub fn threads(&self) -> usize {
-        self.common.posts.len()
+        self.common.mailboxes.len()
     }
 
     /// The thread that serves an engine.
@@ -269,12 +274,12 @@ impl DataPlane {
     /// # Errors
     /// The message itself, when the thread's mailbox is full.
     pub fn send(&self, thread: usize, message: ToCore) -> Result<(), ToCore> {
-        self.common.posts[thread].send(message)
+        self.common.mailboxes[thread].send(message)
     }
 
     /// Returns a function that wakes a data thread, so that its front looks for messages.
     pub fn ring(&self, thread: usize) -> impl Fn() + Send + Sync + use<> {
-        let post = self.common.posts[thread].clone();
+        let post = self.common.mailboxes[thread].clone();
         move || post.ring()
     }
 
@@ -285,7 +290,7 @@ impl DataPlane {
 
     /// Returns the first fatal error, if any, with the number of the engine that it occurred in.
     pub fn broken(&self) -> Option<(u32, Fatal)> {
-        self.common.broken.get().cloned()
+        self.common.first_fatal.get().cloned()
     }
 
     /// The metrics of each thread.
@@ -311,11 +316,9 @@ impl DataPlane {
             }
         }
 
-        // Send `None`, which makes the thread that writes the `stamp` files exit after its queued
-        // jobs, and wait for the thread. Ignore errors, because a panic of that thread was already
-        // reported.
-        let _ = self.common.stamps.send(None);
-        let _ = self.stamper.join();
+        // Ignore errors, because a panic of the stamps' writer thread was already reported.
+        let _ = self.common.stamps.send(stamps::Job::Stop);
+        let _ = self.stamp_writer.join();
         result
     }
 }

@@ -1,8 +1,8 @@
 //! The state of one connection: its descriptor, its role and its pending output.
 
-use super::Received;
 use super::secure::Secured;
 use super::splitter::{CompleteFrame, FrameLimits, Splitter};
+use super::{IoOutcome, STUCK_MAX};
 use engine::ids::{ConnId, NodeId};
 use engine::time::Time;
 use std::net::Shutdown;
@@ -29,7 +29,7 @@ pub enum Role {
     /// A client of one of this thread's engines.
     Client {
         /// The engine's index among the engines on its thread.
-        local: usize,
+        engine_index: usize,
     },
     /// A socket of the thread's [`Front`](crate::data_plane::Front). Its bytes are not split into
     /// frames.
@@ -37,7 +37,7 @@ pub enum Role {
     /// A connection without a socket, from the thread's front to one of its engines.
     Local {
         /// The engine's index among the engines on its thread.
-        local: usize,
+        engine_index: usize,
     },
     /// We are connecting to a peer.
     Dialing {
@@ -54,7 +54,7 @@ pub enum Role {
         /// The link's index in `Links`.
         link: usize,
         /// The engine's index among the engines on its thread.
-        local: usize,
+        engine_index: usize,
         /// The peer's node id.
         peer: NodeId,
     },
@@ -83,16 +83,16 @@ pub(super) struct Conn {
     /// Output queued behind `in_flight`.
     pending: Vec<u8>,
     pub sending: bool,
-    /// True while the connection is in `Net::to_send`.
-    pub listed: bool,
+    /// True while the connection is in `Net::sends_to_submit`.
+    pub is_send_scheduled: bool,
     /// True while a receive is pending in the ring.
     pub receiving: bool,
     /// True while a stream's input is not wanted.
     pub is_paused: bool,
     /// True once the socket has been shut down for writing.
-    pub shut: bool,
+    pub is_shut_down: bool,
     /// The number of submitted operations whose last completion has not arrived.
-    pub ops: u32,
+    pub pending_ops: u32,
     /// The time at which the connection is closed if it is still connecting, in its handshake, or
     /// closing gracefully.
     pub deadline: Time,
@@ -106,14 +106,15 @@ pub(super) struct Conn {
     /// The bytes of queued output that this connection contributes to `Net::queued_bytes`.
     pub queued_bytes: usize,
     /// The bytes of memory that this connection's incomplete frame contributes to
-    /// `Net::carry_bytes`.
-    pub carry_bytes: usize,
+    /// `Net::incomplete_frame_bytes`.
+    pub incomplete_frame_bytes: usize,
     /// True from when the engine is told that the output buffer is full until it is told that the
     /// buffer has drained.
-    pub full: bool,
+    pub is_output_full: bool,
 }
 
 impl Conn {
+    /// Returns the state of a slot that has no connection.
     pub fn free() -> Conn {
         Conn {
             generation: 0,
@@ -126,18 +127,18 @@ impl Conn {
             sent: 0,
             pending: Vec::new(),
             sending: false,
-            listed: false,
+            is_send_scheduled: false,
             receiving: false,
             is_paused: false,
-            shut: false,
-            ops: 0,
+            is_shut_down: false,
+            pending_ops: 0,
             deadline: Time::MAX,
             received_at: Time::ZERO,
             sends_heartbeats: false,
             progressed_at: Time::ZERO,
             queued_bytes: 0,
-            carry_bytes: 0,
-            full: false,
+            incomplete_frame_bytes: 0,
+            is_output_full: false,
         }
     }
 
@@ -184,6 +185,16 @@ impl Conn {
         matches!(self.role, Role::Dialing { .. })
     }
 
+    /// True if the received `bytes` are the connection's very first, and start a TLS handshake.
+    pub fn opens_with_tls(&self, bytes: &[u8]) -> bool {
+        bytes[0] == tls::HANDSHAKE_RECORD && self.splitter.held().is_empty()
+    }
+
+    /// True if output is queued, and none of it has been sent for `STUCK_MAX`.
+    pub fn has_stopped_reading(&self, now: Time) -> bool {
+        self.unsent_bytes() > 0 && now.since(self.progressed_at) > STUCK_MAX
+    }
+
     /// Shuts down writing, or both directions.
     pub fn shut(&mut self, how: Shutdown) {
         let how = match how {
@@ -191,7 +202,7 @@ impl Conn {
             _ => libc::SHUT_RDWR,
         };
 
-        self.shut = true;
+        self.is_shut_down = true;
         if let Some(fd) = &self.fd {
             // SAFETY: takes no pointers. The failure on an unconnected socket is harmless.
             unsafe { libc::shutdown(fd.as_raw_fd(), how) };
@@ -204,12 +215,12 @@ impl Conn {
         now: Time,
         bytes: &[u8],
         each: impl FnMut(CompleteFrame<'_>),
-    ) -> Received {
+    ) -> IoOutcome {
         let peer = matches!(self.role, Role::Peer { .. });
         let limits = if peer { FrameLimits::PEER } else { FrameLimits::CLIENT };
         match self.splitter.feed(now, bytes, limits, each) {
-            Ok(()) => Received::Bytes,
-            Err(error) => Received::Bad(error),
+            Ok(()) => IoOutcome::Bytes,
+            Err(error) => IoOutcome::InvalidFrame(error),
         }
     }
 
@@ -272,7 +283,7 @@ impl Conn {
     /// Frees the connection's slot for reuse, and increments the slot's generation.
     pub fn release(&mut self) {
         assert!(self.role == Role::Closing, "only a closing connection is released");
-        assert_eq!(self.ops, 0, "no operation is outstanding");
+        assert_eq!(self.pending_ops, 0, "no operation is outstanding");
         let generation = self.generation.wrapping_add(1);
         *self = Conn { generation, ..Conn::free() };
     }

@@ -110,7 +110,7 @@ pub const STUCK_MAX: Duration = Duration::from_secs(5);
 /// The time that the other side gets to read the last frame during a graceful close.
 const LINGER_MAX: Duration = Duration::from_millis(500);
 /// The interval between checks of the connections that have a deadline.
-const SWEEP: Duration = Duration::from_millis(100);
+const DEADLINE_CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The delay before retrying a failed accept. The usual cause is a lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
@@ -125,21 +125,21 @@ const CLIENT_BUFFER_GROUP: u16 = 0;
 /// The id under which the ring knows the peers' receive buffers.
 const PEER_BUFFER_GROUP: u16 = 1;
 
-/// The outcome of a receive.
+/// The outcome of a receive or a send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Received {
+pub enum IoOutcome {
     /// Bytes arrived. They may contain whole or partial frames.
     Bytes,
     /// The first bytes of a connection: see [`Net::greeting`].
-    Greeting,
+    HelloBytes,
     /// Nothing for the caller to do.
     Nothing,
     /// No receive buffer was free, so the receive operation is submitted again.
-    Exhausted,
+    OutOfBuffers,
     /// The remote end has disconnected.
-    Gone,
+    Disconnected,
     /// An invalid frame.
-    Bad(WireError),
+    InvalidFrame(WireError),
     /// TLS failed on the connection. The error is stored in the TLS session.
     TlsFailed,
     /// The other end began a TLS handshake, but this node has no TLS configured.
@@ -148,7 +148,7 @@ pub enum Received {
 
 /// The buffer pool that a receive fills.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Group {
+pub enum BufferPool {
     /// The small receive buffers, for client connections.
     Clients,
     /// The large receive buffers, for peer links.
@@ -176,31 +176,31 @@ pub struct Net {
     peer_buffers: BufferRing,
     listener: RawFd,
     /// The time at which to submit the accept again; `Time::MAX` if none is scheduled.
-    accept_at: Time,
+    accept_retry_at: Time,
     limits: ConnectionLimits,
     buffer_limits: BufferLimits,
     clients: usize,
     newcomers: usize,
     /// The newcomers (connections that have not sent a hello, or are closing), oldest first.
     /// Entries that are no longer newcomers are removed lazily.
-    arrivals: VecDeque<ConnId>,
+    newcomer_queue: VecDeque<ConnId>,
     conns: Vec<Conn>,
-    free: Vec<u32>,
+    free_slots: Vec<u32>,
     /// Connection slots freed in this event loop iteration. They become reusable in the next
     /// iteration.
-    released: Vec<u32>,
-    to_send: Vec<u32>,
-    to_arm: Vec<u32>,
-    sends_under_way: u32,
-    with_deadline: usize,
+    released_slots: Vec<u32>,
+    sends_to_submit: Vec<u32>,
+    receives_to_submit: Vec<u32>,
+    sends_in_flight: u32,
+    conns_with_deadline: usize,
     /// The time of the next search for missed deadlines; `Time::MAX` if none is scheduled.
-    sweep_at: Time,
+    deadline_check_at: Time,
     /// The time of the next `check_timeouts`; `Time::MAX` if none is scheduled.
-    check_at: Time,
-    checked_at: Time,
+    timeout_check_at: Time,
+    timeouts_checked_at: Time,
     bytes_out: u64,
     /// The memory used by the incomplete frames of all clients.
-    carry_bytes: usize,
+    incomplete_frame_bytes: usize,
     /// The total size of the output queued for all clients, in bytes.
     queued_bytes: usize,
     /// True from when the clients' total queued output exceeds [`BufferLimits::output`] until it
@@ -227,24 +227,24 @@ impl Net {
             client_buffers,
             peer_buffers,
             listener,
-            accept_at: Time::MAX,
+            accept_retry_at: Time::MAX,
             limits,
             buffer_limits: BufferLimits::MOST,
             clients: 0,
             newcomers: 0,
-            arrivals: VecDeque::new(),
+            newcomer_queue: VecDeque::new(),
             conns: Vec::new(),
-            free: Vec::new(),
-            released: Vec::new(),
-            to_send: Vec::new(),
-            to_arm: Vec::new(),
-            sends_under_way: 0,
-            with_deadline: 0,
-            sweep_at: Time::MAX,
-            check_at: Time::MAX,
-            checked_at: Time::ZERO,
+            free_slots: Vec::new(),
+            released_slots: Vec::new(),
+            sends_to_submit: Vec::new(),
+            receives_to_submit: Vec::new(),
+            sends_in_flight: 0,
+            conns_with_deadline: 0,
+            deadline_check_at: Time::MAX,
+            timeout_check_at: Time::MAX,
+            timeouts_checked_at: Time::ZERO,
             bytes_out: 0,
-            carry_bytes: 0,
+            incomplete_frame_bytes: 0,
             queued_bytes: 0,
             is_backpressured: false,
             tls: secure::Tls::default(),
@@ -276,7 +276,7 @@ impl Net {
 
     /// The number of connections.
     pub fn count(&self) -> usize {
-        self.conns.len() - self.free.len() - self.released.len()
+        self.conns.len() - self.free_slots.len() - self.released_slots.len()
     }
 
     /// Returns the number of connected clients together with the client limit.
@@ -319,7 +319,7 @@ impl Net {
             if completion.result >= 0 {
                 ring.accept_multi(self.listener, token(Op::Accept, 0))?;
             } else {
-                self.accept_at = now + ACCEPT_RETRY;
+                self.accept_retry_at = now + ACCEPT_RETRY;
             }
         }
         if completion.result < 0 {
@@ -343,26 +343,27 @@ impl Net {
         }
 
         loop {
-            self.prune_arrivals();
-            let oldest = self.arrivals.pop_front()?;
+            self.prune_newcomer_queue();
+            let oldest = self.newcomer_queue.pop_front()?;
             let conn = &mut self.conns[oldest.index as usize];
             let is_spared =
                 conn.role == Role::Greeting && conn.tls.as_mut().is_some_and(|it| it.spare());
             if !is_spared {
                 return Some(oldest.index);
             }
-            self.arrivals.push_back(oldest);
+            self.newcomer_queue.push_back(oldest);
         }
     }
 
-    /// Removes connections from the front of `arrivals` until the first one is still a newcomer.
-    fn prune_arrivals(&mut self) {
-        while let Some(first) = self.arrivals.front() {
+    /// Removes connections from the front of `newcomer_queue` until the first one is still a
+    /// newcomer.
+    fn prune_newcomer_queue(&mut self) {
+        while let Some(first) = self.newcomer_queue.front() {
             let conn = &self.conns[first.index as usize];
             if conn.generation == first.generation && conn.is_newcomer() {
                 return;
             }
-            self.arrivals.pop_front();
+            self.newcomer_queue.pop_front();
         }
     }
 
@@ -375,7 +376,7 @@ impl Net {
 
     /// Puts a new connection into a free slot, and returns the index of that slot.
     fn occupy(&mut self, now: Time, fd: Option<OwnedFd>, role: Role) -> u32 {
-        let index = self.free.pop().unwrap_or_else(|| {
+        let index = self.free_slots.pop().unwrap_or_else(|| {
             self.conns.push(Conn::free());
             u32::try_from(self.conns.len() - 1).expect("descriptors are 31 bits")
         });
@@ -388,10 +389,10 @@ impl Net {
         self.set_role(now, index, role);
 
         // The periodic checks pause while there are no connections.
-        let are_checks_paused = self.check_at == Time::MAX;
+        let are_checks_paused = self.timeout_check_at == Time::MAX;
         if are_checks_paused {
-            self.check_at = now + sweep::CHECK_EVERY;
-            self.checked_at = now;
+            self.timeout_check_at = now + sweep::CHECK_EVERY;
+            self.timeouts_checked_at = now;
         }
         index
     }
@@ -402,12 +403,12 @@ impl Net {
 
         // Take the connection out of the counts of its old role, and add it to those of the new
         // one.
-        self.with_deadline -= usize::from(conn.has_deadline());
+        self.conns_with_deadline -= usize::from(conn.has_deadline());
         self.newcomers -= usize::from(conn.is_newcomer());
         self.clients -= usize::from(conn.is_client());
         self.plain_peers -= usize::from(conn.is_plain_peer());
         conn.role = role;
-        self.with_deadline += usize::from(conn.has_deadline());
+        self.conns_with_deadline += usize::from(conn.has_deadline());
         self.newcomers += usize::from(conn.is_newcomer());
         self.clients += usize::from(conn.is_client());
         self.plain_peers += usize::from(conn.is_plain_peer());
@@ -421,9 +422,10 @@ impl Net {
             _ => Time::MAX,
         };
         if conn.has_deadline() {
-            self.sweep_at = self.sweep_at.min(now + SWEEP);
+            self.deadline_check_at = self.deadline_check_at.min(now + DEADLINE_CHECK_EVERY);
         }
 
+        // A socket starts with the TCP timeouts of a client. A peer's link has its own.
         if matches!(role, Role::Peer { .. })
             && let Some(fd) = &conn.fd
         {
@@ -433,15 +435,15 @@ impl Net {
         // Schedule a receive, unless the socket is not connected yet or is no longer read.
         let wants_input = !matches!(role, Role::Dialing { .. } | Role::Closing);
         if wants_input && !conn.receiving {
-            self.to_arm.push(index);
+            self.receives_to_submit.push(index);
         }
 
         // A newcomer is a connection that is greeting or lingering. When their number reaches its
         // limit, the oldest is closed, so record the order of arrival.
         if conn.is_newcomer() {
             let arrived = ConnId { index, generation: conn.generation };
-            self.prune_arrivals();
-            self.arrivals.push_back(arrived);
+            self.prune_newcomer_queue();
+            self.newcomer_queue.push_back(arrived);
         }
     }
 
@@ -452,61 +454,56 @@ impl Net {
         now: Time,
         completion: &Completion,
         index: u32,
-        group: Group,
+        pool: BufferPool,
         each: impl FnMut(CompleteFrame<'_>),
-    ) -> Received {
-        self.note_receive(now, completion, index);
+    ) -> IoOutcome {
+        self.record_receive_completion(now, completion, index);
 
         let conn = &mut self.conns[index as usize];
-        let buffers = match group {
-            Group::Clients => &mut self.client_buffers,
-            Group::Peers => &mut self.peer_buffers,
+        let buffers = match pool {
+            BufferPool::Clients => &mut self.client_buffers,
+            BufferPool::Peers => &mut self.peer_buffers,
         };
 
         let received = match buffers.filled(completion) {
-            None if completion.result == -libc::ENOBUFS => Received::Exhausted,
+            None if completion.result == -libc::ENOBUFS => IoOutcome::OutOfBuffers,
             // The receive has failed, or the stream has ended.
-            None | Some([]) => Received::Gone,
+            None | Some([]) => IoOutcome::Disconnected,
             Some(bytes) if conn.tls.is_some() => self.tls.receive(now, conn, index, bytes, each),
             Some(bytes) => match conn.role {
                 Role::Client { .. } | Role::Peer { .. } => conn.split(now, bytes, each),
-                // The connection's very first byte starts a TLS handshake.
-                Role::Greeting
-                    if bytes[0] == tls::HANDSHAKE_RECORD && conn.splitter.held().is_empty() =>
-                {
-                    self.tls.accept(conn, index, bytes)
-                }
+                Role::Greeting if conn.opens_with_tls(bytes) => self.tls.accept(conn, index, bytes),
                 // The hello is not accepted yet. Buffer the bytes for `Net::greeting`.
                 Role::Greeting | Role::Dialed { .. } => {
                     conn.splitter.hold(bytes);
-                    Received::Greeting
+                    IoOutcome::HelloBytes
                 }
                 // Any other input, such as that of a closing connection, is discarded.
-                _ => Received::Nothing,
+                _ => IoOutcome::Nothing,
             },
         };
         buffers.give_back(completion);
 
         // On a dialled connection, the bytes may have advanced the TLS handshake. Send its output.
         if matches!(conn.role, Role::Dialed { .. }) {
-            self.flush_session(now, index);
+            self.queue_tls_output(now, index);
         }
 
         // The splitter's buffer may have changed, so update the total that the input limit bounds.
-        self.count_carry_bytes(index);
+        self.recount_incomplete_frame_bytes(index);
         received
     }
 
     /// Records a receive's completion, and plans the next receive if this one has ended.
     #[inline(always)]
-    fn note_receive(&mut self, now: Time, completion: &Completion, index: u32) {
+    fn record_receive_completion(&mut self, now: Time, completion: &Completion, index: u32) {
         let conn = &mut self.conns[index as usize];
         conn.received_at = now;
         if !completion.more() {
-            conn.ops -= 1;
+            conn.pending_ops -= 1;
             conn.receiving = false;
             if conn.role != Role::Closing {
-                self.to_arm.push(index);
+                self.receives_to_submit.push(index);
             }
         }
     }
@@ -523,17 +520,17 @@ impl Net {
     /// Splits the buffered bytes that follow the hello into frames, and passes each frame to
     /// `each`. `used` is the length of the hello. Set the connection's role first, because it
     /// determines the frame size limit.
-    pub fn resume(
+    pub fn process_input_after_hello(
         &mut self,
         now: Time,
         index: u32,
         used: usize,
         each: impl FnMut(CompleteFrame<'_>),
-    ) -> Received {
+    ) -> IoOutcome {
         let conn = &mut self.conns[index as usize];
         let held = conn.splitter.take();
         let received = conn.split(now, &held[used..], each);
-        self.count_carry_bytes(index);
+        self.recount_incomplete_frame_bytes(index);
         received
     }
 
@@ -551,7 +548,7 @@ impl Net {
     /// Frees a connection's slot without closing its socket.
     fn take_socket(&mut self, now: Time, index: u32) -> Socket {
         let conn = &mut self.conns[index as usize];
-        assert_eq!(conn.ops, 0, "nothing is armed on it");
+        assert_eq!(conn.pending_ops, 0, "nothing is armed on it");
         let fd = conn.fd.take().expect("a connection in use has a descriptor");
         let tls = conn.tls.take().map(|secured| Box::new(secured.session));
         self.set_role(now, index, Role::Closing);
@@ -566,7 +563,7 @@ impl Net {
 
     /// Records the completion of a connect.
     pub fn on_connect(&mut self, index: u32) {
-        self.conns[index as usize].ops -= 1;
+        self.conns[index as usize].pending_ops -= 1;
     }
 
     /// Starts connecting to `address`. The completion carries `Op::Connect` and the connection's
@@ -586,19 +583,20 @@ impl Net {
         length: libc::socklen_t,
     ) -> io::Result<()> {
         let conn = &mut self.conns[index as usize];
-        // SAFETY: the caller keeps the address valid; the descriptor is open until `ops` is zero.
+        // SAFETY: the caller keeps the address valid; the descriptor is open until `pending_ops` is
+        // zero.
         unsafe { ring.connect(conn.raw(), address, length, token(Op::Connect, u64::from(index)))? };
-        conn.ops += 1;
+        conn.pending_ops += 1;
         Ok(())
     }
 
     /// True if no send is queued or in flight.
     pub fn is_quiet(&self) -> bool {
-        self.sends_under_way == 0 && self.to_send.is_empty()
+        self.sends_in_flight == 0 && self.sends_to_submit.is_empty()
     }
 
     /// Submits the receive that suits a connection's role, unless one is pending or none is wanted.
-    fn arm(&mut self, ring: &mut Ring, index: u32) -> io::Result<()> {
+    fn submit_receive(&mut self, ring: &mut Ring, index: u32) -> io::Result<()> {
         let conn = &mut self.conns[index as usize];
         if conn.receiving {
             return Ok(());
@@ -608,8 +606,11 @@ impl Net {
         match conn.role {
             Role::Free | Role::Closing | Role::Dialing { .. } | Role::Local { .. } => return Ok(()),
             Role::Stream if conn.is_paused => return Ok(()),
-            // `advance_handshake` arms the connection once it has processed the buffered input.
-            Role::Greeting if conn.tls.as_ref().is_some_and(|it| it.is_waiting()) => return Ok(()),
+            // Its ciphertext waits in a TLS handshake queue. `advance_handshake` schedules the next
+            // receive once it has processed that input.
+            Role::Greeting if conn.tls.as_ref().is_some_and(|it| it.has_queued_ciphertext()) => {
+                return Ok(());
+            }
             // Receive only once, because the hello may move the connection to another thread.
             Role::Greeting => {
                 ring.recv_once(conn.raw(), &self.client_buffers, token(Op::Receive, slot))?;
@@ -623,14 +624,14 @@ impl Net {
         }
 
         conn.receiving = true;
-        conn.ops += 1;
+        conn.pending_ops += 1;
         Ok(())
     }
 
     /// Frees a closing connection once its last operation has completed.
     pub fn release_if_done(&mut self, index: u32) {
         let conn = &self.conns[index as usize];
-        if conn.role == Role::Closing && conn.ops == 0 {
+        if conn.role == Role::Closing && conn.pending_ops == 0 {
             self.release(index);
         }
     }
@@ -638,8 +639,8 @@ impl Net {
     fn release(&mut self, index: u32) {
         let conn = &mut self.conns[index as usize];
         self.queued_bytes -= conn.queued_bytes;
-        self.carry_bytes -= conn.carry_bytes;
+        self.incomplete_frame_bytes -= conn.incomplete_frame_bytes;
         conn.release();
-        self.released.push(index);
+        self.released_slots.push(index);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::conn::Conn;
 use super::splitter::Splitter;
-use super::{Net, Received, Role};
+use super::{IoOutcome, Net, Role};
 use crate::io::ring::{Completion, Ring};
 use crate::io::token::{Op, token};
 use engine::limits::CLIENT_OUTBOX_BYTES_MAX;
@@ -32,7 +32,7 @@ impl Net {
         bytes_max: usize,
     ) -> Result<(), Overflow> {
         let Some(conn) = self.conns.get_mut(index as usize) else { return Ok(()) };
-        if !conn.is_open() || conn.shut || bytes.is_empty() {
+        if !conn.is_open() || conn.is_shut_down || bytes.is_empty() {
             return Ok(());
         }
         if conn.unsent_bytes() + bytes.len() > bytes_max {
@@ -61,7 +61,7 @@ impl Net {
         }
 
         conn.queue(bytes);
-        schedule_send(&mut self.to_send, conn, index);
+        schedule_send(&mut self.sends_to_submit, conn, index);
     }
 
     /// Sends an error frame, and closes the connection gracefully.
@@ -97,12 +97,11 @@ impl Net {
         // With TLS, queue the alert that announces the end of the session.
         if let Some(secured) = &mut conn.tls {
             secured.session.close();
-            self.flush_session(now, index);
+            self.queue_tls_output(now, index);
         }
 
-        // The splitter is empty now, so update `carry_bytes`, the thread's memory total for
-        // incomplete frames.
-        self.count_carry_bytes(index);
+        // The splitter is empty now, so the thread's total has shrunk.
+        self.recount_incomplete_frame_bytes(index);
 
         // Shut down writing now if no output is queued. Otherwise `on_send` does that once the
         // output is sent.
@@ -125,23 +124,23 @@ impl Net {
         let conn = &mut self.conns[index as usize];
         conn.shut(Shutdown::Both);
 
-        if conn.ops == 0 {
+        if conn.pending_ops == 0 {
             self.release(index);
             return Ok(());
         }
         ring.cancel(conn.raw(), token(Op::Ignored, 0))
     }
 
-    /// Handles the completion of a send. Returns [`Received::Gone`] if it failed.
-    pub fn on_send(&mut self, now: Time, completion: &Completion, index: u32) -> Received {
-        self.sends_under_way -= 1;
+    /// Handles the completion of a send. Returns [`IoOutcome::Disconnected`] if it failed.
+    pub fn on_send(&mut self, now: Time, completion: &Completion, index: u32) -> IoOutcome {
+        self.sends_in_flight -= 1;
         let conn = &mut self.conns[index as usize];
-        conn.ops -= 1;
+        conn.pending_ops -= 1;
         conn.sending = false;
         if conn.role == Role::Closing {
-            return Received::Nothing;
+            return IoOutcome::Nothing;
         }
-        let Ok(sent) = usize::try_from(completion.result) else { return Received::Gone };
+        let Ok(sent) = usize::try_from(completion.result) else { return IoOutcome::Disconnected };
 
         self.bytes_out += sent as u64;
         conn.progressed_at = now;
@@ -154,46 +153,46 @@ impl Net {
 
         let has_more = conn.on_sent(sent, self.buffer_limits.output);
         if has_more {
-            schedule_send(&mut self.to_send, conn, index);
+            schedule_send(&mut self.sends_to_submit, conn, index);
         } else if conn.role == Role::Lingering {
             conn.shut(Shutdown::Write);
         }
-        Received::Nothing
+        IoOutcome::Nothing
     }
 
     /// Submits the queued sends and any new receives, at the end of an event loop iteration.
-    /// Returns the `inline` argument for [`Ring::wait`]: the number of sends that are expected to
-    /// complete as soon as they are submitted.
+    /// Returns the `inline_sends` argument for [`Ring::wait`]: the number of sends that are
+    /// expected to complete as soon as they are submitted.
     ///
     /// # Errors
     /// When the ring is broken.
     pub fn flush(&mut self, now: Time, ring: &mut Ring) -> io::Result<u32> {
         let inline_sends = self.submit_sends(ring)?;
 
-        for at in 0..self.to_arm.len() {
-            self.arm(ring, self.to_arm[at])?;
+        for at in 0..self.receives_to_submit.len() {
+            self.submit_receive(ring, self.receives_to_submit[at])?;
         }
-        self.to_arm.clear();
+        self.receives_to_submit.clear();
 
-        if self.accept_at <= now {
-            self.accept_at = Time::MAX;
+        if self.accept_retry_at <= now {
+            self.accept_retry_at = Time::MAX;
             ring.accept_multi(self.listener, token(Op::Accept, 0))?;
         }
 
         // The slots that this iteration has freed may be reused from the next one on.
-        self.free.append(&mut self.released);
+        self.free_slots.append(&mut self.released_slots);
         Ok(inline_sends)
     }
 
     /// Submits the queued sends. Returns the number of completions that [`Ring::wait`] may ignore.
     #[inline(always)]
     fn submit_sends(&mut self, ring: &mut Ring) -> io::Result<u32> {
-        let older_sends = self.sends_under_way;
-        for at in 0..self.to_send.len() {
-            self.send(ring, self.to_send[at])?;
+        let older_sends = self.sends_in_flight;
+        for at in 0..self.sends_to_submit.len() {
+            self.send(ring, self.sends_to_submit[at])?;
         }
-        self.to_send.clear();
-        let new_sends = self.sends_under_way - older_sends;
+        self.sends_to_submit.clear();
+        let new_sends = self.sends_in_flight - older_sends;
 
         // New sends normally complete at once, and need not wake the thread. An older send to a
         // slow reader must wake it, and `Ring::wait` cannot tell which send a completion belongs
@@ -203,28 +202,28 @@ impl Net {
 
     fn send(&mut self, ring: &mut Ring, index: u32) -> io::Result<()> {
         let conn = &mut self.conns[index as usize];
-        conn.listed = false;
+        conn.is_send_scheduled = false;
         let bytes = conn.outgoing();
         if conn.sending || !conn.is_open() || bytes.is_empty() || conn.is_unconnected() {
             return Ok(());
         }
 
         // SAFETY: `bytes` is in the connection's `in_flight` buffer, which is not modified while
-        // `conn.sending` is true. The connection is not freed until `conn.ops`, its count of
-        // pending operations, is zero.
+        // `conn.sending` is true. The connection is not freed until `conn.pending_ops`, its count
+        // of pending operations, is zero.
         unsafe { ring.send(conn.raw(), bytes, token(Op::Send, u64::from(index)))? };
         conn.sending = true;
-        conn.ops += 1;
-        self.sends_under_way += 1;
+        conn.pending_ops += 1;
+        self.sends_in_flight += 1;
         Ok(())
     }
 }
 
-/// Adds a connection to `to_send`, unless it is already listed.
-fn schedule_send(to_send: &mut Vec<u32>, conn: &mut Conn, index: u32) {
-    if !conn.listed {
-        conn.listed = true;
-        to_send.push(index);
+/// Adds a connection to `sends_to_submit`, unless it is already listed.
+fn schedule_send(sends_to_submit: &mut Vec<u32>, conn: &mut Conn, index: u32) {
+    if !conn.is_send_scheduled {
+        conn.is_send_scheduled = true;
+        sends_to_submit.push(index);
     }
 }
 

@@ -12,7 +12,7 @@
 
 use super::conn::Conn;
 use super::splitter::CompleteFrame;
-use super::{Net, Overdue, Received, Role};
+use super::{IoOutcome, Net, Overdue, Role};
 use engine::ids::ConnId;
 use engine::time::Time;
 use std::collections::VecDeque;
@@ -46,7 +46,7 @@ impl Secured {
         Box::new(Secured { session, waiting: Vec::new(), is_answered: false, was_spared: false })
     }
 
-    pub fn is_waiting(&self) -> bool {
+    pub fn has_queued_ciphertext(&self) -> bool {
         !self.waiting.is_empty()
     }
 
@@ -70,6 +70,14 @@ impl Secured {
     }
 }
 
+/// The state of a TLS session after it has processed input.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SessionState {
+    Open,
+    /// The other side has closed the session.
+    Closed,
+}
+
 /// The TLS state of a thread.
 #[derive(Default)]
 pub(super) struct Tls {
@@ -88,13 +96,13 @@ pub(super) struct Tls {
 impl Tls {
     /// Starts a TLS session for a connection whose first bytes begin a handshake, and queues those
     /// bytes.
-    pub fn accept(&mut self, conn: &mut Conn, index: u32, bytes: &[u8]) -> Received {
-        let Some(security) = &self.security else { return Received::UnwantedTls };
+    pub fn accept(&mut self, conn: &mut Conn, index: u32, bytes: &[u8]) -> IoOutcome {
+        let Some(security) = &self.security else { return IoOutcome::UnwantedTls };
         conn.tls = Some(Secured::new(security.accept()));
-        self.enqueue(conn, index, bytes)
+        self.queue_for_handshake(conn, index, bytes)
     }
 
-    fn enqueue(&mut self, conn: &mut Conn, index: u32, bytes: &[u8]) -> Received {
+    fn queue_for_handshake(&mut self, conn: &mut Conn, index: u32, bytes: &[u8]) -> IoOutcome {
         let id = conn.id(index);
         let secured = conn.tls.as_mut().expect("the connection is secured");
         let is_urgent = secured.is_answered || tls::claims_peer(bytes);
@@ -102,7 +110,7 @@ impl Tls {
 
         let queue = if is_urgent { &mut self.urgent } else { &mut self.fresh };
         queue.push_back(id);
-        Received::Nothing
+        IoOutcome::Nothing
     }
 
     /// Takes the next connection from the handshake queues. The two queues alternate while both
@@ -119,7 +127,8 @@ impl Tls {
         queue.pop_front()
     }
 
-    /// Handles ciphertext received on a TLS connection.
+    /// Handles ciphertext received on a TLS connection. Complete frames from a client or a
+    /// validated peer go to `each`.
     pub fn receive(
         &mut self,
         now: Time,
@@ -127,48 +136,50 @@ impl Tls {
         index: u32,
         bytes: &[u8],
         each: impl FnMut(CompleteFrame<'_>),
-    ) -> Received {
+    ) -> IoOutcome {
         match conn.role {
-            Role::Greeting => self.enqueue(conn, index, bytes),
-            Role::Dialed { .. } => self.greet(conn, bytes),
+            // Incoming handshakes are expensive, so they wait for the thread's time slice for them.
+            Role::Greeting => self.queue_for_handshake(conn, index, bytes),
+            Role::Dialed { .. } => self.decrypt_hello_bytes(conn, bytes),
             Role::Client { .. } | Role::Peer { .. } => {
-                let Ok(is_closed) = self.decrypt(conn, bytes) else { return Received::TlsFailed };
+                let Ok(state) = self.decrypt(conn, bytes) else { return IoOutcome::TlsFailed };
+                // Frames that arrived together with the end of the session are still delivered.
                 match conn.split(now, &self.plaintext, each) {
-                    Received::Bytes if is_closed => Received::Gone,
+                    IoOutcome::Bytes if state == SessionState::Closed => IoOutcome::Disconnected,
                     received => received,
                 }
             }
-            _ => Received::Nothing,
+            // Any other input, such as that of a closing connection, is discarded.
+            _ => IoOutcome::Nothing,
         }
     }
 
     /// Decrypts input from a connection whose hello has not been accepted yet, and buffers the
     /// plaintext for `Net::greeting`.
-    fn greet(&mut self, conn: &mut Conn, bytes: &[u8]) -> Received {
+    fn decrypt_hello_bytes(&mut self, conn: &mut Conn, bytes: &[u8]) -> IoOutcome {
         match self.decrypt(conn, bytes) {
-            Err(_) => Received::TlsFailed,
-            Ok(true) if self.plaintext.is_empty() => Received::Gone,
+            Err(_) => IoOutcome::TlsFailed,
+            Ok(SessionState::Closed) if self.plaintext.is_empty() => IoOutcome::Disconnected,
             Ok(_) => {
                 conn.splitter.hold(&self.plaintext);
-                Received::Greeting
+                IoOutcome::HelloBytes
             }
         }
     }
 
-    /// Decrypts `bytes` into `self.plaintext`. Returns true if the other side has closed the TLS
-    /// session.
-    pub fn decrypt(&mut self, conn: &mut Conn, bytes: &[u8]) -> Result<bool, tls::Error> {
+    /// Decrypts `bytes` into `self.plaintext`. Returns the session's state after them.
+    pub fn decrypt(&mut self, conn: &mut Conn, bytes: &[u8]) -> Result<SessionState, tls::Error> {
         let session = &mut conn.tls.as_mut().expect("the connection is secured").session;
         let was_handshaking = session.is_handshaking();
         self.plaintext.clear();
         session.receive(bytes, &mut self.plaintext)?;
         self.completed += u64::from(was_handshaking && !session.is_handshaking());
-        Ok(session.is_closed())
+        Ok(if session.is_closed() { SessionState::Closed } else { SessionState::Open })
     }
 
     /// Checks a connection's credential and certificate against the node's current security files.
     /// If either is no longer trusted, returns the reason for closing the connection.
-    pub fn distrusts(&self, conn: &Conn) -> Option<Overdue> {
+    pub fn lost_trust(&self, conn: &Conn) -> Option<Overdue> {
         let security = self.security.as_ref()?;
         if conn.anchor.as_ref().is_some_and(|anchor| !security.trusts(anchor)) {
             return Some(Overdue::TrustWithdrawn);
@@ -229,14 +240,14 @@ impl Net {
 
     /// Processes the buffered ciphertext of the next connection queued for TLS handshake work.
     /// Returns `None` if none is queued.
-    pub fn advance_handshake(&mut self, now: Time) -> Option<(u32, Received)> {
+    pub fn advance_handshake(&mut self, now: Time) -> Option<(u32, IoOutcome)> {
         let id = self.tls.dequeue()?;
         let index = id.index;
 
         // The connection may have been closed while it was queued.
         let is_still_greeting = self.is_open(id) && self.role(index) == Role::Greeting;
         if !is_still_greeting {
-            return Some((index, Received::Nothing));
+            return Some((index, IoOutcome::Nothing));
         }
 
         // Postpone a connection that is still sending. Its buffered ciphertext may contain the
@@ -246,33 +257,33 @@ impl Net {
         if is_sending {
             // Its handshake is already in progress, so it belongs in the urgent queue.
             self.tls.urgent.push_back(id);
-            return Some((index, Received::Nothing));
+            return Some((index, IoOutcome::Nothing));
         }
 
         let received = self.process_ciphertext(now, index);
 
         // The socket was not read while its ciphertext waited, so schedule the next receive.
-        self.to_arm.push(index);
-        self.count_carry_bytes(index);
+        self.receives_to_submit.push(index);
+        self.recount_incomplete_frame_bytes(index);
         Some((index, received))
     }
 
     /// Passes a connection's buffered ciphertext to its TLS session, and queues the session's
     /// answer if the handshake is still unfinished.
-    fn process_ciphertext(&mut self, now: Time, index: u32) -> Received {
+    fn process_ciphertext(&mut self, now: Time, index: u32) -> IoOutcome {
         let conn = &mut self.conns[index as usize];
         let secured = conn.tls.as_mut().expect("only a secured connection waits");
         let ciphertext = std::mem::take(&mut secured.waiting);
-        let received = self.tls.greet(conn, &ciphertext);
+        let received = self.tls.decrypt_hello_bytes(conn, &ciphertext);
 
         let secured = conn.tls.as_mut().expect("the connection is still secured");
         match received {
             // The handshake goes on, so there is no `Hello` frame for the caller yet. The first
             // output of the session is its answer to the ClientHello.
-            Received::Greeting if secured.session.is_handshaking() => {
+            IoOutcome::HelloBytes if secured.session.is_handshaking() => {
                 secured.is_answered |= secured.session.wants_write();
-                self.flush_session(now, index);
-                Received::Nothing
+                self.queue_tls_output(now, index);
+                IoOutcome::Nothing
             }
             // The handshake has finished, or the connection has failed or closed. After a finished
             // handshake, output stays in the session until the `Hello` frame is handled, because a
@@ -282,12 +293,12 @@ impl Net {
     }
 
     /// Queues the output that the TLS session itself has generated: handshake messages and alerts.
-    pub(super) fn flush_session(&mut self, now: Time, index: u32) {
+    pub(super) fn queue_tls_output(&mut self, now: Time, index: u32) {
         let conn = &mut self.conns[index as usize];
         let Some(secured) = conn.tls.as_mut().filter(|it| it.session.wants_write()) else { return };
         let mut output = Vec::new();
         secured.session.take_output(&mut output);
-        if conn.is_open() && !conn.shut {
+        if conn.is_open() && !conn.is_shut_down {
             self.enqueue(now, index, &mut output);
         }
     }

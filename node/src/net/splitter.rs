@@ -126,7 +126,7 @@ impl Splitter {
     }
 
     /// Frees the carry-over buffer if it is empty.
-    pub fn give_back(&mut self) {
+    pub fn free_if_empty(&mut self) {
         if self.carry.is_empty() {
             self.carry = Vec::new();
         }

@@ -1,6 +1,7 @@
 //! The connections of a front: streams, which it adopts as open sockets and may give back, and
 //! local connections, which have no socket.
 
+use super::secure::SessionState;
 use super::{Net, Role, Socket};
 use crate::io::ring::{Completion, Ring};
 use crate::io::token::{Op, token};
@@ -17,9 +18,9 @@ impl Net {
         index
     }
 
-    /// Adds a local connection to the engine with index `local`.
-    pub fn insert_local(&mut self, now: Time, local: usize) -> u32 {
-        self.occupy(now, None, Role::Local { local })
+    /// Adds a local connection to the engine at `engine_index`.
+    pub fn insert_local(&mut self, now: Time, engine_index: usize) -> u32 {
+        self.occupy(now, None, Role::Local { engine_index })
     }
 
     /// Handles the completion of a stream's receive, and passes the plain text to `each`. Returns
@@ -32,17 +33,19 @@ impl Net {
         index: u32,
         each: impl FnOnce(&[u8]),
     ) -> bool {
-        self.note_receive(now, completion, index);
+        self.record_receive_completion(now, completion, index);
 
         let conn = &mut self.conns[index as usize];
         let continues = match self.client_buffers.filled(completion) {
             // A receive that ran out of buffers or was cancelled does not end the stream.
             None if matches!(-completion.result, libc::ENOBUFS | libc::ECANCELED) => true,
+            // The receive has failed, or the other side has closed the socket.
             None | Some([]) => false,
             Some(bytes) if conn.tls.is_some() => {
-                let is_closed = self.tls.decrypt(conn, bytes);
+                // Plain text that preceded a failure or the end of the session is still delivered.
+                let state = self.tls.decrypt(conn, bytes);
                 each(&self.tls.plaintext);
-                matches!(is_closed, Ok(false))
+                matches!(state, Ok(SessionState::Open))
             }
             Some(bytes) => {
                 each(bytes);
@@ -74,7 +77,7 @@ impl Net {
                 token(Op::Receive, index.into()),
                 token(Op::Ignored, 0),
             )?,
-            (true, false) => self.to_arm.push(index),
+            (true, false) => self.receives_to_submit.push(index),
             _ => {}
         }
         Ok(())
@@ -85,7 +88,7 @@ impl Net {
     pub fn give_back(&mut self, now: Time, index: u32) -> Option<Socket> {
         let conn = &mut self.conns[index as usize];
         assert!(conn.role == Role::Stream && conn.is_paused, "no new receive starts");
-        if conn.ops > 0 || conn.unsent_bytes() > 0 {
+        if conn.pending_ops > 0 || conn.unsent_bytes() > 0 {
             return None;
         }
         Some(self.take_socket(now, index))

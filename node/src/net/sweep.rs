@@ -1,9 +1,10 @@
 //! The periodic sweep over all connections, which enforces their timeouts and the limits on their
 //! total memory.
 
+use super::conn::Conn;
 use super::{
-    CLIENT_IDLE_MAX, FRAME_MAX, Net, OUTBOXES_BYTES_MAX, PEER_SILENT_MAX, Role, STUCK_MAX, SWEEP,
-    UNFINISHED_BYTES_MAX,
+    CLIENT_IDLE_MAX, DEADLINE_CHECK_EVERY, FRAME_MAX, Net, OUTBOXES_BYTES_MAX, PEER_SILENT_MAX,
+    Role, UNFINISHED_BYTES_MAX,
 };
 use engine::ids::ConnId;
 use engine::limits::{CLIENT_FULL_BYTES, CLIENT_FULL_BYTES_CROWDED};
@@ -73,66 +74,69 @@ impl Net {
         self.buffer_limits = limits;
     }
 
-    /// Appends the connections that must be closed to `overdue`. One call reports at most
-    /// `CLOSES_MAX` missed deadlines. If there are more, the next sweep is due at once.
+    /// Appends the connections that must be closed to `overdue`.
     pub fn sweep(&mut self, now: Time, overdue: &mut Vec<(ConnId, Overdue)>) {
-        if now >= self.sweep_at {
-            let all = (0..).zip(&self.conns);
-            let mut late = all.filter(|(_, conn)| conn.has_deadline() && conn.deadline <= now);
-            let reported = late.by_ref().take(CLOSES_MAX);
-            overdue.extend(reported.map(|(index, conn)| (conn.id(index), Overdue::Deadline)));
-
-            let has_more_late = late.next().is_some();
-            self.sweep_at = if has_more_late {
-                now
-            } else if self.with_deadline > 0 {
-                now + SWEEP
-            } else {
-                Time::MAX
-            };
+        if now >= self.deadline_check_at {
+            self.check_deadlines(now, overdue);
         }
-
-        if now >= self.check_at {
+        if now >= self.timeout_check_at {
             self.check_timeouts(now, overdue);
         }
-        if self.carry_bytes > self.buffer_limits.input {
+        if self.incomplete_frame_bytes > self.buffer_limits.input {
             self.evict_incomplete_frames(overdue);
         }
+    }
+
+    /// Appends to `overdue` up to `CLOSES_MAX` connections that have missed the deadline of a
+    /// temporary role, and schedules the next check. If there are more, that check is due at once.
+    fn check_deadlines(&mut self, now: Time, overdue: &mut Vec<(ConnId, Overdue)>) {
+        let all = (0..).zip(&self.conns);
+        let mut late = all.filter(|(_, conn)| conn.has_deadline() && conn.deadline <= now);
+        let reported = late.by_ref().take(CLOSES_MAX);
+        overdue.extend(reported.map(|(index, conn)| (conn.id(index), Overdue::Deadline)));
+
+        let has_more_late = late.next().is_some();
+        self.deadline_check_at = if has_more_late {
+            now
+        } else if self.conns_with_deadline > 0 {
+            now + DEADLINE_CHECK_EVERY
+        } else {
+            Time::MAX
+        };
     }
 
     /// Appends to `overdue` the clients and peers that are silent, stuck or no longer trusted, and
     /// schedules the next check.
     fn check_timeouts(&mut self, now: Time, overdue: &mut Vec<(ConnId, Overdue)>) {
-        let was_stalled = now.since(self.checked_at) > STALLED_AFTER;
-        self.checked_at = now;
-        self.check_at = if self.count() > 0 { now + CHECK_EVERY } else { Time::MAX };
+        let was_stalled = now.since(self.timeouts_checked_at) > STALLED_AFTER;
+        self.timeouts_checked_at = now;
+        self.timeout_check_at = if self.count() > 0 { now + CHECK_EVERY } else { Time::MAX };
         // After a stall of this thread, connections look silent only because their input is unread.
         if was_stalled {
             return;
         }
 
         for (index, conn) in (0..).zip(&self.conns) {
-            let silent_for = now.since(conn.received_at);
-            let why = match conn.role {
-                Role::Peer { .. } if conn.sends_heartbeats && silent_for > PEER_SILENT_MAX => {
-                    Overdue::Silent
-                }
-                Role::Client { .. } if silent_for > CLIENT_IDLE_MAX => Overdue::Idle,
-                Role::Client { .. } if conn.splitter.age(now) > FRAME_MAX => Overdue::Unfinished,
-                Role::Client { .. }
-                    if self.is_backpressured
-                        && conn.unsent_bytes() > 0
-                        && now.since(conn.progressed_at) > STUCK_MAX =>
-                {
-                    Overdue::Stuck
-                }
-                Role::Client { .. } | Role::Peer { .. } => match self.tls.distrusts(conn) {
-                    Some(why) => why,
-                    None => continue,
-                },
-                _ => continue,
-            };
-            overdue.push((conn.id(index), why));
+            if let Some(why) = self.reason_to_close(now, conn) {
+                overdue.push((conn.id(index), why));
+            }
+        }
+    }
+
+    /// Returns the reason for which a client or a peer must be disconnected, if there is one.
+    fn reason_to_close(&self, now: Time, conn: &Conn) -> Option<Overdue> {
+        let silent_for = now.since(conn.received_at);
+        match conn.role {
+            Role::Peer { .. } if conn.sends_heartbeats && silent_for > PEER_SILENT_MAX => {
+                Some(Overdue::Silent)
+            }
+            Role::Client { .. } if silent_for > CLIENT_IDLE_MAX => Some(Overdue::Idle),
+            Role::Client { .. } if conn.splitter.age(now) > FRAME_MAX => Some(Overdue::Unfinished),
+            Role::Client { .. } if self.is_backpressured && conn.has_stopped_reading(now) => {
+                Some(Overdue::Stuck)
+            }
+            Role::Client { .. } | Role::Peer { .. } => self.tls.lost_trust(conn),
+            _ => None,
         }
     }
 
@@ -140,46 +144,48 @@ impl Net {
     /// the empty buffers first. If that is not enough, appends the clients with the oldest
     /// incomplete frames to `overdue`, for the caller to close.
     fn evict_incomplete_frames(&mut self, overdue: &mut Vec<(ConnId, Overdue)>) {
-        let mut unfinished = Vec::new();
+        let mut oldest_first = Vec::new();
         for index in 0..u32::try_from(self.conns.len()).expect("descriptors are 31 bits") {
-            self.conns[index as usize].splitter.give_back();
-            self.count_carry_bytes(index);
+            self.conns[index as usize].splitter.free_if_empty();
+            self.recount_incomplete_frame_bytes(index);
             let conn = &self.conns[index as usize];
-            if conn.is_client() && conn.carry_bytes > 0 {
-                unfinished.push((conn.splitter.since(), index));
+            if conn.is_client() && conn.incomplete_frame_bytes > 0 {
+                oldest_first.push((conn.splitter.since(), index));
             }
         }
-        unfinished.sort_unstable();
+        oldest_first.sort_unstable();
 
-        let mut left = self.carry_bytes;
-        for (_, index) in unfinished {
-            if left <= self.buffer_limits.input / 4 * 3 {
+        let target_bytes = self.buffer_limits.input / 4 * 3;
+        let mut remaining_bytes = self.incomplete_frame_bytes;
+        for (_, index) in oldest_first {
+            if remaining_bytes <= target_bytes {
                 break;
             }
             let conn = &self.conns[index as usize];
-            left -= conn.carry_bytes;
+            remaining_bytes -= conn.incomplete_frame_bytes;
             overdue.push((conn.id(index), Overdue::FrameMemory));
         }
     }
 
     /// The time of the next sweep or accept retry.
     pub fn wake_at(&self) -> Time {
-        self.sweep_at.min(self.accept_at).min(self.check_at)
+        self.deadline_check_at.min(self.accept_retry_at).min(self.timeout_check_at)
     }
 
     /// Records a peer's heartbeat. From now on, the link times out if the peer falls silent.
-    pub fn on_pulse(&mut self, index: u32) {
+    pub fn on_heartbeat(&mut self, index: u32) {
         self.conns[index as usize].sends_heartbeats = true;
     }
 
     /// Updates the thread's memory total for incomplete frames with this connection's current
     /// usage.
-    pub(super) fn count_carry_bytes(&mut self, index: u32) {
+    pub(super) fn recount_incomplete_frame_bytes(&mut self, index: u32) {
         let conn = &mut self.conns[index as usize];
         let is_peer = matches!(conn.role, Role::Peer { .. });
-        let carry_bytes = if is_peer { 0 } else { conn.splitter.bytes() };
-        self.carry_bytes = self.carry_bytes - conn.carry_bytes + carry_bytes;
-        conn.carry_bytes = carry_bytes;
+        let incomplete_frame_bytes = if is_peer { 0 } else { conn.splitter.bytes() };
+        self.incomplete_frame_bytes =
+            self.incomplete_frame_bytes - conn.incomplete_frame_bytes + incomplete_frame_bytes;
+        conn.incomplete_frame_bytes = incomplete_frame_bytes;
     }
 
     /// Returns true if a client's output buffer has just become full. After that, it returns false
@@ -187,8 +193,8 @@ impl Net {
     pub fn became_full(&mut self, index: u32) -> bool {
         let full_bytes = self.full_bytes();
         let conn = &mut self.conns[index as usize];
-        let filled = !conn.full && conn.unsent_bytes() > full_bytes;
-        conn.full |= filled;
+        let filled = !conn.is_output_full && conn.unsent_bytes() > full_bytes;
+        conn.is_output_full |= filled;
         filled
     }
 
@@ -196,8 +202,9 @@ impl Net {
     pub fn has_room(&mut self, index: u32) -> bool {
         let full_bytes = self.full_bytes();
         let conn = &mut self.conns[index as usize];
-        let emptied = conn.full && conn.is_client() && conn.unsent_bytes() <= full_bytes / 2;
-        conn.full &= !emptied;
+        let emptied =
+            conn.is_output_full && conn.is_client() && conn.unsent_bytes() <= full_bytes / 2;
+        conn.is_output_full &= !emptied;
         emptied
     }
 

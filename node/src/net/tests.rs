@@ -12,7 +12,7 @@ struct Echo {
     ring: Ring,
     net: Net,
     listener: TcpListener,
-    ended: Vec<(u32, Received)>,
+    ended: Vec<(u32, IoOutcome)>,
 }
 
 impl Echo {
@@ -54,14 +54,15 @@ impl Echo {
                 Op::Accept => {
                     let fd = self.net.on_accept(now, &mut self.ring, completion).unwrap();
                     let index = self.net.insert(now, fd.unwrap(), Role::Greeting);
-                    self.net.set_role(now, index, Role::Client { local: 0 });
+                    self.net.set_role(now, index, Role::Client { engine_index: 0 });
                 }
                 Op::Receive => {
                     let mut out = Vec::new();
                     let each = |frame: CompleteFrame<'_>| {
                         wire::frame(&mut out, &frame.header, |b| b.extend_from_slice(frame.body));
                     };
-                    let got = self.net.on_receive(now, completion, index, Group::Clients, each);
+                    let got =
+                        self.net.on_receive(now, completion, index, BufferPool::Clients, each);
                     // Close a client that reads too slowly, as a data thread does.
                     if self.net.queue(now, index, &mut out, 4 << 20).is_err() {
                         self.net.close(now, &mut self.ring, index).unwrap();
@@ -79,10 +80,10 @@ impl Echo {
         }
     }
 
-    fn ended(&mut self, now: Time, index: u32, received: Received) {
+    fn ended(&mut self, now: Time, index: u32, received: IoOutcome) {
         match received {
-            Received::Gone => self.net.close(now, &mut self.ring, index).unwrap(),
-            Received::Bad(error) => {
+            IoOutcome::Disconnected => self.net.close(now, &mut self.ring, index).unwrap(),
+            IoOutcome::InvalidFrame(error) => {
                 self.net.refuse(now, index, code_of(error), "no frame");
             }
             _ => return,
@@ -150,7 +151,7 @@ fn a_slow_reader_is_dropped_and_others_are_served() {
         }
         !echo.net.is_open(ConnId { index: 0, generation: 0 }) && echo.net.conns.len() == 1
     });
-    assert!(echo.ended.iter().all(|(_, received)| !matches!(received, Received::Bad(_))));
+    assert!(echo.ended.iter().all(|(_, received)| !matches!(received, IoOutcome::InvalidFrame(_))));
     let mut good = echo.connect();
     let bytes = frame(2, 100);
     good.write_all(&bytes).unwrap();
@@ -180,7 +181,7 @@ fn what_was_queued_before_a_refusal_arrives_and_then_the_reason() {
     assert!(all[..50_056] == bytes[..50_056], "what was queued arrives first");
     let last = wire::split(&all[50_056..], 4096).unwrap().unwrap();
     assert_eq!(last.header.kind, wire::message::Error::KIND);
-    assert_eq!(echo.ended[0], (0, Received::Bad(WireError::Magic)));
+    assert_eq!(echo.ended[0], (0, IoOutcome::InvalidFrame(WireError::Magic)));
     echo.until("the slot is free", |echo| echo.net.count() == 0);
 }
 
@@ -232,7 +233,7 @@ fn the_oldest_newcomer_makes_room_for_the_next_and_clients_do_not() {
     let (net, now) = (&mut echo.net, clock::now());
     let mut kept = Vec::new();
     for _ in 0..2 {
-        kept.push(put(net, now, Role::Client { local: 0 }));
+        kept.push(put(net, now, Role::Client { engine_index: 0 }));
         assert_eq!(net.newcomer_to_evict(), None);
     }
     assert!(net.is_full(), "a third client is refused");
@@ -246,7 +247,7 @@ fn the_oldest_newcomer_makes_room_for_the_next_and_clients_do_not() {
     net.close_gracefully(now, third.0);
     assert_eq!(net.newcomer_to_evict(), Some(second.0));
     // A peer's connection does not count towards any limit.
-    put(net, now, Role::Peer { link: 0, local: 0, peer: engine::ids::NodeId(2) });
+    put(net, now, Role::Peer { link: 0, engine_index: 0, peer: engine::ids::NodeId(2) });
     net.close_gracefully(now, second.0);
     assert_eq!(net.newcomer_to_evict(), Some(third.0));
 }
@@ -255,7 +256,7 @@ fn the_oldest_newcomer_makes_room_for_the_next_and_clients_do_not() {
 fn a_peer_that_stops_its_heartbeats_times_out_within_three_seconds() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());
-    let role = Role::Peer { link: 0, local: 0, peer: engine::ids::NodeId(2) };
+    let role = Role::Peer { link: 0, engine_index: 0, peer: engine::ids::NodeId(2) };
     let (index, _far) = put(net, now, role);
     assert_eq!(
         sweep_until_overdue(net, now, Duration::from_secs(60)),
@@ -264,7 +265,7 @@ fn a_peer_that_stops_its_heartbeats_times_out_within_three_seconds() {
     );
     let now = now + Duration::from_secs(60);
     net.conns[index as usize].received_at = now;
-    net.on_pulse(index);
+    net.on_heartbeat(index);
     let (after, overdue) = sweep_until_overdue(net, now, Duration::from_secs(60)).unwrap();
     assert_eq!(overdue, [(net.id(index), Overdue::Silent)]);
     assert!(after >= PEER_SILENT_MAX && after < Duration::from_secs(3), "{after:?}");
@@ -275,8 +276,8 @@ fn a_stalled_thread_reads_its_input_before_it_times_out_a_peer() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());
     let (index, _far) =
-        put(net, now, Role::Peer { link: 0, local: 0, peer: engine::ids::NodeId(2) });
-    net.on_pulse(index);
+        put(net, now, Role::Peer { link: 0, engine_index: 0, peer: engine::ids::NodeId(2) });
+    net.on_heartbeat(index);
     let mut overdue = Vec::new();
     let later = now + Duration::from_secs(100);
     net.sweep(later, &mut overdue);
@@ -291,7 +292,7 @@ fn a_stalled_thread_reads_its_input_before_it_times_out_a_peer() {
 fn a_client_that_is_silent_for_longer_than_any_wait_is_let_go() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());
-    let (index, _far) = put(net, now, Role::Client { local: 0 });
+    let (index, _far) = put(net, now, Role::Client { engine_index: 0 });
     let (after, overdue) = sweep_until_overdue(net, now, CLIENT_IDLE_MAX * 2).unwrap();
     assert_eq!(overdue, [(net.id(index), Overdue::Idle)]);
     assert!(after > CLIENT_IDLE_MAX && after < CLIENT_IDLE_MAX + Duration::from_secs(2));
@@ -300,15 +301,15 @@ fn a_client_that_is_silent_for_longer_than_any_wait_is_let_go() {
 /// Feeds bytes to a connection as if they had arrived.
 fn feed(net: &mut Net, now: Time, index: u32, bytes: &[u8]) {
     let conn = &mut net.conns[index as usize];
-    assert_eq!(conn.split(now, bytes, |_| {}), Received::Bytes);
-    net.count_carry_bytes(index);
+    assert_eq!(conn.split(now, bytes, |_| {}), IoOutcome::Bytes);
+    net.recount_incomplete_frame_bytes(index);
 }
 
 #[test]
 fn a_frame_that_does_not_end_is_given_up_after_its_time() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());
-    let (index, _far) = put(net, now, Role::Client { local: 0 });
+    let (index, _far) = put(net, now, Role::Client { engine_index: 0 });
     let bytes = frame(1, 1000);
     feed(net, now, index, &bytes[..500]);
     let (after, overdue) = sweep_until_overdue(net, now, FRAME_MAX * 2).unwrap();
@@ -332,7 +333,7 @@ fn unfinished_frames_take_no_more_than_their_share_and_the_youngest_stay() {
     let mut gone = 0;
     for at in 0..begun {
         let now = now + Duration::from_micros(at as u64);
-        let (index, far) = put(net, now, Role::Client { local: 0 });
+        let (index, far) = put(net, now, Role::Client { engine_index: 0 });
         kept.push(far);
         for piece in bytes[..bytes.len() - 1].chunks(4096) {
             feed(net, now, index, piece);
@@ -344,7 +345,11 @@ fn unfinished_frames_take_no_more_than_their_share_and_the_youngest_stay() {
             gone += 1;
             net.close_gracefully(now, conn.index);
         }
-        assert!(net.carry_bytes <= UNFINISHED_BYTES_MAX, "{} bytes", net.carry_bytes);
+        assert!(
+            net.incomplete_frame_bytes <= UNFINISHED_BYTES_MAX,
+            "{} bytes",
+            net.incomplete_frame_bytes
+        );
     }
     assert!(gone > 0 && (gone as usize) < begun / 2, "{gone} of {begun} were given up");
 }
@@ -356,7 +361,7 @@ fn a_stuck_client_is_reported_once_and_closed_only_under_backpressure() {
     let mut kept = Vec::new();
     let mut reported = 0;
     while net.backpressure_change() != Some(Backpressure::Begins) {
-        let (index, far) = put(net, now, Role::Client { local: 0 });
+        let (index, far) = put(net, now, Role::Client { engine_index: 0 });
         kept.push(far);
         for _ in 0..5 {
             net.queue(now, index, &mut vec![7; 1 << 20], usize::MAX).unwrap();

@@ -64,13 +64,13 @@ pub fn retry_for_descriptor<T>(
     what: &str,
     mut operation: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let mut warn_at = Instant::now();
-    let until = warn_at + DESCRIPTOR_WAIT_MAX;
+    let mut next_warning_at = Instant::now();
+    let give_up_at = next_warning_at + DESCRIPTOR_WAIT_MAX;
     loop {
         match operation() {
-            Err(error) if is_out_of_descriptors(&error) && Instant::now() < until => {
-                if Instant::now() >= warn_at {
-                    warn_at = Instant::now() + WARN_EVERY;
+            Err(error) if is_out_of_descriptors(&error) && Instant::now() < give_up_at => {
+                if Instant::now() >= next_warning_at {
+                    next_warning_at = Instant::now() + WARN_EVERY;
                     tracing::warn!(
                         "waiting for a free file descriptor for {what}: {error}. Raise the open-file limit (ulimit -n)"
                     );

@@ -22,9 +22,18 @@ const WAITING_MAX: usize = 256;
 /// The delay before a failed write of the stamp file is retried.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// A request to write an engine's wall-clock timestamp: the engine's number and the encoded
-/// timestamp. `None` stops the writer thread.
-pub type Job = Option<(u32, Vec<u8>)>;
+/// A request to the writer thread.
+pub enum Job {
+    /// Writes an engine's wall-clock timestamp.
+    Save {
+        /// The engine's number.
+        engine: u32,
+        /// The encoded timestamp.
+        stamp: Vec<u8>,
+    },
+    /// Ends the thread, after its queued jobs.
+    Stop,
+}
 
 /// Encoded stamps, by the number of their engine.
 type StampsByEngine = BTreeMap<u32, Vec<u8>>;
@@ -95,8 +104,8 @@ fn receive_stamps(jobs: &Receiver<Job>, unwritten: &mut StampsByEngine) -> bool 
     let mut must_stop = false;
     for job in first_job.into_iter().chain(jobs.try_iter()) {
         match job {
-            Some((engine, stamp)) => _ = unwritten.insert(engine, stamp),
-            None => must_stop = true,
+            Job::Save { engine, stamp } => _ = unwritten.insert(engine, stamp),
+            Job::Stop => must_stop = true,
         }
     }
     must_stop

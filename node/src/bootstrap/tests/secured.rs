@@ -83,7 +83,7 @@ fn only_an_optional_node_falls_back_to_plain_text() {
         exchange::identify(
             Some(&cluster.node(2, required)),
             &m[0].address(),
-            &exchange::NOBODY,
+            &exchange::ANONYMOUS_HELLO,
             TIMEOUT,
         )
     };

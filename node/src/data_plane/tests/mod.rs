@@ -87,8 +87,9 @@ impl TestCluster {
         let plan = Plan { security, ..self.plan(node, threads, post) };
         let data_dir = plan.data_dir.clone();
         let plane = start(plan).unwrap();
-        let posts = plane.common.posts.clone();
-        let control = std::thread::spawn(move || serve_control(&inbox, &posts, &data_dir, &prober));
+        let mailboxes = plane.common.mailboxes.clone();
+        let control =
+            std::thread::spawn(move || serve_control(&inbox, &mailboxes, &data_dir, &prober));
         Node { plane, control }
     }
 
@@ -155,11 +156,11 @@ impl TestCluster {
 /// Stands in for the control plane by creating segments and running probes.
 fn serve_control(
     inbox: &Inbox<ToControl>,
-    posts: &[Post<ToCore>],
+    mailboxes: &[Post<ToCore>],
     data_dir: &std::path::Path,
     prober: &Prober,
 ) {
-    let threads = u32::try_from(posts.len()).unwrap();
+    let threads = u32::try_from(mailboxes.len()).unwrap();
     let mut bell = std::fs::File::from(inbox.bell().try_clone_to_owned().unwrap());
     loop {
         bell.read_exact(&mut [0; 8]).unwrap();
@@ -175,7 +176,7 @@ fn serve_control(
                     )
                     .unwrap();
                     let ready = ToCore::SegmentReady { engine, slot };
-                    assert!(posts[thread_of(engine, threads)].send(ready).is_ok());
+                    assert!(mailboxes[thread_of(engine, threads)].send(ready).is_ok());
                 }
                 ToControl::Reach { asker, question, .. } => prober.send(asker, question),
                 ToControl::Status { ticket: u64::MAX, .. } => return,

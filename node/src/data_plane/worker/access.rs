@@ -1,8 +1,8 @@
 //! The security checks of a data thread: it limits the time spent on TLS handshakes, handles TLS
 //! failures, and verifies client credentials.
 
-use super::sockets::ClientHello;
-use super::{Broken, Worker};
+use super::sockets::{ClientHello, ClientKind};
+use super::{EngineFailure, Worker};
 use crate::host::clock;
 use crate::net::Role;
 use crate::net::gate::{self, Cause, Refusal};
@@ -25,9 +25,14 @@ impl Worker {
         self.common.plan.security.as_deref()
     }
 
+    /// True if the security mode refuses connections without TLS.
+    pub(super) fn requires_tls(&self) -> bool {
+        self.security().is_some_and(Security::is_required)
+    }
+
     /// Advances queued TLS handshakes until `HANDSHAKE_BUDGET` is used up. If any remain, the next
     /// loop iteration starts without sleeping.
-    pub(super) fn advance_handshakes(&mut self, now: Time) -> Result<(), Broken> {
+    pub(super) fn advance_handshakes(&mut self, now: Time) -> Result<(), EngineFailure> {
         let waiting = self.net.handshakes_waiting();
         if waiting == 0 {
             return Ok(());
@@ -43,7 +48,7 @@ impl Worker {
         }
 
         let waiting = self.net.handshakes_waiting();
-        self.again |= waiting > 0;
+        self.skip_next_sleep |= waiting > 0;
         self.counters.tls_handshakes_waiting.set(waiting as u64);
         Ok(())
     }
@@ -67,7 +72,7 @@ impl Worker {
     pub(super) fn on_tls_failed(&mut self, now: Time, index: u32) -> io::Result<()> {
         let error = self.net.session(index).and_then(|session| session.error().cloned());
         let error = error.expect("the session has just failed");
-        let may_fall_back = !self.security().is_some_and(Security::is_required);
+        let may_fall_back = !self.requires_tls();
 
         match self.net.role(index) {
             // The peer does not use TLS, and this node does not insist on it, so dial again
@@ -78,8 +83,9 @@ impl Worker {
             }
             Role::Dialed { link } => {
                 self.counters.tls_handshakes_failed.add(1);
-                self.note_refusal(link, &error.to_string());
+                self.log_link_refusal(link, &error.to_string());
             }
+            // An incoming connection, or an established one.
             role => {
                 let was_in_handshake = role == Role::Greeting;
                 self.counters.tls_handshakes_failed.add(u64::from(was_in_handshake));
@@ -102,7 +108,7 @@ impl Worker {
         let text = "the TLS handshake did not complete in time. Check the network, and the load of both sides";
         match self.net.role(index) {
             Role::Greeting => gate::log(Cause::Handshake, || self.net.address(index), text),
-            Role::Dialed { link } => self.note_refusal(link, text),
+            Role::Dialed { link } => self.log_link_refusal(link, text),
             _ => return,
         }
         self.counters.tls_handshakes_failed.add(1);
@@ -117,7 +123,7 @@ impl Worker {
         }
 
         match self.net.role(index) {
-            Role::Dialed { link } => self.note_refusal(link, &refusal.text),
+            Role::Dialed { link } => self.log_link_refusal(link, &refusal.text),
             _ => gate::log(cause, || self.net.address(index), &refusal.text),
         }
 
@@ -138,19 +144,20 @@ impl Worker {
     /// Registers a client connection with the engine that its hello names.
     pub(super) fn open_client(&mut self, now: Time, index: u32, hello: &ClientHello) {
         let &ClientHello { engine, request, version, session, .. } = hello;
-        let local = self.local_index(engine);
+        let engine_index = self.index_of_engine(engine);
         let conn = self.net.id(index);
-        self.engines[local].engine.set_client_slots(self.net.client_slots());
-        self.net.set_role(now, index, Role::Client { local });
+        self.engines[engine_index].engine.set_client_slots(self.net.client_slots());
+        self.net.set_role(now, index, Role::Client { engine_index });
         self.net.set_anchor(index, hello.credential.anchor);
 
         let input = match &hello.credential.credential {
             Credential::Anonymous => Input::Opened { conn, request, version },
             credential => Input::OpenedAs { conn, request, version, credential, session },
         };
-        self.engines[local].on(now, input);
-        if let Some(name) = &hello.name {
-            self.engines[local].on(now, Input::Named { conn, name, host: &self.net.host(index) });
+        self.engines[engine_index].on(now, input);
+        if let ClientKind::Application { name } = &hello.kind {
+            self.engines[engine_index]
+                .on(now, Input::Named { conn, name, host: &self.net.host(index) });
         }
     }
 
@@ -174,15 +181,15 @@ impl Worker {
         Err(Refusal { code: Code::NotAllowed, text })
     }
 
-    /// Closes the client connections that the engine at index `local` has asked to close. Their
+    /// Closes the client connections that `self.engines[engine_index]` has asked to close. Their
     /// last replies are already queued.
-    pub(super) fn close_clients(&mut self, now: Time, local: usize) {
-        for conn in std::mem::take(&mut self.engines[local].effects.closes) {
-            let served_roles = [Role::Client { local }, Role::Local { local }];
+    pub(super) fn close_clients(&mut self, now: Time, engine_index: usize) {
+        for conn in std::mem::take(&mut self.engines[engine_index].effects.closes) {
+            let served_roles = [Role::Client { engine_index }, Role::Local { engine_index }];
             if self.net.is_open(conn) && served_roles.contains(&self.net.role(conn.index)) {
                 self.notify_closed(now, conn.index);
                 self.net.close_gracefully(now, conn.index);
-                self.again = true;
+                self.skip_next_sleep = true;
             }
         }
     }

@@ -1,7 +1,8 @@
 //! Performs the effects that a thread's engines request.
 
 use super::hosted::Hosted;
-use super::{Broken, Worker};
+use super::peers::MembersSource;
+use super::{EngineFailure, Worker};
 use crate::data_plane::common::thread_of;
 use crate::data_plane::counters::{Counters, spans_of};
 use crate::fatal::Fatal;
@@ -10,6 +11,7 @@ use crate::io::token::{Op, token};
 use crate::mailbox::{TIMINGS_MAX, ToCore};
 use crate::net::links::Link;
 use crate::net::{Backpressure, Net, Role};
+use crate::storage::stamps::Job;
 use engine::effects::EngineUpdate;
 use engine::engine::Input;
 use engine::ids::NodeId;
@@ -23,7 +25,7 @@ use wire::limits::PEER_FRAME_BYTES_MAX;
 /// The background work that follows an iteration of this length: about a third of it, and a few
 /// milliseconds at most. With a fixed slice, a saturated thread would take minutes for a snapshot,
 /// and keep every row that changes meanwhile.
-fn slice_after(iteration: std::time::Duration) -> Slice {
+fn slice_for_iteration(iteration: std::time::Duration) -> Slice {
     let times = (iteration.as_micros() / 300).clamp(1, 16) as usize;
     Slice { rows: times * Slice::SHORT.rows, bytes: times * Slice::SHORT.bytes }
 }
@@ -52,37 +54,41 @@ fn queue_or_drop(
 impl Worker {
     /// Ends each engine's batch of inputs, and performs its effects in the order that `Effects`
     /// requires.
-    pub(super) fn end_turn(&mut self, now: Time) -> Result<(), Broken> {
-        for at in 0..self.engines.len() {
-            let hosted = &mut self.engines[at];
+    pub(super) fn end_turn(&mut self, now: Time) -> Result<(), EngineFailure> {
+        for engine_index in 0..self.engines.len() {
+            let hosted = &mut self.engines[engine_index];
             hosted.engine.end_turn(now, &mut hosted.effects);
+
+            // Stop if the cluster has moved to a feature level that this node does not know.
             if let Some(outdated) = hosted.effects.outdated {
-                return Err((hosted.index, Fatal::Outdated(outdated)));
+                return Err(hosted.failure(Fatal::Outdated(outdated)));
             }
 
-            let token = token(Op::Write, at as u64);
-            let started = hosted.start_write(now, &mut self.ring, token, &self.counters);
-            started.map_err(|fatal| (hosted.index, fatal))?;
+            let write_token = token(Op::Write, engine_index as u64);
+            let started = hosted.start_wal_write(now, &mut self.ring, write_token, &self.counters);
+            started.map_err(|fatal| hosted.failure(fatal))?;
 
-            self.queue_peers(now, at);
-            self.queue_clients(now, at).map_err(|error| self.ring_failed(error))?;
-            if !self.engines[at].effects.closes.is_empty() {
-                self.close_clients(now, at);
+            self.queue_peer_frames(now, engine_index);
+            self.queue_client_replies(now, engine_index)
+                .map_err(|error| self.ring_failed(error))?;
+            if !self.engines[engine_index].effects.closes.is_empty() {
+                self.close_clients(now, engine_index);
             }
 
-            if !self.engines[at].effects.timings.is_empty() {
-                self.forward_timings(at);
+            if !self.engines[engine_index].effects.timings.is_empty() {
+                self.forward_timings(engine_index);
             }
 
             // An engine whose state may have grown much asks for the node's footprint, which is the
             // sum of what all of its engines use.
-            let wants_footprint = std::mem::take(&mut self.engines[at].effects.wants_footprint);
+            let wants_footprint =
+                std::mem::take(&mut self.engines[engine_index].effects.wants_footprint);
             if wants_footprint {
                 let node_footprint = self.share_footprints();
-                self.engines[at].on(now, Input::Footprint { used: &node_footprint });
+                self.engines[engine_index].on(now, Input::Footprint { used: &node_footprint });
             }
 
-            self.forward_effects(now, at).map_err(|error| self.ring_failed(error))?;
+            self.forward_effects(now, engine_index).map_err(|error| self.ring_failed(error))?;
         }
 
         self.report_backpressure(now);
@@ -95,10 +101,11 @@ impl Worker {
     ///
     /// No work is done while more than `SNAPSHOT_UNWRITTEN_BYTES_MAX` snapshot bytes wait to be
     /// written to disk.
-    pub(super) fn work(&mut self, now: Time) {
+    pub(super) fn run_background_work(&mut self, now: Time) {
         let counters = &self.counters;
-        let unwritten = counters.snapshot_bytes_sent.get() - counters.snapshot_bytes_written.get();
-        let is_disk_behind = unwritten > SNAPSHOT_UNWRITTEN_BYTES_MAX;
+        let unwritten_bytes =
+            counters.snapshot_bytes_sent.get() - counters.snapshot_bytes_written.get();
+        let is_disk_behind = unwritten_bytes > SNAPSHOT_UNWRITTEN_BYTES_MAX;
         if is_disk_behind {
             self.is_work_paused = self.engines.iter().any(|hosted| hosted.engine.has_work());
             return;
@@ -113,14 +120,15 @@ impl Worker {
                 continue;
             }
 
-            let began = clock::thread_cpu();
-            let slice = *shared_slice.get_or_insert_with(|| slice_after(clock::now().since(now)));
+            let cpu_before = clock::thread_cpu();
+            let slice =
+                *shared_slice.get_or_insert_with(|| slice_for_iteration(clock::now().since(now)));
             hosted.engine.work(now, slice, &mut hosted.effects);
 
-            let spent = clock::thread_cpu().saturating_sub(began);
-            counters.snapshot_us.record_us(spent);
-            let us = u64::try_from(spent.as_micros()).unwrap_or(u64::MAX);
-            counters.snapshot_us_max.set(counters.snapshot_us_max.get().max(us));
+            let cpu_spent = clock::thread_cpu().saturating_sub(cpu_before);
+            counters.snapshot_us.record_us(cpu_spent);
+            let cpu_spent_us = u64::try_from(cpu_spent.as_micros()).unwrap_or(u64::MAX);
+            counters.snapshot_us_max.set(counters.snapshot_us_max.get().max(cpu_spent_us));
         }
     }
 
@@ -134,25 +142,28 @@ impl Worker {
                 Backpressure::Ends => hosted.on(now, Input::Eased),
             }
         }
-        self.again = true;
+        self.skip_next_sleep = true;
     }
 
-    /// Queues the frames of `self.engines[at]` on its links. Frames are dropped if their link is
-    /// down or its output buffer is full.
-    fn queue_peers(&mut self, now: Time, at: usize) {
-        let Worker { net, links, counters, routed, .. } = self;
-        self.engines[at].effects.peers.drain(|node, bytes| {
+    /// Queues the frames of `self.engines[engine_index]` on its links. Frames are dropped if their
+    /// link is down or its output buffer is full.
+    fn queue_peer_frames(&mut self, now: Time, engine_index: usize) {
+        let Worker { net, links, counters, frames_by_peer_engine, .. } = self;
+        self.engines[engine_index].effects.peers.drain(|node, bytes| {
             let peer = NodeId(node);
-            match links.to(at, peer).next() {
+            match links.to(engine_index, peer).next() {
                 // This engine is linked to several of the peer's engines. Sort the frames into one
                 // buffer per peer engine, and queue each buffer on the link to that engine.
                 Some(&Link { pairing, .. }) if !pairing.is_single() => {
-                    routed.resize_with(routed.len().max(pairing.peer_engines() as usize), Vec::new);
+                    frames_by_peer_engine.resize_with(
+                        frames_by_peer_engine.len().max(pairing.peer_engines() as usize),
+                        Vec::new,
+                    );
                     pairing.route(bytes, |engine, frame| {
-                        routed[engine as usize].extend_from_slice(frame)
+                        frames_by_peer_engine[engine as usize].extend_from_slice(frame)
                     });
-                    for link in links.to(at, peer) {
-                        let frames = &mut routed[link.peer_engine as usize];
+                    for link in links.to(engine_index, peer) {
+                        let frames = &mut frames_by_peer_engine[link.peer_engine as usize];
                         queue_or_drop(net, counters, now, Some(link), frames);
                         frames.clear();
                     }
@@ -162,22 +173,23 @@ impl Worker {
         });
     }
 
-    /// Queues the replies of `self.engines[at]` on their connections, or passes them to the front.
-    /// Closes each connection whose output buffer has no room for its replies.
-    fn queue_clients(&mut self, now: Time, at: usize) -> std::io::Result<()> {
+    /// Queues the replies of `self.engines[engine_index]` on their connections, or passes them to
+    /// the front. Closes each connection whose output buffer has no room for its replies.
+    fn queue_client_replies(&mut self, now: Time, engine_index: usize) -> std::io::Result<()> {
         // `self.slots_to_close` is a reused buffer, which avoids an allocation.
         let mut too_slow = std::mem::take(&mut self.slots_to_close);
         let Worker { net, front, .. } = self;
-        let Hosted { engine, effects, .. } = &mut self.engines[at];
+        let Hosted { engine, effects, .. } = &mut self.engines[engine_index];
 
         // Take the replies out of `effects`, which `engine.on` borrows below.
         let mut clients = std::mem::take(&mut effects.clients);
         clients.drain(|index, bytes| {
             match (net.role(index), &mut *front) {
                 // A client with a socket gets its replies through the output buffer, below.
-                (Role::Client { local: engine_at }, _) if engine_at == at => {}
-                // The front's connection has no socket, so the front gets its replies directly.
-                (Role::Local { local: engine_at }, Some(front)) if engine_at == at => {
+                (Role::Client { engine_index: owner }, _) if owner == engine_index => {}
+                // The front (the server of another protocol on this thread) connects without a
+                // socket, so it gets its replies directly.
+                (Role::Local { engine_index: owner }, Some(front)) if owner == engine_index => {
                     front.on_input(now, net.id(index), bytes);
                     return;
                 }
@@ -191,6 +203,7 @@ impl Worker {
                 return;
             }
 
+            // Tell the engine, which then defers large replies to this client.
             let became_full = net.became_full(index);
             if became_full {
                 engine.on(now, Input::Filled { conn: net.id(index) }, effects);
@@ -203,7 +216,7 @@ impl Worker {
             self.counters.connections_slow.add(1);
             tracing::info!("closing a connection that reads too slowly");
             self.close_now(now, index)?;
-            self.again = true;
+            self.skip_next_sleep = true;
         }
         self.slots_to_close = too_slow;
         Ok(())
@@ -212,8 +225,8 @@ impl Worker {
     /// Passes the timing records of slow and traced requests to the control plane. Their replies
     /// have just been queued. The end time is read from the clock here, so that it includes the
     /// work of this loop iteration.
-    fn forward_timings(&mut self, at: usize) {
-        let hosted = &mut self.engines[at];
+    fn forward_timings(&mut self, engine_index: usize) {
+        let hosted = &mut self.engines[engine_index];
         let waiting = &self.common.timings;
         let now = clock::now();
 
@@ -230,41 +243,48 @@ impl Worker {
                 continue;
             }
 
-            let is_queued = waiting.push((hosted.index, timing)).is_ok();
+            let is_queued = waiting.push((hosted.number, timing)).is_ok();
             if !is_queued {
                 self.counters.spans_dropped.add(spans);
             }
         }
     }
 
-    /// Forwards those effects of `self.engines[at]` that another part of this node handles:
+    /// Forwards those effects of `self.engines[engine_index]` that another part of this node
+    /// handles:
     /// - file jobs, log events (`Note`) and audit events go to the control plane;
     /// - clock readings go to the thread that writes the `stamp` files;
     /// - leader updates, member lists and cross-engine frames go to the other engines.
-    fn forward_effects(&mut self, now: Time, at: usize) -> std::io::Result<()> {
-        let mut learned = std::mem::take(&mut self.learned);
-        let hosted = &mut self.engines[at];
-        hosted.forward_effects(&mut self.control, &self.counters, |update| learned.push(update));
+    fn forward_effects(&mut self, now: Time, engine_index: usize) -> std::io::Result<()> {
+        // The leader hints are collected in a reused buffer, and broadcast below.
+        let mut leader_hints = std::mem::take(&mut self.leader_hints);
+        let hosted = &mut self.engines[engine_index];
+        hosted
+            .forward_effects(&mut self.control, &self.counters, |update| leader_hints.push(update));
 
         // A stamp that does not fit the queue is put back, and tried again in the next iteration.
         if let Some(stamp) = hosted.effects.stamp.take() {
-            let sent = self.common.stamps.try_send(Some((hosted.index, stamp)));
-            if let Err(full) = sent {
-                hosted.effects.stamp = full.into_inner().map(|(_, stamp)| stamp);
+            let sent = self.common.stamps.try_send(Job::Save { engine: hosted.number, stamp });
+            if let Err(error) = sent
+                && let Job::Save { stamp, .. } = error.into_inner()
+            {
+                hosted.effects.stamp = Some(stamp);
             }
         }
 
-        for update in learned.drain(..) {
-            self.broadcast_update(now, at, &update);
+        for update in leader_hints.drain(..) {
+            self.broadcast_leader_hint(now, engine_index, &update);
         }
-        self.learned = learned;
+        self.leader_hints = leader_hints;
 
-        for (engine, frame) in std::mem::take(&mut self.engines[at].effects.across) {
+        for (engine, frame) in std::mem::take(&mut self.engines[engine_index].effects.across) {
             self.send_to_engine(now, engine, frame);
         }
 
-        match self.engines[at].effects.nodes.take() {
-            Some(nodes) => self.on_members(now, Some(at), &nodes.into()),
+        match self.engines[engine_index].effects.nodes.take() {
+            Some(nodes) => {
+                self.on_members(now, MembersSource::ThisThread { engine_index }, &nodes.into())
+            }
             None => Ok(()),
         }
     }
@@ -272,22 +292,22 @@ impl Worker {
     /// Sends one engine's hint about a shard's leader to every other engine of this node. Member
     /// lists (`EngineUpdate::Nodes`) do not come this way: `broadcast_members` sends and retries
     /// those.
-    fn broadcast_update(&mut self, now: Time, from: usize, update: &EngineUpdate) {
-        for (at, hosted) in self.engines.iter_mut().enumerate() {
-            if at != from {
+    fn broadcast_leader_hint(&mut self, now: Time, reporter_index: usize, update: &EngineUpdate) {
+        for (engine_index, hosted) in self.engines.iter_mut().enumerate() {
+            if engine_index != reporter_index {
                 hosted.on(now, Input::of(update));
-                self.again = true;
+                self.skip_next_sleep = true;
             }
         }
 
-        for (thread, post) in self.common.posts.iter().enumerate() {
+        for (thread, mailbox) in self.common.mailboxes.iter().enumerate() {
             if thread == self.thread {
                 continue;
             }
 
             // If the mailbox is full, drop the update. It is only a hint about a shard's leader, so
             // losing it costs a client one more redirect.
-            let is_sent = post.send(ToCore::Update(update.clone())).is_ok();
+            let is_sent = mailbox.send(ToCore::Update(update.clone())).is_ok();
             if !is_sent {
                 let shard = match update {
                     EngineUpdate::Leader { group, .. } => {
@@ -313,14 +333,15 @@ impl Worker {
             // `allowance` limits the bytes of cross-engine frames in the target thread's mailbox.
             // Drop the frame if it would exceed that limit, or if the mailbox is full. The sending
             // engine retransmits any frame that must arrive.
-            let allowance = &self.common.across[thread];
+            let allowance = &self.common.cross_engine_budgets[thread];
             let bytes = frame.len();
             let fits = allowance.take(bytes);
             if !fits {
                 return;
             }
 
-            let is_sent = self.common.posts[thread].send(ToCore::Across { engine, frame }).is_ok();
+            let is_sent =
+                self.common.mailboxes[thread].send(ToCore::Across { engine, frame }).is_ok();
             if !is_sent {
                 allowance.release(bytes);
             }
@@ -331,6 +352,6 @@ impl Worker {
         let split = wire::split(&frame, PEER_FRAME_BYTES_MAX);
         let split = split.expect("an engine sends frames").expect("the frame is complete");
         self.hosted(engine).on(now, Input::Across { header: split.header, body: split.body });
-        self.again = true;
+        self.skip_next_sleep = true;
     }
 }

@@ -6,7 +6,7 @@
 //! their usual checks.
 
 use super::hosted::Hosted;
-use super::{Broken, Worker};
+use super::{EngineFailure, Worker};
 use crate::io::ring::{Completion, Ring};
 use crate::net::{Net, Role, Socket};
 use engine::engine::Input;
@@ -56,7 +56,9 @@ impl FrontIo<'_> {
         self.net.id(index)
     }
 
-    /// Connects to an engine, if it runs on this thread. Its first frame is the answer to a hello.
+    /// Opens a connection without a socket to `engine`, or returns `None` if that engine runs on
+    /// another thread. The engine treats this as a client's hello, and sends the reply to the hello
+    /// as the connection's first frame.
     pub fn connect(
         &mut self,
         engine: u32,
@@ -64,12 +66,14 @@ impl FrontIo<'_> {
         session: SessionId,
         name: &str,
     ) -> Option<ConnId> {
-        let local = self.engines.iter().position(|it| it.index == engine)?;
-        let index = self.net.insert_local(self.now, local);
+        let engine_index = self.engines.iter().position(|it| it.number == engine)?;
+        let index = self.net.insert_local(self.now, engine_index);
         let conn = self.net.id(index);
-        let hosted = &mut self.engines[local];
+        let hosted = &mut self.engines[engine_index];
+        // The engine checks the principal's share of the client connections against these counts.
         hosted.engine.set_client_slots(self.net.client_slots());
 
+        // These stand in for the request id and the protocol version of a hello frame.
         let request = 1;
         let version = PROTOCOL_MAX;
         let opened = match credential {
@@ -87,13 +91,13 @@ impl FrontIo<'_> {
     pub fn send(&mut self, conn: ConnId, bytes: &mut Vec<u8>) {
         match self.net.role(conn.index) {
             _ if !self.net.is_open(conn) => {}
-            Role::Local { local } => {
+            Role::Local { engine_index } => {
                 let mut rest = &bytes[..];
                 while let Some(frame) =
                     wire::split(rest, FRAME_BYTES_MAX).expect("a front sends valid frames")
                 {
                     let input = Input::Frame { conn, header: frame.header, body: frame.body };
-                    self.engines[local].on(self.now, input);
+                    self.engines[engine_index].on(self.now, input);
                     rest = &rest[frame.used..];
                 }
             }
@@ -141,8 +145,8 @@ impl FrontIo<'_> {
             return;
         }
 
-        if let Role::Local { local } = self.net.role(conn.index) {
-            self.engines[local].on(self.now, Input::Closed { conn });
+        if let Role::Local { engine_index } = self.net.role(conn.index) {
+            self.engines[engine_index].on(self.now, Input::Closed { conn });
         }
         if let Err(error) = self.net.close(self.now, self.ring, conn.index) {
             self.broken = Err(error);
@@ -157,11 +161,12 @@ impl Worker {
         &mut self,
         now: Time,
         run: impl FnOnce(&mut dyn Front, &mut FrontIo<'_>),
-    ) -> Result<(), Broken> {
-        let Worker { front: Some(front), net, ring, engines, rung, .. } = self else {
+    ) -> Result<(), EngineFailure> {
+        let Worker { front: Some(front), net, ring, engines, is_doorbell_rung, .. } = self else {
             return Ok(());
         };
-        let mut io = FrontIo { now, was_rung: *rung, net, ring, engines, broken: Ok(()) };
+        let mut io =
+            FrontIo { now, was_rung: *is_doorbell_rung, net, ring, engines, broken: Ok(()) };
         run(&mut **front, &mut io);
         io.broken.map_err(|error| self.ring_failed(error))
     }

@@ -1,6 +1,7 @@
 //! `Hosted` is one engine as a data thread owns it, together with its pending effects and WAL
 //! files. This module starts its WAL writes, and sends its requests to the control plane.
 
+use super::EngineFailure;
 use super::open::{self, Opened};
 use crate::data_plane::counters::Counters;
 use crate::data_plane::error::StartError;
@@ -28,7 +29,8 @@ const BACKLOG_AUDIT_MAX: usize = 8192;
 
 /// An engine with its pending effects and its WAL files.
 pub(super) struct Hosted {
-    pub index: u32,
+    /// The engine's number within the node.
+    pub number: u32,
     pub engine: Engine,
     pub effects: Effects,
     pub wal: Wal,
@@ -42,10 +44,10 @@ pub(super) struct Hosted {
 
 impl Hosted {
     /// Opens an engine from disk, and repairs it if that is necessary and possible.
-    pub fn open(plan: &Plan, index: u32) -> Result<Hosted, StartError> {
-        let Opened { engine, effects, wal } = open::open(plan, index)?;
+    pub fn open(plan: &Plan, number: u32) -> Result<Hosted, StartError> {
+        let Opened { engine, effects, wal } = open::open(plan, number)?;
         Ok(Hosted {
-            index,
+            number,
             engine,
             effects,
             wal,
@@ -60,6 +62,11 @@ impl Hosted {
         self.engine.on(now, input, &mut self.effects);
     }
 
+    /// Attributes a fatal error to this engine.
+    pub fn failure(&self, reason: Fatal) -> EngineFailure {
+        EngineFailure { engine: self.number, reason }
+    }
+
     /// Passes the wall-clock time to the engine, at most once a second.
     pub fn feed_wall_clock(&mut self, now: Time) {
         if now >= self.wall_clock_at {
@@ -69,7 +76,7 @@ impl Hosted {
     }
 
     /// Submits the WAL write that the engine has requested, if any.
-    pub fn start_write(
+    pub fn start_wal_write(
         &mut self,
         now: Time,
         ring: &mut Ring,
@@ -82,13 +89,13 @@ impl Hosted {
 
         let bytes = self.engine.in_flight();
         // SAFETY: the engine keeps these bytes in place and unchanged until `Input::Synced`. Only
-        // `on_written` sends that, after the completion. A stopping thread cancels its I/O before
-        // it drops its engines.
+        // `on_wal_completion` sends that, after the completion. A stopping thread cancels its I/O
+        // before it drops its engines.
         unsafe { self.wal.start(ring, &write, bytes, token) }
     }
 
     /// Handles a completion of the WAL write, and tells the engine once the whole write is durable.
-    pub fn on_written(
+    pub fn on_wal_completion(
         &mut self,
         now: Time,
         ring: &mut Ring,
@@ -110,8 +117,8 @@ impl Hosted {
         token: u64,
     ) -> Result<(), Fatal> {
         match self.engine.close(synced) {
-            // SAFETY: as in `start_write`. The bytes stay until the next step, which follows the
-            // completion.
+            // SAFETY: as in `start_wal_write`. The bytes stay until the next step, which follows
+            // the completion.
             Closing::Write(write) => unsafe {
                 self.wal.start(ring, &write, self.engine.in_flight(), token)
             },
@@ -119,7 +126,7 @@ impl Hosted {
         }
     }
 
-    /// Like [`Hosted::on_written`], while the WAL is being closed.
+    /// Like [`Hosted::on_wal_completion`], while the WAL is being closed.
     pub fn on_closing_write(
         &mut self,
         ring: &mut Ring,
@@ -139,13 +146,13 @@ impl Hosted {
             Err(error) if files::is_out_of_descriptors(&error) => {
                 tracing::warn!(
                     slot,
-                    engine = self.index,
+                    engine = self.number,
                     "waiting for a free file descriptor to open a WAL segment"
                 );
                 self.unopened.push((slot, now + files::DESCRIPTOR_RETRY));
             }
             Err(error) => {
-                let what = format!("segment {slot} of engine {}", self.index);
+                let what = format!("segment {slot} of engine {}", self.number);
                 return Err(wal::fatal(Path::new(&what), &error));
             }
         }
@@ -167,14 +174,14 @@ impl Hosted {
     }
 
     /// Sends the control plane the effects that it must perform, such as saving snapshots. Calls
-    /// `learned` with each update for the node's other engines.
+    /// `on_leader_hint` with each update for the node's other engines.
     pub fn forward_effects(
         &mut self,
         control: &mut Control,
         counters: &Counters,
-        mut learned: impl FnMut(EngineUpdate),
+        mut on_leader_hint: impl FnMut(EngineUpdate),
     ) {
-        let engine = self.index;
+        let engine = self.number;
 
         for slot in self.effects.surplus_segments.drain(..) {
             self.wal.close(slot);
@@ -195,7 +202,7 @@ impl Hosted {
             control.send(ToControl::ReadSnapshot { engine, read });
         }
 
-        // File jobs are rare, and the test saves setting up an empty drain.
+        // File jobs are rare, and checking for them is cheaper than an empty `drain`.
         if !self.effects.files.is_empty() {
             for job in self.effects.files.drain(..) {
                 control.send(ToControl::File { engine, job });
@@ -210,7 +217,7 @@ impl Hosted {
             control.send(ToControl::Report { engine });
         }
 
-        // This test also only saves an empty drain.
+        // Audit events are rare too.
         if !self.effects.audit.is_empty() {
             for event in self.effects.audit.drain(..) {
                 control.audit(engine, event, counters);
@@ -218,7 +225,7 @@ impl Hosted {
         }
         for note in self.effects.notes.drain(..) {
             if let Some(update) = EngineUpdate::of(&note) {
-                learned(update);
+                on_leader_hint(update);
             }
             control.note(engine, note);
         }

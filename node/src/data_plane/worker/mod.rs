@@ -40,7 +40,7 @@ use crate::io::ring::{CORE_SIZES, Completion, Park, Ring};
 use crate::io::token::{Op, read_token, token};
 use crate::mailbox::{Inbox, ToControl, ToCore};
 use crate::net::links::{Identity, Links};
-use crate::net::{Group, Net, Overdue, Role};
+use crate::net::{BufferPool, Net, Overdue, Role};
 use crate::storage::wal::Writer;
 use engine::budget::node::{Footprint, Measurement};
 use engine::effects::EngineUpdate;
@@ -48,6 +48,7 @@ use engine::engine::Input;
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
 use hosted::{Control, Hosted};
+use peers::MembersSource;
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -74,7 +75,7 @@ pub(super) struct WorkerSetup {
 pub(super) enum Pause {
     /// The mailbox's eventfd (the doorbell) was signalled. The caller yields to its executor, and
     /// calls `run` again.
-    Rung,
+    DoorbellRung,
     /// The thread has finished stopping.
     Stopped,
 }
@@ -98,31 +99,44 @@ pub(super) struct Worker {
     /// Sockets that the kernel has accepted, but that have not been added to `net` yet.
     accepted: VecDeque<OwnedFd>,
     /// True if the mailbox's doorbell was signalled.
-    rung: bool,
+    is_doorbell_rung: bool,
     /// True if work is left over, so the next iteration must start without sleeping.
-    again: bool,
+    skip_next_sleep: bool,
     /// True while background work is paused, because snapshots are waiting for the disk.
     is_work_paused: bool,
     /// The number of frames received in this iteration.
-    frames: u64,
+    frames_received: u64,
     /// A reused buffer for the connections to close.
     slots_to_close: Vec<u32>,
     overdue: Vec<(ConnId, Overdue)>,
     descriptor_shortage: sockets::Shortage,
     slot_shortage: sockets::Shortage,
-    learned: Vec<EngineUpdate>,
+    /// A reused buffer for the leader hints that one engine reports to the others.
+    leader_hints: Vec<EngineUpdate>,
     /// Buffers that split an engine's outgoing frames among its links to one peer, indexed by the
     /// peer's engine number.
-    routed: Vec<Vec<u8>>,
+    frames_by_peer_engine: Vec<Vec<u8>>,
     /// For each other data thread, the member list that `broadcast_members` has yet to put into its
     /// mailbox, if any.
     unsent_members: Vec<Option<Arc<[u8]>>>,
     /// The deadline for stopping, once a stop has been requested.
-    stop_by: Option<Time>,
+    stop_deadline: Option<Time>,
 }
 
-/// The number of the engine that failed, and its fatal error.
-pub(super) type Broken = (u32, Fatal);
+/// A fatal error, which stops the node.
+pub(super) struct EngineFailure {
+    /// The number of the engine that failed.
+    pub engine: u32,
+    pub reason: Fatal,
+}
+
+/// The arguments of the [`Ring::wait`] that follows an iteration of the event loop.
+struct NextWait {
+    park: Park,
+    /// The number of sends that should complete on submission.
+    inline_sends: u32,
+    timeout: Duration,
+}
 
 impl Worker {
     /// Opens this thread's ring and engines.
@@ -134,6 +148,7 @@ impl Worker {
 
         let engine_numbers: Vec<u32> =
             (0..plan.engines).filter(|engine| thread_of(*engine, plan.threads) == thread).collect();
+        // All engines start with the same member list, so any engine's configuration will do.
         let identity = Identity::of(&(plan.make_config)(engine_numbers[0]));
         let links = Links::new(identity.node, &engine_numbers, identity.engines, identity.peers());
         let engines = engine_numbers.iter().map(|engine| Hosted::open(plan, *engine));
@@ -166,46 +181,45 @@ impl Worker {
             identity,
             completions: Vec::with_capacity(CORE_SIZES.completions as usize),
             accepted: VecDeque::new(),
-            rung: false,
-            again: false,
+            is_doorbell_rung: false,
+            skip_next_sleep: false,
             is_work_paused: false,
-            frames: 0,
+            frames_received: 0,
             slots_to_close: Vec::new(),
             overdue: Vec::new(),
             descriptor_shortage: sockets::Shortage::default(),
             slot_shortage: sockets::Shortage::default(),
-            learned: Vec::new(),
-            routed: Vec::new(),
-            unsent_members: vec![None; common.posts.len()],
-            stop_by: None,
+            leader_hints: Vec::new(),
+            frames_by_peer_engine: Vec::new(),
+            unsent_members: vec![None; common.mailboxes.len()],
+            stop_deadline: None,
             common: Arc::clone(&common),
         };
-        worker.arm_bell().map_err(ring_failed)?;
+        worker.arm_doorbell().map_err(ring_failed)?;
         Ok(worker)
     }
 
     /// Runs the event loop until the thread's doorbell (its wake-up signal) rings, or the thread
     /// has stopped.
-    pub fn run(&mut self) -> Result<Pause, Broken> {
+    pub fn run(&mut self) -> Result<Pause, EngineFailure> {
         loop {
-            let (park, inline, timeout) = self.turn()?;
+            let NextWait { park, inline_sends, timeout } = self.run_iteration()?;
             if self.is_finished() {
                 self.close_wals()?;
                 return Ok(Pause::Stopped);
             }
 
-            let waited = self.ring.wait(park, inline, timeout);
+            let waited = self.ring.wait(park, inline_sends, timeout);
             waited.map_err(|error| self.ring_failed(error))?;
-            let was_rung = std::mem::take(&mut self.rung);
+            let was_rung = std::mem::take(&mut self.is_doorbell_rung);
             if was_rung {
-                return Ok(Pause::Rung);
+                return Ok(Pause::DoorbellRung);
             }
         }
     }
 
-    /// Runs one iteration of the event loop. Returns the arguments for the next [`Ring::wait`]: how
-    /// to wait, the number of sends that should complete on submission, and the timeout.
-    fn turn(&mut self) -> Result<(Park, u32, Duration), Broken> {
+    /// Runs one iteration of the event loop. Returns how the thread should wait for the next one.
+    fn run_iteration(&mut self) -> Result<NextWait, EngineFailure> {
         let mut completions = std::mem::take(&mut self.completions);
         completions.clear();
         self.ring.drain(&mut completions);
@@ -221,17 +235,17 @@ impl Worker {
 
         // Handle the inputs that are not completions. Another thread rings the mailbox's doorbell
         // when it has left a message or set a flag.
-        if self.rung {
+        if self.is_doorbell_rung {
             self.drain_mailbox(now)?;
         }
-        self.take_accepted(now).map_err(|error| self.ring_failed(error))?;
+        self.register_accepted(now).map_err(|error| self.ring_failed(error))?;
         self.advance_handshakes(now)?;
         self.tick(now)?;
         self.close_overdue_connections(now)?;
-        self.dial(now).map_err(|error| self.ring_failed(error))?;
+        self.dial_due_links(now).map_err(|error| self.ring_failed(error))?;
 
-        // End the engines' batch of inputs. The front runs before that to add its requests to the
-        // batch, and after it to handle the replies.
+        // End the engines' batch of inputs. The front (the server of another protocol, such as
+        // Redis) runs before that to add its requests, and after it to handle the replies.
         self.run_front(now, |front, io| front.before_engines(io))?;
         self.end_turn(now)?;
         self.run_front(now, |front, io| front.after_engines(io))?;
@@ -243,36 +257,40 @@ impl Worker {
         let inline_sends = inline_sends.map_err(|error| self.ring_failed(error))?;
 
         // Background work, such as creating a snapshot, comes last so that replies do not wait.
-        self.work(now);
+        self.run_background_work(now);
         self.update_counters(completion_count);
 
         // After an iteration with completions, poll briefly for more before sleeping.
         let park = if completion_count == 0 { Park::Block } else { Park::Watch };
-        Ok((park, inline_sends, self.sleep_max(now)))
+        Ok(NextWait { park, inline_sends, timeout: self.sleep_max(now) })
     }
 
     /// Dispatches a completion by its token. The token's index is a position in `self.engines` for
     /// a WAL write, and a connection's slot for a receive, a send or a connect.
-    fn on_completion(&mut self, now: Time, completion: &Completion) -> Result<(), Broken> {
+    fn on_completion(&mut self, now: Time, completion: &Completion) -> Result<(), EngineFailure> {
         let (op, index) = read_token(completion.token);
         let done = match op {
             Op::Ignored => Ok(()),
             Op::Bell => {
-                self.rung = true;
-                self.arm_bell()
+                self.is_doorbell_rung = true;
+                self.arm_doorbell()
             }
             Op::Write => {
                 let hosted = &mut self.engines[index as usize];
-                let written =
-                    hosted.on_written(now, &mut self.ring, completion.result, &self.counters);
-                return written.map_err(|fatal| (hosted.index, fatal));
+                let written = hosted.on_wal_completion(
+                    now,
+                    &mut self.ring,
+                    completion.result,
+                    &self.counters,
+                );
+                return written.map_err(|fatal| hosted.failure(fatal));
             }
             Op::Accept => self.on_accept(now, completion),
             Op::Receive if self.net.role(index) == Role::Stream => {
                 self.on_stream_receive(now, completion, index)
             }
-            Op::Receive => self.on_receive(now, completion, index, Group::Clients),
-            Op::ReceivePeer => self.on_receive(now, completion, index, Group::Peers),
+            Op::Receive => self.on_receive(now, completion, index, BufferPool::Clients),
+            Op::ReceivePeer => self.on_receive(now, completion, index, BufferPool::Peers),
             Op::Send => {
                 let sent = self.net.on_send(now, completion, index);
                 self.report_drained(now, index);
@@ -285,60 +303,9 @@ impl Worker {
     }
 
     /// Handles the messages and the flags with which other threads signal this one.
-    fn drain_mailbox(&mut self, now: Time) -> Result<(), Broken> {
+    fn drain_mailbox(&mut self, now: Time) -> Result<(), EngineFailure> {
         while let Some(message) = self.inbox.take() {
-            match message {
-                ToCore::SegmentReady { engine, slot } => {
-                    let hosted = self.hosted(engine);
-                    hosted.on_segment(now, slot).map_err(|fatal| (engine, fatal))?;
-                }
-                ToCore::SnapshotSaved { engine, group, index } => {
-                    self.hosted(engine).on(now, Input::SnapshotSaved { group, index });
-                }
-                ToCore::SnapshotRead { engine, group, piece } => {
-                    self.hosted(engine).on(now, Input::SnapshotRead { group, piece: &piece })
-                }
-                ToCore::PieceRead { engine, read, bytes } => self
-                    .hosted(engine)
-                    .on(now, Input::PieceRead { read: &read, bytes: bytes.as_deref() }),
-                ToCore::Checked { engine, file, is_intact } => {
-                    self.hosted(engine).on(now, Input::Checked { file: &file, is_intact })
-                }
-                ToCore::PageSaved { engine, group, page } => {
-                    self.hosted(engine).on(now, Input::PageSaved { group, page })
-                }
-                ToCore::PageLoaded { engine, group, page, file } => self
-                    .hosted(engine)
-                    .on(now, Input::PageLoaded { group, page, file: file.as_deref() }),
-                ToCore::Update(EngineUpdate::Nodes(nodes)) => {
-                    let learned = self.on_members(now, None, &nodes);
-                    learned.map_err(|error| self.ring_failed(error))?;
-                }
-                ToCore::Update(update) => {
-                    for hosted in &mut self.engines {
-                        hosted.on(now, Input::of(&update));
-                    }
-                }
-                ToCore::Across { engine, frame } => {
-                    self.common.across[self.thread].release(frame.len());
-                    self.send_to_engine(now, engine, frame);
-                }
-                ToCore::Report { engine, json } => {
-                    self.hosted(engine).on(now, Input::Report { json: &json });
-                }
-                ToCore::Measured(host) => self.on_measured(now, &host),
-                ToCore::Resign { engine } => self.hosted(engine).on(now, Input::Resign),
-                ToCore::Status { ticket } => {
-                    for hosted in &self.engines {
-                        let status = Box::new(hosted.engine.status(now));
-                        self.control.send(ToControl::Status { ticket, status });
-                    }
-                }
-                ToCore::Socket { socket, read } => {
-                    let taken = self.on_socket(now, socket, &read);
-                    taken.map_err(|error| self.ring_failed(error))?;
-                }
-            }
+            self.on_message(now, message)?;
         }
 
         // Lost files and a request to stop are signalled by flags, which a full mailbox cannot
@@ -348,13 +315,72 @@ impl Worker {
                 hosted.on(now, Input::FilesLost);
             }
         }
-        if self.stop_by.is_none() && self.common.stopping.load(Ordering::Acquire) {
-            self.stop_by = Some(now + STOP_MAX);
+        if self.stop_deadline.is_none() && self.common.stopping.load(Ordering::Acquire) {
+            self.stop_deadline = Some(now + STOP_MAX);
         }
         Ok(())
     }
 
-    fn on_measured(&mut self, now: Time, host: &Measurement) {
+    /// Handles a message from the control plane or from another data thread. Most messages report
+    /// the result of a file job, and become an input of the engine that requested the job.
+    fn on_message(&mut self, now: Time, message: ToCore) -> Result<(), EngineFailure> {
+        match message {
+            ToCore::SegmentReady { engine, slot } => {
+                let hosted = self.hosted(engine);
+                hosted.on_segment(now, slot).map_err(|fatal| hosted.failure(fatal))?;
+            }
+            ToCore::SnapshotSaved { engine, group, index } => {
+                self.hosted(engine).on(now, Input::SnapshotSaved { group, index });
+            }
+            ToCore::SnapshotRead { engine, group, piece } => {
+                self.hosted(engine).on(now, Input::SnapshotRead { group, piece: &piece })
+            }
+            ToCore::PieceRead { engine, read, bytes } => self
+                .hosted(engine)
+                .on(now, Input::PieceRead { read: &read, bytes: bytes.as_deref() }),
+            ToCore::Checked { engine, file, is_intact } => {
+                self.hosted(engine).on(now, Input::Checked { file: &file, is_intact })
+            }
+            ToCore::PageSaved { engine, group, page } => {
+                self.hosted(engine).on(now, Input::PageSaved { group, page })
+            }
+            ToCore::PageLoaded { engine, group, page, file } => self
+                .hosted(engine)
+                .on(now, Input::PageLoaded { group, page, file: file.as_deref() }),
+            ToCore::Update(EngineUpdate::Nodes(nodes)) => {
+                let applied = self.on_members(now, MembersSource::OtherThread, &nodes);
+                applied.map_err(|error| self.ring_failed(error))?;
+            }
+            ToCore::Update(update) => {
+                for hosted in &mut self.engines {
+                    hosted.on(now, Input::of(&update));
+                }
+            }
+            ToCore::Across { engine, frame } => {
+                // The frame has left the mailbox, so it no longer counts against the budget.
+                self.common.cross_engine_budgets[self.thread].release(frame.len());
+                self.send_to_engine(now, engine, frame);
+            }
+            ToCore::Report { engine, json } => {
+                self.hosted(engine).on(now, Input::Report { json: &json });
+            }
+            ToCore::Measured(host) => self.on_host_measured(now, &host),
+            ToCore::Resign { engine } => self.hosted(engine).on(now, Input::Resign),
+            ToCore::Status { ticket } => {
+                for hosted in &self.engines {
+                    let status = Box::new(hosted.engine.status(now));
+                    self.control.send(ToControl::Status { ticket, status });
+                }
+            }
+            ToCore::Socket { socket, read } => {
+                let taken = self.adopt_moved_socket(now, socket, &read);
+                taken.map_err(|error| self.ring_failed(error))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn on_host_measured(&mut self, now: Time, host: &Measurement) {
         let used = &self.share_footprints();
         for hosted in &mut self.engines {
             hosted.on(now, Input::Measured { host, used });
@@ -365,12 +391,12 @@ impl Worker {
     fn share_footprints(&self) -> Footprint {
         let footprints = &self.common.footprints;
         for hosted in &self.engines {
-            footprints[hosted.index as usize].store(hosted.engine.footprint());
+            footprints[hosted.number as usize].store(hosted.engine.footprint());
         }
         footprints.iter().fold(Footprint::default(), |sum, it| sum + it.load())
     }
 
-    fn tick(&mut self, now: Time) -> Result<(), Broken> {
+    fn tick(&mut self, now: Time) -> Result<(), EngineFailure> {
         for hosted in &mut self.engines {
             hosted.feed_wall_clock(now);
             hosted.engine.set_clients_full(self.net.is_nearly_full());
@@ -381,21 +407,22 @@ impl Worker {
             if hosted.engine.wake_at() <= now {
                 hosted.on(now, Input::Tick);
             }
-            hosted.retry_opens(now).map_err(|fatal| (hosted.index, fatal))?;
+            hosted.retry_opens(now).map_err(|fatal| hosted.failure(fatal))?;
         }
         Ok(())
     }
 
     /// The time for which the thread may sleep before its next iteration.
     fn sleep_max(&mut self, now: Time) -> Duration {
-        let again = std::mem::take(&mut self.again);
-        if again {
+        let skip_next_sleep = std::mem::take(&mut self.skip_next_sleep);
+        if skip_next_sleep {
             return Duration::ZERO;
         }
 
         let engines = self.engines.iter().map(Hosted::wake_at);
         let front = self.front.iter().map(|it| it.wake_at());
-        let others = [self.net.wake_at(), self.links.wake_at(), self.stop_by.unwrap_or(Time::MAX)];
+        let others =
+            [self.net.wake_at(), self.links.wake_at(), self.stop_deadline.unwrap_or(Time::MAX)];
         let wake_at = engines.chain(front).chain(others).min().unwrap_or(Time::MAX);
 
         let unsent_members = self.unsent_members.iter().any(Option::is_some);
@@ -405,24 +432,27 @@ impl Worker {
     }
 
     fn is_finished(&self) -> bool {
-        let Some(stop_by) = self.stop_by else { return false };
+        let Some(stop_deadline) = self.stop_deadline else { return false };
         let syncing = self.engines.iter().any(|hosted| hosted.wal.is_busy());
-        (!syncing && self.net.is_quiet()) || clock::now() >= stop_by
+        (!syncing && self.net.is_quiet()) || clock::now() >= stop_deadline
     }
 
     /// Closes each engine's WAL, so that the next start can tell damage to its end from a torn
     /// write. The engines get no further input. This waits for the disk without a limit: the
     /// server's watchdog ends a stop that hangs.
-    fn close_wals(&mut self) -> Result<(), Broken> {
-        for (at, hosted) in self.engines.iter_mut().enumerate() {
+    fn close_wals(&mut self) -> Result<(), EngineFailure> {
+        for (engine_index, hosted) in self.engines.iter_mut().enumerate() {
             // A WAL with a write in flight starts to close when that write completes.
             if hosted.wal.is_busy() {
                 continue;
             }
             let just_synced = None;
-            let started =
-                hosted.close_wal(just_synced, &mut self.ring, token(Op::Write, at as u64));
-            started.map_err(|fatal| (hosted.index, fatal))?;
+            let started = hosted.close_wal(
+                just_synced,
+                &mut self.ring,
+                token(Op::Write, engine_index as u64),
+            );
+            started.map_err(|fatal| hosted.failure(fatal))?;
         }
 
         while self.engines.iter().any(|hosted| hosted.wal.is_busy()) {
@@ -433,7 +463,7 @@ impl Worker {
 
     /// Waits for the ring once, and takes the next step of closing each WAL whose write has
     /// completed. All other completions are discarded.
-    fn await_closing_writes(&mut self) -> Result<(), Broken> {
+    fn await_closing_writes(&mut self) -> Result<(), EngineFailure> {
         let inline_sends = 0;
         let waited = self.ring.wait(Park::Block, inline_sends, SLEEP_MAX);
         waited.map_err(|error| self.ring_failed(error))?;
@@ -441,10 +471,10 @@ impl Worker {
         self.ring.drain(&mut self.completions);
 
         for completion in &self.completions {
-            let (Op::Write, at) = read_token(completion.token) else { continue };
-            let hosted = &mut self.engines[at as usize];
+            let (Op::Write, engine_index) = read_token(completion.token) else { continue };
+            let hosted = &mut self.engines[engine_index as usize];
             let closing = hosted.on_closing_write(&mut self.ring, completion);
-            closing.map_err(|fatal| (hosted.index, fatal))?;
+            closing.map_err(|fatal| hosted.failure(fatal))?;
         }
         Ok(())
     }
@@ -462,29 +492,29 @@ impl Worker {
         self.counters.links_plain.set(self.net.plain_peers() as u64);
         self.counters.tls_handshakes.set(self.net.handshakes_completed());
 
-        if self.frames > 0 {
-            self.counters.batch_frames.record(std::mem::take(&mut self.frames));
+        if self.frames_received > 0 {
+            self.counters.batch_frames.record(std::mem::take(&mut self.frames_received));
         }
     }
 
-    fn arm_bell(&mut self) -> io::Result<()> {
+    fn arm_doorbell(&mut self) -> io::Result<()> {
         self.ring.read_event(self.inbox.bell().as_raw_fd(), token(Op::Bell, 0))
     }
 
     fn hosted(&mut self, engine: u32) -> &mut Hosted {
-        let at = self.local_index(engine);
-        &mut self.engines[at]
+        let engine_index = self.index_of_engine(engine);
+        &mut self.engines[engine_index]
     }
 
     /// The index of an engine among this thread's engines.
-    fn local_index(&self, engine: u32) -> usize {
-        let at = self.engines.iter().position(|hosted| hosted.index == engine);
-        at.expect("the engine is on this thread")
+    fn index_of_engine(&self, engine: u32) -> usize {
+        let engine_index = self.engines.iter().position(|hosted| hosted.number == engine);
+        engine_index.expect("the engine is on this thread")
     }
 
     /// Converts an I/O ring failure into a fatal error. The error stops all engines of this thread.
-    fn ring_failed(&self, error: io::Error) -> Broken {
-        (self.engines[0].index, Fatal::Ring(error.to_string()))
+    fn ring_failed(&self, error: io::Error) -> EngineFailure {
+        self.engines[0].failure(Fatal::Ring(error.to_string()))
     }
 }
 

@@ -18,19 +18,28 @@ use std::sync::Arc;
 use wire::Header;
 use wire::peer::{PeerHello, RollCall};
 
-const RESIZED: &str = "the peer has changed its number of engines";
+const ENGINE_COUNT_CHANGED: &str = "the peer has changed its number of engines";
 /// The reason that a link records when its peer is still bootstrapping. It is only compared with
 /// the link's previous reason, and is never logged.
 const BOOTSTRAPPING: &str = "unborn";
 
+/// The sender of a member list.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MembersSource {
+    /// One of this thread's engines.
+    ThisThread { engine_index: usize },
+    /// Another data thread, through the mailbox.
+    OtherThread,
+}
+
 impl Worker {
     /// Dials the links whose next attempt is due.
-    pub(super) fn dial(&mut self, now: Time) -> io::Result<()> {
+    pub(super) fn dial_due_links(&mut self, now: Time) -> io::Result<()> {
         if let Some(linked) = self.links.take_linked() {
             self.control.send(ToControl::Linked(linked));
         }
 
-        while self.stop_by.is_none() {
+        while self.stop_deadline.is_none() {
             let Some(link) = self.links.due(now) else { return Ok(()) };
             let peer = self.links.get(link).peer;
             let begun = match self.common.addresses.get(peer) {
@@ -95,7 +104,7 @@ impl Worker {
 
     /// Handles a peer's hello, on a connection that either side has dialled. `hello_bytes` is the
     /// length of the hello's frame.
-    pub(super) fn on_hello(
+    pub(super) fn on_peer_hello(
         &mut self,
         now: Time,
         index: u32,
@@ -108,12 +117,6 @@ impl Worker {
             _ => None,
         };
 
-        // `log_link` serves only to avoid repeated log lines: a link remembers why its last hello
-        // was refused. An incoming connection belongs to no link yet, so use the first engine's
-        // link to the same peer.
-        let log_link =
-            dialed_link.or_else(|| self.links.find(self.engines[0].index, NodeId(hello.node)));
-
         match (self.identity.check_hello(hello), dialed_link) {
             (Verdict::Welcome(_), Some(link)) => {
                 self.on_hello_answer(now, index, link, hello, hello_bytes)
@@ -123,9 +126,11 @@ impl Worker {
             }
             // The peer is a member, but is still bootstrapping and does not know that yet.
             (Verdict::Uninformed(node), _) => {
-                let is_news =
-                    log_link.is_none_or(|link| self.links.is_new_refusal(link, BOOTSTRAPPING));
-                if is_news {
+                let is_first_time = match self.link_for_logging(dialed_link, hello) {
+                    Some(link) => self.links.record_refusal_if_new(link, BOOTSTRAPPING),
+                    None => true,
+                };
+                if is_first_time {
                     tracing::info!(%node, "telling a bootstrapping node that it is a member of this cluster");
                 }
 
@@ -137,8 +142,9 @@ impl Worker {
                 self.announce_and_close(now, index);
                 Ok(())
             }
+            // The node that answered has this node's own id.
             (Verdict::Twin, Some(link)) => {
-                self.note_refusal(
+                self.log_link_refusal(
                     link,
                     "this node, or a copy of it, answered at the peer's address",
                 );
@@ -152,14 +158,21 @@ impl Worker {
                 Ok(())
             }
             (Verdict::Refused(code, text), _) => {
-                if let Some(link) = log_link {
-                    self.note_refusal(link, &text);
+                if let Some(link) = self.link_for_logging(dialed_link, hello) {
+                    self.log_link_refusal(link, &text);
                 }
                 self.notify_closed(now, index);
                 self.net.refuse(now, index, code, &text);
                 Ok(())
             }
         }
+    }
+
+    /// Returns the link that remembers why this peer's last hello was refused, so that the same
+    /// reason is not logged twice. An incoming connection belongs to no link yet, so it uses the
+    /// first engine's link to the peer.
+    fn link_for_logging(&self, dialed_link: Option<usize>, hello: &PeerHello) -> Option<usize> {
+        dialed_link.or_else(|| self.links.find(self.engines[0].number, NodeId(hello.node)))
     }
 
     /// Sends the announcement from which a bootstrapping node learns its cluster, and closes the
@@ -181,16 +194,19 @@ impl Worker {
     ) -> io::Result<()> {
         let Link { peer, peer_engine, pairing, .. } = *self.links.get(link);
         if peer.0 == hello.node && pairing.peer_engines() != hello.engines {
-            let gone = self.links.resize(link, hello.engines);
-            return self.close_links(now, gone, RESIZED);
+            let gone = self.links.set_peer_engine_count(link, hello.engines);
+            return self.close_links(now, gone, ENGINE_COUNT_CHANGED);
         }
         if (peer.0, peer_engine) != (hello.node, hello.engine) {
-            self.note_refusal(link, "a different node or engine answered at the peer's address");
+            self.log_link_refusal(
+                link,
+                "a different node or engine answered at the peer's address",
+            );
             return self.close_now(now, index);
         }
 
-        self.link_up(now, index, link)?;
-        self.resume(now, index, hello_bytes)
+        self.establish_link(now, index, link)?;
+        self.process_input_after_hello(now, index, hello_bytes)
     }
 
     /// Handles a member's hello on a connection that the member dialled.
@@ -217,20 +233,20 @@ impl Worker {
             return Ok(());
         }
 
-        // If the hello gives a new engine count for the peer, `resize` replaces all of this
-        // engine's links to the peer. Any one of those links identifies them.
+        // The peer's engine count determines which links exist. If the count has changed, replace
+        // all of this engine's links to the peer. Any one of those links identifies them.
         let peer = NodeId(hello.node);
         let any_link =
             self.links.find(engine, peer).expect("every engine has links to every member");
-        let replaced = self.links.resize(any_link, hello.engines);
-        self.close_links(now, replaced, RESIZED)?;
+        let replaced = self.links.set_peer_engine_count(any_link, hello.engines);
+        self.close_links(now, replaced, ENGINE_COUNT_CHANGED)?;
 
         // Answer with this node's hello, establish the link, and process the input that has arrived
         // after the peer's hello.
         let link = self.links.find_to(engine, peer, hello.engine).expect("linking is symmetric");
         self.queue_handshake(now, index, |identity, out| identity.write_hello(engine, out));
-        self.link_up(now, index, link)?;
-        self.resume(now, index, hello_bytes)
+        self.establish_link(now, index, link)?;
+        self.process_input_after_hello(now, index, hello_bytes)
     }
 
     /// Passes a peer's `RollCall` message and its socket to the control plane. If the control plane
@@ -245,14 +261,14 @@ impl Worker {
     /// Makes connection `index` the link's current connection, and closes the link's previous
     /// connection. An engine may have several links to one peer, and sees the peer as up only while
     /// all of them are up.
-    fn link_up(&mut self, now: Time, index: u32, link: usize) -> io::Result<()> {
-        let Link { local, peer, engine, .. } = *self.links.get(link);
+    fn establish_link(&mut self, now: Time, index: u32, link: usize) -> io::Result<()> {
+        let Link { engine_index, peer, engine, .. } = *self.links.get(link);
 
         // If the peer is already up, this connection replaces a working one. Report the peer as
         // down first, because frames on the old connection may be lost.
         let was_peer_up = self.links.are_all_up(link);
         if was_peer_up {
-            self.engines[local].on(now, Input::PeerDown { peer });
+            self.engines[engine_index].on(now, Input::PeerDown { peer });
         }
 
         let replaced = self.links.on_up(link, self.net.id(index));
@@ -261,23 +277,24 @@ impl Worker {
         {
             self.net.close(now, &mut self.ring, old.index)?;
         }
-        self.net.set_role(now, index, Role::Peer { link, local, peer });
+        self.net.set_role(now, index, Role::Peer { link, engine_index, peer });
 
         let is_peer_up = self.links.are_all_up(link);
         if is_peer_up {
+            // A node without security omits the `tls` field.
             let tls = self.security().map(|_| self.net.session(index).is_some());
             tracing::info!(node = %peer, engine, tls, "link up");
-            self.engines[local].on(now, Input::PeerUp { peer });
+            self.engines[engine_index].on(now, Input::PeerUp { peer });
         }
         Ok(())
     }
 
-    /// Applies a member list to this thread's engines and links, if it is newer. `from` is the
-    /// local index of the engine that reported it, or `None` if it came from another thread.
+    /// Applies a member list to this thread's engines and links, if it is newer. `nodes` is a
+    /// snapshot of the meta shard, which contains the list.
     pub(super) fn on_members(
         &mut self,
         now: Time,
-        from: Option<usize>,
+        source: MembersSource,
         nodes: &Arc<[u8]>,
     ) -> io::Result<()> {
         let Ok(meta) = Meta::restore(nodes) else { return Ok(()) };
@@ -287,34 +304,34 @@ impl Worker {
             return Ok(());
         }
 
-        self.give_members_to_engines(now, from, nodes);
-        let is_reported_by_this_thread = from.is_some();
-        if is_reported_by_this_thread {
+        self.give_members_to_engines(now, source, nodes);
+        if matches!(source, MembersSource::ThisThread { .. }) {
             self.pass_members_to_other_threads(nodes);
         }
 
         // Every thread notices a removal, but only the first one logs it.
-        if was_member && !self.identity.is_member() && self.thread == 0 {
+        let was_removed = was_member && !self.identity.is_member();
+        if was_removed && self.thread == 0 {
             tracing::warn!(
                 "this node is no longer a member of the cluster: it was removed, or replaced by a node with another data directory. Stop this node"
             );
         }
 
         // Replace the peers' addresses and links with those of the new list.
-        self.common.addresses.follow(self.identity.addresses());
-        let gone = self.links.follow(self.identity.peers());
+        self.common.addresses.set_peers(self.identity.addresses());
+        let gone = self.links.set_peers(self.identity.peers());
         self.close_links(now, gone, "the peer was removed from the cluster or replaced")
     }
 
-    /// Gives a member list to this thread's engines, except the one at local index `from`. The next
+    /// Gives a member list to this thread's engines, except the one that reported it. The next
     /// loop iteration then starts without sleeping, so that their effects are not delayed.
-    fn give_members_to_engines(&mut self, now: Time, from: Option<usize>, nodes: &Arc<[u8]>) {
-        for (at, hosted) in self.engines.iter_mut().enumerate() {
-            if Some(at) != from {
+    fn give_members_to_engines(&mut self, now: Time, source: MembersSource, nodes: &Arc<[u8]>) {
+        for (engine_index, hosted) in self.engines.iter_mut().enumerate() {
+            if source != (MembersSource::ThisThread { engine_index }) {
                 hosted.on(now, Input::Nodes { nodes });
             }
         }
-        self.again = true;
+        self.skip_next_sleep = true;
     }
 
     /// Sends a member list to the control thread, and queues it for `broadcast_members` to send to
@@ -333,7 +350,7 @@ impl Worker {
         for gone in gone {
             if gone.was_up {
                 tracing::info!(node = %gone.peer, "link closed: {why}");
-                self.engines[gone.local].on(now, Input::PeerDown { peer: gone.peer });
+                self.engines[gone.engine_index].on(now, Input::PeerDown { peer: gone.peer });
             }
             if !self.net.is_open(gone.conn) {
                 continue;
@@ -352,17 +369,18 @@ impl Worker {
     /// Sends any pending member list to the other data threads. A member list must not be lost, so
     /// if a thread's mailbox is full, the list is kept for the next iteration.
     pub(super) fn broadcast_members(&mut self) {
-        for (post, unsent_members) in self.common.posts.iter().zip(&mut self.unsent_members) {
+        for (mailbox, unsent_members) in self.common.mailboxes.iter().zip(&mut self.unsent_members)
+        {
             let Some(nodes) = unsent_members.take() else { continue };
-            let sent = post.send(ToCore::Update(EngineUpdate::Nodes(nodes)));
+            let sent = mailbox.send(ToCore::Update(EngineUpdate::Nodes(nodes)));
             if let Err(ToCore::Update(EngineUpdate::Nodes(nodes))) = sent {
                 *unsent_members = Some(nodes);
             }
         }
     }
 
-    pub(super) fn note_refusal(&mut self, link: usize, text: &str) {
-        let is_new = self.links.is_new_refusal(link, text);
+    pub(super) fn log_link_refusal(&mut self, link: usize, text: &str) {
+        let is_new = self.links.record_refusal_if_new(link, text);
         if is_new {
             let peer = self.links.get(link).peer;
             tracing::warn!(%peer, "no link: {text}");

@@ -2,20 +2,19 @@
 //! receiving and closing.
 
 use super::hosted::Hosted;
-use super::{Broken, Worker};
+use super::{EngineFailure, Worker};
 use crate::data_plane::common::thread_of;
 use crate::data_plane::counters::family;
 use crate::io::ring::Completion;
 use crate::mailbox::{Question, ToControl, ToCore};
 use crate::net::gate::{self, Cause, Refusal};
 use crate::net::splitter::CompleteFrame;
-use crate::net::{self, Group, Overdue, Received, Role, Socket};
+use crate::net::{self, BufferPool, IoOutcome, Overdue, Role, Socket};
 use engine::engine::Input;
 use engine::ids::{ClusterId, ConnId, SessionId};
 use engine::time::{Duration, Time};
 use std::io;
 use std::os::fd::OwnedFd;
-use tls::Security;
 use tls::Verified;
 use wire::frames::Frame;
 use wire::header::{PROTOCOL_MAX, VERSION};
@@ -38,10 +37,10 @@ const FULL: &str =
 /// The log message when the connection limit is reached.
 const CLIENT_LIMIT_REACHED: &str = "the client connection limit is reached. New clients are refused with `busy`, and peers can still connect. The limit is logged at startup";
 /// The error text for a client that does not complete a frame in time.
-const UNFINISHED: &str =
+const FRAME_TIMED_OUT: &str =
     "the frame was not complete within 20 s of its first byte; the request was not executed";
 /// The error text for a client that is disconnected because incomplete frames use too much memory.
-const CROWDING: &str =
+const FRAME_MEMORY_EXHAUSTED: &str =
     "incomplete frames from this node's clients use too much memory; the request was not executed";
 /// The error text for a client that is disconnected because the reloaded security files no longer
 /// trust its credential.
@@ -73,27 +72,45 @@ pub(super) struct ClientHello {
     pub request: u64,
     /// The negotiated protocol version.
     pub version: u8,
-    /// The client's name. `None` if the client is an operator's tool, which asks for the node's
-    /// status or administers the cluster.
-    pub name: Option<String>,
+    pub kind: ClientKind,
     pub credential: Verified,
     pub session: SessionId,
+}
+
+/// The kind of program that a client is.
+pub(super) enum ClientKind {
+    /// An application, with the name under which the status lists it.
+    Application { name: String },
+    /// A tool that asks for the node's status or administers the cluster. It may use the connection
+    /// slots that are reserved for operators.
+    OperatorTool,
+}
+
+impl ClientKind {
+    fn of(hello: &Hello<'_>) -> ClientKind {
+        if matches!(hello.name, b"probe" | b"admin") {
+            return ClientKind::OperatorTool;
+        }
+        let shown = &hello.name[..hello.name.len().min(NAME_SHOWN_MAX)];
+        ClientKind::Application { name: shown.readable() }
+    }
 }
 
 /// The classification of a connection's first frame.
 enum Greeting {
     Client(ClientHello),
     /// A client whose engine runs on another thread, with that thread's index.
-    Elsewhere(usize),
+    OnOtherThread(usize),
     /// The first half of a [`Reach`] request to a node with security: the `Hello` with the caller's
     /// credential has arrived, but the `Reach` frame itself has not.
-    Incomplete,
+    AwaitsReachFrame,
     Peer(Header, PeerHello),
     /// A request to find out which node listens at an address.
     Reach(Question),
     RollCall(RollCall),
     /// A peer that this node dialled has refused the connection, with this error text.
-    Unwanted(String),
+    RefusedByPeer(String),
+    /// This node refuses the frame, with this error code and text.
     Refused(Code, String),
     /// The connection failed a security check.
     Denied(Refusal),
@@ -137,8 +154,8 @@ impl Worker {
 
     /// Registers up to `TAKEN_IN_MAX` accepted sockets. If any remain, the next iteration starts at
     /// once.
-    pub(super) fn take_accepted(&mut self, now: Time) -> io::Result<()> {
-        if self.stop_by.is_some() {
+    pub(super) fn register_accepted(&mut self, now: Time) -> io::Result<()> {
+        if self.stop_deadline.is_some() {
             self.accepted.clear();
         }
 
@@ -147,13 +164,18 @@ impl Worker {
             let Some(fd) = self.accepted.pop_front() else { return Ok(()) };
             self.add_newcomer(now, fd)?;
         }
-        self.again = true;
+        self.skip_next_sleep = true;
         Ok(())
     }
 
     /// Adopts a socket from another thread, with the bytes already read from it.
-    pub(super) fn on_socket(&mut self, now: Time, socket: Socket, read: &[u8]) -> io::Result<()> {
-        if self.stop_by.is_some() {
+    pub(super) fn adopt_moved_socket(
+        &mut self,
+        now: Time,
+        socket: Socket,
+        read: &[u8],
+    ) -> io::Result<()> {
+        if self.stop_deadline.is_some() {
             return Ok(());
         }
 
@@ -184,32 +206,34 @@ impl Worker {
         now: Time,
         completion: &Completion,
         index: u32,
-        group: Group,
+        pool: BufferPool,
     ) -> io::Result<()> {
         let role = self.net.role(index);
         let conn = self.net.id(index);
         let mut frames = 0;
-        let mut has_pulse = false;
+        let mut has_heartbeat = false;
         let engines = &mut self.engines;
         let counters = &self.counters;
-        let is_stopping = self.stop_by.is_some();
+        let is_stopping = self.stop_deadline.is_some();
 
-        let received = self.net.on_receive(now, completion, index, group, |frame| {
+        let received = self.net.on_receive(now, completion, index, pool, |frame| {
             frames += 1;
-            has_pulse |= frame.header.kind == Pulse::KIND;
+            has_heartbeat |= frame.header.kind == Pulse::KIND;
             counters.frames_in[family(frame.header.kind)].add(1);
 
             // A stopping node takes no more requests from clients, but still serves its peers.
             let is_ignored = is_stopping && matches!(role, Role::Client { .. });
             if !is_ignored {
-                feed(engines, now, role, conn, frame);
+                feed_engine(engines, now, role, conn, frame);
             }
         });
 
-        self.frames += frames;
-        if has_pulse {
-            self.net.on_pulse(index);
+        self.frames_received += frames;
+        // Once a peer has sent a heartbeat, its link times out if it falls silent.
+        if has_heartbeat {
+            self.net.on_heartbeat(index);
         }
+        // A positive result is the number of bytes received.
         if completion.result > 0 {
             self.counters.bytes_in.add(u64::from(completion.result.unsigned_abs()));
         }
@@ -223,22 +247,22 @@ impl Worker {
         &mut self,
         now: Time,
         index: u32,
-        received: Received,
+        received: IoOutcome,
     ) -> io::Result<()> {
         match received {
-            Received::Bytes | Received::Nothing => Ok(()),
-            Received::Exhausted => {
+            IoOutcome::Bytes | IoOutcome::Nothing => Ok(()),
+            IoOutcome::OutOfBuffers => {
                 self.counters.buffers_exhausted.add(1);
                 Ok(())
             }
-            Received::Greeting => self.on_greeting(now, index),
-            Received::Gone => self.close_now(now, index),
-            Received::Bad(error) => {
+            IoOutcome::HelloBytes => self.on_greeting(now, index),
+            IoOutcome::Disconnected => self.close_now(now, index),
+            IoOutcome::InvalidFrame(error) => {
                 self.on_invalid_frame(now, index, error);
                 Ok(())
             }
-            Received::TlsFailed => self.on_tls_failed(now, index),
-            Received::UnwantedTls => {
+            IoOutcome::TlsFailed => self.on_tls_failed(now, index),
+            IoOutcome::UnwantedTls => {
                 self.deny(now, index, Cause::Mode, &Refusal::unwanted_tls());
                 Ok(())
             }
@@ -255,7 +279,8 @@ impl Worker {
 
     /// Acts on a connection's first frame, or does nothing if that frame is still incomplete.
     fn on_greeting(&mut self, now: Time, index: u32) -> io::Result<()> {
-        if self.net.session(index).is_none() && self.security().is_some_and(Security::is_required) {
+        let is_plain_text = self.net.session(index).is_none();
+        if is_plain_text && self.requires_tls() {
             self.deny(now, index, Cause::Mode, &Refusal::plain_text());
             return Ok(());
         }
@@ -271,75 +296,84 @@ impl Worker {
         };
 
         match greeting {
-            Greeting::Client(hello) => {
-                // `validate_hello` omits the name if the client is an operator's tool.
-                let is_operator = hello.name.is_none();
-                let is_admitted = self.admit_or_refuse_client(now, index, is_operator);
-                if !is_admitted {
-                    return Ok(());
-                }
-
-                // Open the connection, and process the input that has arrived after the hello.
-                self.open_client(now, index, &hello);
-                self.resume(now, index, frame_bytes)
-            }
-            Greeting::Elsewhere(thread) => {
+            Greeting::Client(hello) => self.on_client_hello(now, index, &hello, frame_bytes),
+            Greeting::OnOtherThread(thread) => {
                 self.move_to_thread(now, index, thread);
                 Ok(())
             }
-            Greeting::Incomplete => Ok(()),
+            Greeting::AwaitsReachFrame => Ok(()),
             Greeting::Denied(refusal) => {
                 self.deny(now, index, Cause::Identity, &refusal);
                 Ok(())
             }
             Greeting::Peer(header, hello) => {
-                self.on_hello(now, index, &header, &hello, frame_bytes)
+                self.on_peer_hello(now, index, &header, &hello, frame_bytes)
             }
             Greeting::Reach(question) => {
-                match self.control.probe_permit() {
-                    None => self.net.refuse(now, index, Code::Busy, Code::Busy.advice()),
-                    Some(permit) => {
-                        let (asker, _) = self.net.detach(now, index);
-                        self.control.send(ToControl::Reach { asker, question, permit });
-                    }
-                }
+                self.start_probe(now, index, question);
                 Ok(())
             }
             Greeting::RollCall(call) => self.on_roll_call(now, index, call),
-            Greeting::Unwanted(text) => {
+            Greeting::RefusedByPeer(text) => {
                 if let Role::Dialed { link } = self.net.role(index) {
-                    self.note_refusal(link, &text);
+                    self.log_link_refusal(link, &text);
                 }
                 self.close_now(now, index)
             }
             Greeting::Refused(code, text) => {
                 self.counters.connections_bad.add(1);
                 if let Role::Dialed { link } = self.net.role(index) {
-                    self.note_refusal(
+                    self.log_link_refusal(
                         link,
                         "the process at the peer's address is not a Tercet node",
                     );
                 }
-                self.notify_closed(now, index);
-                self.net.refuse(now, index, code, &text);
+                self.close_with_error(now, index, code, &text);
                 Ok(())
             }
         }
     }
 
-    /// Returns whether the thread has room for one more client, and refuses the client if not.
-    fn admit_or_refuse_client(&mut self, now: Time, index: u32, is_operator: bool) -> bool {
-        if !self.net.is_full() || (is_operator && !self.net.is_full_for_operators()) {
-            return true;
+    /// Opens a client's connection, or refuses it at the connection limit. `hello_bytes` is the
+    /// length of the hello's frame.
+    fn on_client_hello(
+        &mut self,
+        now: Time,
+        index: u32,
+        hello: &ClientHello,
+        hello_bytes: usize,
+    ) -> io::Result<()> {
+        let is_at_limit = match hello.kind {
+            ClientKind::Application { .. } => self.net.is_full(),
+            ClientKind::OperatorTool => self.net.is_full_for_operators(),
+        };
+        if is_at_limit {
+            self.refuse_at_client_limit(now, index);
+            return Ok(());
         }
 
+        self.open_client(now, index, hello);
+        self.process_input_after_hello(now, index, hello_bytes)
+    }
+
+    fn refuse_at_client_limit(&mut self, now: Time, index: u32) {
         self.counters.connections_refused.add(1);
         let is_new_shortage = self.slot_shortage.begins(now);
         if is_new_shortage {
             tracing::warn!(thread = self.thread, "{CLIENT_LIMIT_REACHED}");
         }
         self.net.refuse(now, index, Code::Busy, FULL);
-        false
+    }
+
+    /// Passes a `Reach` request and its socket to the control plane, which probes the address and
+    /// replies. Refuses the request if the control plane already has too many queued.
+    fn start_probe(&mut self, now: Time, index: u32, question: Question) {
+        let Some(permit) = self.control.probe_permit() else {
+            self.net.refuse(now, index, Code::Busy, Code::Busy.advice());
+            return;
+        };
+        let (asker, _) = self.net.detach(now, index);
+        self.control.send(ToControl::Reach { asker, question, permit });
     }
 
     /// Classifies a connection's first frame. A peer that this node has dialled answers with its
@@ -376,7 +410,7 @@ impl Worker {
         let next_frame = self.net.greeting(index, frame.used)?;
         match next_frame {
             Some(reach) => self.read_reach(index, &reach, hello.credentials),
-            None => Ok(Greeting::Incomplete),
+            None => Ok(Greeting::AwaitsReachFrame),
         }
     }
 
@@ -423,7 +457,7 @@ impl Worker {
     }
 
     /// Checks the protocol version, cluster id, engine number and credential in a client's hello.
-    /// If the engine runs on another thread, returns `Greeting::Elsewhere` and leaves the
+    /// If the engine runs on another thread, returns `Greeting::OnOtherThread` and leaves the
     /// credential to that thread, so that it is verified only once.
     ///
     /// Only the check of the credential returns `Err`. The other checks return `Greeting::Refused`.
@@ -433,8 +467,10 @@ impl Worker {
         hello: &Hello<'_>,
         request: u64,
     ) -> Result<Greeting, Refusal> {
+        // Use the highest protocol version that both sides support.
         let version = hello.version_max.min(PROTOCOL_MAX);
-        if version < hello.version_min.max(VERSION) {
+        let version_min = hello.version_min.max(VERSION);
+        if version < version_min {
             let text = format!(
                 "the client supports protocol versions {} to {}, but this node supports {VERSION} to {PROTOCOL_MAX}",
                 hello.version_min, hello.version_max
@@ -442,6 +478,7 @@ impl Worker {
             return Ok(Greeting::Refused(Code::WrongVersion, text));
         }
 
+        // A client that names no cluster accepts any.
         let cluster = ClusterId(hello.cluster);
         if cluster != ClusterId::NONE && cluster != self.identity.cluster {
             let text = format!("this is cluster {}, not {cluster}", self.identity.cluster);
@@ -459,7 +496,7 @@ impl Worker {
 
         let thread = thread_of(hello.engine, self.common.plan.threads);
         if thread != self.thread {
-            return Ok(Greeting::Elsewhere(thread));
+            return Ok(Greeting::OnOtherThread(thread));
         }
 
         // A refusal must use an error code that the client's protocol version knows.
@@ -468,19 +505,16 @@ impl Worker {
             ..refusal
         })?;
 
-        // An operator's tool gets no name, which is how `on_greeting` recognizes it.
-        let is_operator = matches!(hello.name, b"probe" | b"admin");
-        let shown = &hello.name[..hello.name.len().min(NAME_SHOWN_MAX)];
-        let name = (!is_operator).then(|| shown.readable());
+        let kind = ClientKind::of(hello);
         let engine = hello.engine;
         let session = SessionId(hello.client);
-        Ok(Greeting::Client(ClientHello { engine, request, version, name, credential, session }))
+        Ok(Greeting::Client(ClientHello { engine, request, version, kind, credential, session }))
     }
 
     /// Hands a socket over to the thread that runs the engine requested in the connection's hello.
     pub(super) fn move_to_thread(&mut self, now: Time, index: u32, thread: usize) {
         let (socket, read) = self.net.detach(now, index);
-        let is_sent = self.common.posts[thread].send(ToCore::Socket { socket, read }).is_ok();
+        let is_sent = self.common.mailboxes[thread].send(ToCore::Socket { socket, read }).is_ok();
         if !is_sent {
             // The mailbox is full: the socket is closed, and the client tries again.
             self.counters.connections_refused.add(1);
@@ -489,12 +523,17 @@ impl Worker {
 
     /// Processes the input that arrived after the connection's hello frame. `used` is the hello's
     /// length in bytes.
-    pub(super) fn resume(&mut self, now: Time, index: u32, used: usize) -> io::Result<()> {
+    pub(super) fn process_input_after_hello(
+        &mut self,
+        now: Time,
+        index: u32,
+        used: usize,
+    ) -> io::Result<()> {
         let role = self.net.role(index);
         let conn = self.net.id(index);
         let engines = &mut self.engines;
-        let each = |frame: CompleteFrame<'_>| feed(engines, now, role, conn, frame);
-        let received = self.net.resume(now, index, used, each);
+        let each = |frame: CompleteFrame<'_>| feed_engine(engines, now, role, conn, frame);
+        let received = self.net.process_input_after_hello(now, index, used, each);
         self.on_io_outcome(now, index, received)
     }
 
@@ -508,34 +547,40 @@ impl Worker {
     pub(super) fn notify_closed(&mut self, now: Time, index: u32) {
         let conn = self.net.id(index);
         match self.net.role(index) {
-            Role::Client { local } => self.engines[local].on(now, Input::Closed { conn }),
-            role @ (Role::Stream | Role::Local { .. }) => {
-                if let Role::Local { local } = role {
-                    self.engines[local].on(now, Input::Closed { conn });
-                }
-                if let Some(front) = &mut self.front {
-                    front.on_ended(now, conn);
-                }
+            Role::Client { engine_index } => {
+                self.engines[engine_index].on(now, Input::Closed { conn })
             }
+            // The front (the server of another protocol) owns these two kinds of connection.
+            Role::Local { engine_index } => {
+                self.engines[engine_index].on(now, Input::Closed { conn });
+                self.notify_front_of_end(now, conn);
+            }
+            Role::Stream => self.notify_front_of_end(now, conn),
             Role::Dialing { link } | Role::Dialed { link } => {
                 // The connection ended before the link was established, so try the peer's next
                 // address.
                 self.mark_address_stale(link);
                 self.links.on_down(now, link, conn);
             }
-            Role::Peer { link, local, peer } => {
-                let was_up = self.links.on_down(now, link, conn);
-                if was_up {
+            Role::Peer { link, engine_index, peer } => {
+                let was_peer_up = self.links.on_down(now, link, conn);
+                if was_peer_up {
                     tracing::info!(node = %peer, "link down");
-                    self.engines[local].on(now, Input::PeerDown { peer });
+                    self.engines[engine_index].on(now, Input::PeerDown { peer });
                 }
             }
             Role::Free | Role::Greeting | Role::Lingering | Role::Closing => {}
         }
     }
 
+    fn notify_front_of_end(&mut self, now: Time, conn: ConnId) {
+        if let Some(front) = &mut self.front {
+            front.on_ended(now, conn);
+        }
+    }
+
     /// Closes the connections that `Net::sweep` reports as overdue.
-    pub(super) fn close_overdue_connections(&mut self, now: Time) -> Result<(), Broken> {
+    pub(super) fn close_overdue_connections(&mut self, now: Time) -> Result<(), EngineFailure> {
         let mut overdue = std::mem::take(&mut self.overdue);
         self.net.sweep(now, &mut overdue);
         for (conn, why) in overdue.drain(..) {
@@ -558,11 +603,11 @@ impl Worker {
             }
             (Overdue::Unfinished, _) => {
                 self.counters.connections_bad.add(1);
-                self.close_with_error(now, index, Code::DeadlineExceeded, UNFINISHED);
+                self.close_with_error(now, index, Code::DeadlineExceeded, FRAME_TIMED_OUT);
             }
             (Overdue::FrameMemory, _) => {
                 self.counters.connections_bad.add(1);
-                self.close_with_error(now, index, Code::Busy, CROWDING);
+                self.close_with_error(now, index, Code::Busy, FRAME_MEMORY_EXHAUSTED);
             }
             (Overdue::TrustWithdrawn, _) => {
                 self.close_with_error(now, index, Code::CredentialRevoked, TRUST_WITHDRAWN);
@@ -599,11 +644,11 @@ impl Worker {
     /// Notifies the engine when a client's output buffer, which was full, has room again after a
     /// send.
     pub(super) fn report_drained(&mut self, now: Time, index: u32) {
-        let Role::Client { local } = self.net.role(index) else { return };
+        let Role::Client { engine_index } = self.net.role(index) else { return };
         let has_drained = self.net.has_room(index);
         if has_drained {
             let conn = self.net.id(index);
-            self.engines[local].on(now, Input::Drained { conn });
+            self.engines[engine_index].on(now, Input::Drained { conn });
         }
     }
 }
@@ -611,21 +656,27 @@ impl Worker {
 /// Reads the error with which a peer that this node dialled has refused the connection.
 fn read_peer_error(frame: &Frame<'_>) -> Result<Greeting, GreetingError> {
     let error = wire::message::Error::view(frame.body)?;
-    Ok(Greeting::Unwanted(String::from_utf8_lossy(error.text).into_owned()))
+    Ok(Greeting::RefusedByPeer(String::from_utf8_lossy(error.text).into_owned()))
 }
 
 /// Passes a received frame to the engine that serves the frame's connection.
-fn feed(engines: &mut [Hosted], now: Time, role: Role, conn: ConnId, frame: CompleteFrame<'_>) {
+fn feed_engine(
+    engines: &mut [Hosted],
+    now: Time,
+    role: Role,
+    conn: ConnId,
+    frame: CompleteFrame<'_>,
+) {
     let CompleteFrame { since, header, body } = frame;
     match role {
-        Role::Client { local } if since == now => {
-            engines[local].on(now, Input::Frame { conn, header, body });
+        Role::Client { engine_index } if since == now => {
+            engines[engine_index].on(now, Input::Frame { conn, header, body });
         }
-        Role::Client { local } => {
-            engines[local].on(now, Input::SlowFrame { conn, since, header, body });
+        Role::Client { engine_index } => {
+            engines[engine_index].on(now, Input::SlowFrame { conn, since, header, body });
         }
-        Role::Peer { local, peer, .. } => {
-            engines[local].on(now, Input::Peer { peer, header, body });
+        Role::Peer { engine_index, peer, .. } => {
+            engines[engine_index].on(now, Input::Peer { peer, header, body });
         }
         // The connection is closing, so the frame is dropped.
         _ => {}

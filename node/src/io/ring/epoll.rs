@@ -42,7 +42,7 @@ pub(super) struct Epoll {
     pending: HashMap<RawFd, Pending, foldhash::fast::FixedState>,
     files: FileWorkers,
     events: Vec<libc::epoll_event>,
-    done: Vec<Completion>,
+    completions: Vec<Completion>,
     stats: RingStats,
 }
 
@@ -52,7 +52,7 @@ struct Pending {
     input: Option<(Input, u64)>,
     output: Option<(Output, u64)>,
     /// The events that the descriptor is registered for.
-    registered: i32,
+    registered_events: i32,
 }
 
 enum Input {
@@ -77,7 +77,7 @@ impl Epoll {
             pending: HashMap::default(),
             files,
             events: vec![libc::epoll_event { events: 0, u64: 0 }; EVENTS_MAX],
-            done: Vec::new(),
+            completions: Vec::new(),
             stats: RingStats::default(),
         })
     }
@@ -107,7 +107,7 @@ impl Epoll {
         let mut send = Output::Send { bytes, sent: 0 };
         self.stats.enters += 1;
         match send.run(fd) {
-            Some(result) => self.done.push(Completion::last(token, result)),
+            Some(result) => self.completions.push(Completion::last(token, result)),
             None => self.add_output(fd, send, token),
         }
         Ok(())
@@ -126,7 +126,7 @@ impl Epoll {
         let result = retrying(|| (unsafe { libc::connect(fd, address, length) }) as isize);
         match -result {
             libc::EINPROGRESS => self.add_output(fd, Output::Connect, token),
-            _ => self.done.push(Completion::last(token, result)),
+            _ => self.completions.push(Completion::last(token, result)),
         }
         Ok(())
     }
@@ -152,16 +152,16 @@ impl Epoll {
 
     pub fn cancel(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
         let cancelled = self.fail(fd, -libc::ECANCELED);
-        self.done.push(Completion::last(token, cancelled));
+        self.completions.push(Completion::last(token, cancelled));
         Ok(())
     }
 
     pub fn cancel_input(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
         if let Some((_, input)) = self.pending.get_mut(&fd).and_then(|it| it.input.take()) {
-            self.done.push(Completion::last(input, -libc::ECANCELED));
-            self.register(fd);
+            self.completions.push(Completion::last(input, -libc::ECANCELED));
+            self.update_registration(fd);
         }
-        self.done.push(Completion::last(token, 0));
+        self.completions.push(Completion::last(token, 0));
         Ok(())
     }
 
@@ -169,20 +169,20 @@ impl Epoll {
         for fd in self.pending.keys().copied().collect::<Vec<_>>() {
             self.fail(fd, -libc::ECANCELED);
         }
-        self.files.finish(&mut self.done);
+        self.files.finish(&mut self.completions);
     }
 
     /// Implements `Ring::wait`. With `Park::Watch`, it polls for a short time before it blocks.
     ///
-    /// `inline` is the number of sends that are expected to complete during submission. Their
+    /// `inline_sends` is the number of sends that are expected to complete during submission. Their
     /// completions alone do not end the wait.
-    pub fn wait(&mut self, park: Park, inline: u32, timeout: Duration) -> io::Result<()> {
+    pub fn wait(&mut self, park: Park, inline_sends: u32, timeout: Duration) -> io::Result<()> {
         // Serve the ready descriptors at least once, and repeat that for up to `watch_for`.
         let since = Instant::now();
         let watch_for = if park == Park::Watch { WATCH_MAX.min(timeout) } else { Duration::ZERO };
         loop {
             self.serve_ready()?;
-            let has_other_completion = self.done.len() > inline as usize;
+            let has_other_completion = self.completions.len() > inline_sends as usize;
             if has_other_completion || timeout.is_zero() {
                 return Ok(());
             }
@@ -192,9 +192,9 @@ impl Epoll {
             std::thread::yield_now();
         }
 
-        // If there are `inline` sends, sleep only briefly. The caller can handle their completions
+        // If there are `inline_sends`, sleep only briefly. The caller can handle their completions
         // only after this wait, and should not be kept from them for the whole `timeout`.
-        let sleep_max = Timespec::try_from(block_max(inline, timeout)).ok();
+        let sleep_max = Timespec::try_from(block_max(inline_sends, timeout)).ok();
 
         // Block with `poll` on the epoll descriptor, because that allows a timeout below a
         // millisecond. `epoll_wait` takes only whole milliseconds, and `epoll_pwait2` needs Linux
@@ -209,7 +209,7 @@ impl Epoll {
     }
 
     pub fn drain(&mut self, into: &mut Vec<Completion>) {
-        into.append(&mut self.done);
+        into.append(&mut self.completions);
     }
 
     pub fn stats(&self) -> RingStats {
@@ -226,8 +226,8 @@ impl Epoll {
         // Count one system call for the wait, and one for each ready descriptor.
         self.stats.enters += 1 + count as u64;
 
-        for at in 0..count {
-            let event = self.events[at];
+        for position in 0..count {
+            let event = self.events[position];
             let fd = event.u64 as RawFd;
             let ready = event.events.cast_signed();
             // The only descriptor without pending operations is the one that signals finished file
@@ -238,23 +238,24 @@ impl Epoll {
                     self.files.event(),
                     "only descriptors with operations are registered"
                 );
-                self.files.collect(&mut self.done);
+                self.files.collect(&mut self.completions);
                 continue;
             };
 
             // An error or a hang-up is passed on by running the pending operations, whose system
             // calls then report it.
             if ready & (EPOLLOUT | EPOLLERR | EPOLLHUP) != 0 {
-                pending.run_output(fd, &mut self.done);
+                pending.run_output(fd, &mut self.completions);
             }
             if ready & (EPOLLIN | EPOLLERR | EPOLLHUP) != 0 {
-                let unserved = count - at;
-                pending.run_input(fd, unserved, &mut self.done);
+                // The descriptors that are still to be served share the free receive buffers.
+                let unserved = count - position;
+                pending.run_input(fd, unserved, &mut self.completions);
             }
 
             // Stop watching for the events of operations that have just ended.
-            if pending.wanted() != pending.registered {
-                self.register(fd);
+            if pending.wanted_events() != pending.registered_events {
+                self.update_registration(fd);
             }
         }
         Ok(())
@@ -263,30 +264,30 @@ impl Epoll {
     fn add_input(&mut self, fd: RawFd, input: Input, token: u64) -> io::Result<()> {
         let before = self.pending.entry(fd).or_default().input.replace((input, token));
         assert!(before.is_none(), "a descriptor has one input operation at a time");
-        self.register(fd);
+        self.update_registration(fd);
         Ok(())
     }
 
     fn add_output(&mut self, fd: RawFd, output: Output, token: u64) {
         let before = self.pending.entry(fd).or_default().output.replace((output, token));
         assert!(before.is_none(), "a descriptor has one output operation at a time");
-        self.register(fd);
+        self.update_registration(fd);
     }
 
     /// Updates a descriptor's epoll registration to match its pending operations. If the update
     /// fails, those operations complete with the error.
-    fn register(&mut self, fd: RawFd) {
+    fn update_registration(&mut self, fd: RawFd) {
         let pending = self.pending.get_mut(&fd).expect("its operations have just changed");
-        let wanted = pending.wanted();
-        let op = match (pending.registered, wanted) {
+        let wanted_events = pending.wanted_events();
+        let op = match (pending.registered_events, wanted_events) {
             (_, 0) => return self.forget(fd),
             (0, _) => libc::EPOLL_CTL_ADD,
             _ => libc::EPOLL_CTL_MOD,
         };
 
         self.stats.enters += 1;
-        match control(&self.epoll, op, fd, wanted) {
-            0 => pending.registered = wanted,
+        match control(&self.epoll, op, fd, wanted_events) {
+            0 => pending.registered_events = wanted_events,
             error => _ = self.fail(fd, error),
         }
     }
@@ -299,7 +300,7 @@ impl Epoll {
         let output_token = output.as_ref().map(|(_, token)| *token);
         let tokens = [input_token, output_token].into_iter().flatten();
 
-        self.done.extend(tokens.clone().map(|token| Completion::last(token, result)));
+        self.completions.extend(tokens.clone().map(|token| Completion::last(token, result)));
         self.forget(fd);
         tokens.count() as i32
     }
@@ -312,29 +313,29 @@ impl Epoll {
 }
 
 impl Pending {
-    fn wanted(&self) -> i32 {
+    fn wanted_events(&self) -> i32 {
         let input = if self.input.is_some() { EPOLLIN } else { 0 };
         let output = if self.output.is_some() { EPOLLOUT } else { 0 };
         input | output
     }
 
     /// Continues the pending send or connect, if there is one. If the operation ends, it is removed
-    /// and its completion is added to `done`.
+    /// and its completion is added to `completions`.
     #[inline]
-    fn run_output(&mut self, fd: RawFd, done: &mut Vec<Completion>) {
+    fn run_output(&mut self, fd: RawFd, completions: &mut Vec<Completion>) {
         let Some((output, token)) = &mut self.output else { return };
         let Some(result) = output.run(fd) else { return };
-        done.push(Completion::last(*token, result));
+        completions.push(Completion::last(*token, result));
         self.output = None;
     }
 
-    /// Runs the pending accept or read, if there is one, and adds its completions to `done`. If the
-    /// operation ends, it is removed. `unserved` is the number of ready descriptors that are still
-    /// to be served, including `fd`.
+    /// Runs the pending accept or read, if there is one, and adds its completions to `completions`.
+    /// If the operation ends, it is removed. `unserved` is the number of ready descriptors that are
+    /// still to be served, including `fd`.
     #[inline]
-    fn run_input(&mut self, fd: RawFd, unserved: usize, done: &mut Vec<Completion>) {
+    fn run_input(&mut self, fd: RawFd, unserved: usize, completions: &mut Vec<Completion>) {
         let Some((input, token)) = &self.input else { return };
-        let stays_armed = input.run(fd, *token, unserved, done);
+        let stays_armed = input.run(fd, *token, unserved, completions);
         if !stays_armed {
             self.input = None;
         }
@@ -344,11 +345,15 @@ impl Pending {
 impl Input {
     /// Runs the operation on a ready descriptor. `ready` is the number of ready descriptors still
     /// to be served, including this one. Returns true if the operation stays armed.
-    fn run(&self, fd: RawFd, token: u64, ready: usize, done: &mut Vec<Completion>) -> bool {
+    fn run(&self, fd: RawFd, token: u64, ready: usize, completions: &mut Vec<Completion>) -> bool {
         let last = match self {
-            Input::Accept => accept(fd, token, done),
+            Input::Accept => accept(fd, token, completions),
             Input::Receive { pool, is_multishot } => {
-                return receive(fd, token, pool, is_multishot.then_some(ready), done);
+                let mode = match is_multishot {
+                    true => ReceiveMode::Multishot { ready_sockets: ready },
+                    false => ReceiveMode::SingleShot,
+                };
+                return receive(fd, token, pool, mode, completions);
             }
             // SAFETY: the call writes at most 8 bytes, into a temporary `u64` that outlives it.
             Input::Event => retrying(|| unsafe { libc::read(fd, [0u64].as_mut_ptr().cast(), 8) }),
@@ -356,7 +361,7 @@ impl Input {
 
         let stays_armed = last == -EAGAIN;
         if !stays_armed {
-            done.push(Completion::last(token, last));
+            completions.push(Completion::last(token, last));
         }
         stays_armed
     }
@@ -365,13 +370,13 @@ impl Input {
 /// Accepts up to `ACCEPTS_MAX` connections, and posts a completion for each. Returns `-EAGAIN` if
 /// the backlog is empty or that limit is reached, and otherwise the negated errno of the failed
 /// accept.
-fn accept(listener: RawFd, token: u64, done: &mut Vec<Completion>) -> i32 {
+fn accept(listener: RawFd, token: u64, completions: &mut Vec<Completion>) -> i32 {
     for _ in 0..ACCEPTS_MAX {
         // SAFETY: both pointers are null, so the call accesses no memory.
         let accept =
             || unsafe { libc::accept4(listener, null_mut(), null_mut(), libc::SOCK_CLOEXEC) };
         match retrying(|| accept() as isize) {
-            fd @ 0.. => done.push(Completion::new(token, fd, None, true)),
+            fd @ 0.. => completions.push(Completion::new(token, fd, None, true)),
             error if error == -libc::ECONNABORTED => {}
             error => return error,
         }
@@ -379,26 +384,34 @@ fn accept(listener: RawFd, token: u64, done: &mut Vec<Completion>) -> i32 {
     -EAGAIN
 }
 
+/// The kind of a receive, which determines how many buffers one read may fill.
+#[derive(Clone, Copy)]
+enum ReceiveMode {
+    /// The receive ends with its first completion.
+    SingleShot,
+    /// The receive stays pending after it has read data. `ready_sockets` is the number of ready
+    /// descriptors that are still to be served, including this one.
+    Multishot { ready_sockets: usize },
+}
+
 /// Reads once from a socket, and posts a completion for each filled buffer. Returns true if the
-/// receive stays pending for more data.
-///
-/// A multishot receive stays pending after it has read data, and a single-shot receive ends.
-/// `multishot_sharers` is `None` for a single-shot receive. Otherwise it is the number of ready
-/// descriptors that are still to be served, including `fd`. They share the free buffers.
+/// receive stays pending for more data, which a multishot receive does after it has read data.
 fn receive(
     fd: RawFd,
     token: u64,
     pool: &Pool,
-    multishot_sharers: Option<usize>,
-    done: &mut Vec<Completion>,
+    mode: ReceiveMode,
+    completions: &mut Vec<Completion>,
 ) -> bool {
-    let is_multishot = multishot_sharers.is_some();
+    let is_multishot = matches!(mode, ReceiveMode::Multishot { .. });
     let mut free = pool.free.borrow_mut();
-    let buffers_max = match multishot_sharers {
+    let buffers_max = match mode {
         // Take only an equal share of the free buffers, to leave some for the other ready sockets.
-        Some(sharers) => (free.len() / sharers).clamp(1, READ_BUFFERS_MAX),
+        ReceiveMode::Multishot { ready_sockets } => {
+            (free.len() / ready_sockets).clamp(1, READ_BUFFERS_MAX)
+        }
         // A single-shot receive has one completion, which names one buffer.
-        None => 1,
+        ReceiveMode::SingleShot => 1,
     };
     let result = read_into_buffers(fd, pool, &free, buffers_max);
 
@@ -409,7 +422,7 @@ fn receive(
 
     // The stream has ended, or the read has failed.
     if result <= 0 {
-        done.push(Completion::last(token, result));
+        completions.push(Completion::last(token, result));
         return false;
     }
 
@@ -418,7 +431,8 @@ fn receive(
     let size = i32::try_from(pool.size).expect("buffers are small");
     for start in (0..result).step_by(pool.size) {
         let buffer = free.pop();
-        done.push(Completion::new(token, size.min(result - start), buffer, is_multishot));
+        let filled_bytes = size.min(result - start);
+        completions.push(Completion::new(token, filled_bytes, buffer, is_multishot));
     }
     is_multishot
 }
@@ -447,7 +461,8 @@ fn read_into_buffers(fd: RawFd, pool: &Pool, free: &[u16], count: usize) -> i32 
 }
 
 impl Output {
-    /// Continues the operation. Returns its result, or `None` if it has to wait for the socket.
+    /// Continues the operation. Returns its result as io_uring would, with a negated error number
+    /// for a failure. Returns `None` if it has to wait for the socket.
     fn run(&mut self, fd: RawFd) -> Option<i32> {
         match self {
             Output::Send { bytes, sent } => {
@@ -462,6 +477,7 @@ impl Output {
                 if result == -EAGAIN {
                     return None;
                 }
+                // A negative result is an error, which ends the send.
                 let Ok(sent_now) = usize::try_from(result) else { return Some(result) };
 
                 // After a short send, wait for room in the socket.
@@ -474,8 +490,11 @@ impl Output {
             Output::Connect => {
                 // SAFETY: the descriptor stays open until the completion.
                 let socket = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
-                let result = rustix::net::sockopt::socket_error(socket).and_then(|result| result);
-                Some(result.map_or_else(|error| -error.raw_os_error(), |()| 0))
+                // The outer result is that of `getsockopt`, and the inner one that of the connect.
+                match rustix::net::sockopt::socket_error(socket) {
+                    Ok(Ok(())) => Some(0),
+                    Ok(Err(error)) | Err(error) => Some(-error.raw_os_error()),
+                }
             }
         }
     }

@@ -272,11 +272,11 @@ impl Ring {
 
     /// Starts the submitted operations, and waits until one completes or `timeout` has passed.
     ///
-    /// `inline` is the number of sends that are expected to complete during submission. Their
-    /// completions alone do not end the wait. If `inline` is not zero, the call blocks for at most
-    /// `INLINE_MAX`.
-    pub fn wait(&mut self, park: Park, inline: u32, timeout: Duration) -> io::Result<()> {
-        dispatch!(self, it => it.wait(park, inline, timeout))
+    /// `inline_sends` is the number of sends that are expected to complete during submission. Their
+    /// completions alone do not end the wait. If `inline_sends` is not zero, the call blocks for at
+    /// most `INLINE_MAX`.
+    pub fn wait(&mut self, park: Park, inline_sends: u32, timeout: Duration) -> io::Result<()> {
+        dispatch!(self, it => it.wait(park, inline_sends, timeout))
     }
 
     /// Moves the completions to the end of `into`.
@@ -293,9 +293,9 @@ impl Ring {
     }
 }
 
-/// Returns how long a wait may block. `inline` is the number of sends that are expected to complete
-/// during submission. Their completions do not end the wait, so it is limited to `INLINE_MAX` if
-/// there are any. Otherwise they could stay unhandled for the whole `timeout`.
-fn block_max(inline: u32, timeout: Duration) -> Duration {
-    if inline > 0 { timeout.min(INLINE_MAX) } else { timeout }
+/// Returns how long a wait may block. `inline_sends` is the number of sends that are expected to
+/// complete during submission. Their completions do not end the wait, so it is limited to
+/// `INLINE_MAX` if there are any. Otherwise they could stay unhandled for the whole `timeout`.
+fn block_max(inline_sends: u32, timeout: Duration) -> Duration {
+    if inline_sends > 0 { timeout.min(INLINE_MAX) } else { timeout }
 }

@@ -225,13 +225,13 @@ impl Uring {
     }
 
     /// Implements `Ring::wait`. With `Park::Watch`, it polls for a short time before it blocks.
-    pub fn wait(&mut self, park: Park, inline: u32, timeout: Duration) -> io::Result<()> {
+    pub fn wait(&mut self, park: Park, inline_sends: u32, timeout: Duration) -> io::Result<()> {
         if timeout.is_zero() {
             return self.enter_without_waiting();
         }
 
         if park == Park::Watch {
-            let has_completed = self.watch(inline, timeout)?;
+            let has_completed = self.watch(inline_sends, timeout)?;
             if has_completed {
                 return Ok(());
             }
@@ -239,7 +239,7 @@ impl Uring {
 
         // Sleep until there is one completion besides those of the inline sends.
         self.stats.sleeps += 1;
-        self.enter(inline + 1, Some(block_max(inline, timeout)))
+        self.enter(inline_sends + 1, Some(block_max(inline_sends, timeout)))
     }
 
     pub fn drain(&mut self, into: &mut Vec<Completion>) {
@@ -255,12 +255,12 @@ impl Uring {
     }
 
     /// Submits the queued entries, and polls without sleeping for at most `WATCH_MAX` or `timeout`.
-    /// Returns true as soon as there is a completion besides those of the `inline` sends, and false
+    /// Returns true as soon as there is a completion besides those of the `inline_sends`, and false
     /// if the time runs out.
     #[inline]
-    fn watch(&mut self, inline: u32, timeout: Duration) -> io::Result<bool> {
+    fn watch(&mut self, inline_sends: u32, timeout: Duration) -> io::Result<bool> {
         self.enter_without_waiting()?;
-        if self.ready() > inline {
+        if self.ready() > inline_sends {
             return Ok(true);
         }
 
@@ -270,7 +270,7 @@ impl Uring {
             // this thread enters the ring.
             if self.ring.submission().taskrun() {
                 self.enter_without_waiting()?;
-                if self.ready() > inline {
+                if self.ready() > inline_sends {
                     return Ok(true);
                 }
             }

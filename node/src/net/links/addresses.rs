@@ -125,7 +125,7 @@ impl AddressBook {
 
         let configured = configured.to_vec();
         let book = AddressBook { shared, resolver: thread.thread().clone(), configured };
-        book.follow(peers);
+        book.set_peers(peers);
 
         for entry in book.shared.entries() {
             for name in entry.names.iter().filter(|name| name.is_stale()) {
@@ -136,7 +136,7 @@ impl AddressBook {
     }
 
     /// Replaces the peers and their stored addresses. New names are resolved in the background.
-    pub fn follow<'a>(&self, peers: impl Iterator<Item = (NodeId, &'a str)>) {
+    pub fn set_peers<'a>(&self, peers: impl Iterator<Item = (NodeId, &'a str)>) {
         let mut entries = self.shared.write();
         let old = std::mem::take(&mut *entries);
         for (node, known) in peers {
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn addresses_follow_the_nodes() {
         let book = AddressBook::new(&[], [(NodeId(2), "127.0.0.1:9000")].into_iter()).unwrap();
-        book.follow([(NodeId(3), "127.0.0.1:9001"), (NodeId(4), "localhost:9002")].into_iter());
+        book.set_peers([(NodeId(3), "127.0.0.1:9001"), (NodeId(4), "localhost:9002")].into_iter());
         assert_eq!(book.get(NodeId(2)), None);
         assert_eq!(book.get(NodeId(3)), Some("127.0.0.1:9001".parse().unwrap()));
         wait::until("the new name is resolved", || book.get(NodeId(4)).is_some());
@@ -274,7 +274,7 @@ mod tests {
             book.mark_stale(NodeId(2), tried);
             book.mark_stale(NodeId(2), tried);
         }
-        book.follow(peers.into_iter());
+        book.set_peers(peers.into_iter());
         assert_eq!(book.get(NodeId(2)).map(|address| address.port()), Some(2), "nothing changed");
     }
 }

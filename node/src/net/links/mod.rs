@@ -20,11 +20,12 @@
 //! restarted or seen the old one fail.
 //!
 //! A peer is assumed to have this node's engine count until its hello gives another
-//! ([`Links::resize`]). The count in the member list cannot be used, because the list is updated
-//! only after the peer has reported its new count, and that report needs working links.
+//! ([`Links::set_peer_engine_count`]). The count in the member list cannot be used, because the
+//! list is updated only after the peer has reported its new count, and that report needs working
+//! links.
 //!
 //! Links are updated when the member list changes ([`Identity::update_members`],
-//! [`Links::follow`]). A new member gets links, and a removed one loses them. If a member's
+//! [`Links::set_peers`]). A new member gets links, and a removed one loses them. If a member's
 //! incarnation in the list changes, its links are closed until it connects with the new
 //! incarnation.
 //!
@@ -61,7 +62,7 @@ pub const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// A link between an engine of this thread and an engine of a peer.
 pub struct Link {
     /// The engine's index among the engines on its thread.
-    pub local: usize,
+    pub engine_index: usize,
     /// The number of this node's engine.
     pub engine: u32,
     /// The peer's node id.
@@ -81,13 +82,13 @@ pub struct Link {
     is_up: bool,
     /// True if the next attempt must not use TLS, because the peer answered the last handshake in
     /// plain text.
-    falls_back: bool,
+    dials_in_plain_text: bool,
     backoff: Duration,
     retry_at: Time,
     /// The address of the last connection attempt.
-    tried: Option<SocketAddr>,
+    last_dialed: Option<SocketAddr>,
     /// The socket address, boxed because the kernel reads it during the connect.
-    address: Box<Address>,
+    kernel_address: Box<Address>,
     /// The last refusal that was logged, to suppress repeats.
     last_refusal: String,
 }
@@ -110,7 +111,7 @@ pub struct Gone {
     /// The connection.
     pub conn: ConnId,
     /// The engine's index among the engines on its thread.
-    pub local: usize,
+    pub engine_index: usize,
     /// The peer at the other end of the connection.
     pub peer: NodeId,
     /// True if all of the engine's links to the peer were up before this removal, so the engine
@@ -133,7 +134,7 @@ pub struct Links {
     /// allocated because a removed link may have had a connect in flight, for which the kernel
     /// still reads the address.
     #[expect(clippy::vec_box, reason = "the kernel may still read them where they are")]
-    retired: Vec<Box<Address>>,
+    retired_addresses: Vec<Box<Address>>,
     /// True if a link has gone up or down since the last [`Links::take_linked`].
     changed: bool,
 }
@@ -154,25 +155,25 @@ impl Links {
             engines: engines.to_vec(),
             links: Vec::new(),
             rng: None,
-            retired: Vec::new(),
+            retired_addresses: Vec::new(),
             changed: false,
         };
 
-        let gone = links.follow(peers);
+        let gone = links.set_peers(peers);
         assert_eq!(gone, [], "nothing was there");
         links
     }
 
     /// Replaces the set of peers. Returns the connections to peers that were removed or have a new
     /// incarnation. The caller must close them.
-    pub fn follow(&mut self, peers: impl Iterator<Item = (NodeId, Incarnation)>) -> Vec<Gone> {
+    pub fn set_peers(&mut self, peers: impl Iterator<Item = (NodeId, Incarnation)>) -> Vec<Gone> {
         let peers: BTreeMap<NodeId, Incarnation> = peers.collect();
         let gone = self.remove(|link| peers.get(&link.peer) != Some(&link.incarnation));
 
-        for (local, engine) in self.engines.clone().into_iter().enumerate() {
+        for (engine_index, engine) in self.engines.clone().into_iter().enumerate() {
             for (peer, incarnation) in &peers {
                 if self.find(engine, *peer).is_none() {
-                    self.add_all(local, *peer, *incarnation, self.engine_count);
+                    self.add_all(engine_index, *peer, *incarnation, self.engine_count);
                 }
             }
         }
@@ -182,14 +183,14 @@ impl Links {
     /// Records that the peer of `link` has `peer_engines` engines. If that count has changed, all
     /// links between this link's engine and the peer are replaced. Returns the connections of the
     /// replaced links, which the caller must close.
-    pub fn resize(&mut self, link: usize, peer_engines: u32) -> Vec<Gone> {
-        let Link { local, peer, incarnation, pairing, .. } = self.links[link];
+    pub fn set_peer_engine_count(&mut self, link: usize, peer_engines: u32) -> Vec<Gone> {
+        let Link { engine_index, peer, incarnation, pairing, .. } = self.links[link];
         if pairing.peer_engines() == peer_engines {
             return Vec::new();
         }
 
-        let gone = self.remove(|link| link.local == local && link.peer == peer);
-        self.add_all(local, peer, incarnation, peer_engines);
+        let gone = self.remove(|link| link.engine_index == engine_index && link.peer == peer);
+        self.add_all(engine_index, peer, incarnation, peer_engines);
         gone
     }
 
@@ -203,7 +204,7 @@ impl Links {
             let was_up = self.are_all_up(at);
             let link = &mut self.links[at];
             if let Some(conn) = link.conn.take() {
-                gone.push(Gone { conn, local: link.local, peer: link.peer, was_up });
+                gone.push(Gone { conn, engine_index: link.engine_index, peer: link.peer, was_up });
             }
             link.is_live = false;
             link.is_up = false;
@@ -212,26 +213,32 @@ impl Links {
         gone
     }
 
-    fn add_all(&mut self, local: usize, peer: NodeId, incarnation: Incarnation, peer_engines: u32) {
-        let pairing = Pairing::new(self.engines[local], self.engine_count, peer_engines);
+    fn add_all(
+        &mut self,
+        engine_index: usize,
+        peer: NodeId,
+        incarnation: Incarnation,
+        peer_engines: u32,
+    ) {
+        let pairing = Pairing::new(self.engines[engine_index], self.engine_count, peer_engines);
         for peer_engine in pairing.linked() {
-            self.add(local, peer, incarnation, peer_engine, pairing);
+            self.add(engine_index, peer, incarnation, peer_engine, pairing);
         }
     }
 
     /// Adds a link that is not connected yet. It takes the place of a removed link, if there is
-    /// one. `index_on_thread` is the index of this node's engine among the engines on this thread.
+    /// one. `engine_index` is the index of this node's engine among the engines on this thread.
     fn add(
         &mut self,
-        index_on_thread: usize,
+        engine_index: usize,
         peer: NodeId,
         incarnation: Incarnation,
         peer_engine: u32,
         pairing: Pairing,
     ) {
         let link = Link {
-            local: index_on_thread,
-            engine: self.engines[index_on_thread],
+            engine_index,
+            engine: self.engines[engine_index],
             peer,
             peer_engine,
             pairing,
@@ -241,20 +248,20 @@ impl Links {
             dials: self.node > peer,
             conn: None,
             is_up: false,
-            falls_back: false,
+            dials_in_plain_text: false,
             backoff: BACKOFF_MIN,
             retry_at: Time::ZERO,
-            tried: None,
-            address: Box::default(),
+            last_dialed: None,
+            kernel_address: Box::default(),
             last_refusal: String::new(),
         };
 
         match self.links.iter_mut().find(|it| !it.is_live) {
-            Some(place) => {
+            Some(free_slot) => {
                 // The kernel may still read the removed link's socket address for a connect in
                 // flight, so keep that allocation alive.
-                let removed = std::mem::replace(place, link);
-                self.retired.push(removed.address);
+                let removed = std::mem::replace(free_slot, link);
+                self.retired_addresses.push(removed.kernel_address);
             }
             None => self.links.push(link),
         }
@@ -281,15 +288,15 @@ impl Links {
         self.links.iter().position(|link| link.is_live && ends(link) == (engine, peer, peer_engine))
     }
 
-    /// Returns the links between `peer` and the engine that has index `local` on this thread.
-    pub fn to(&self, local: usize, peer: NodeId) -> impl Iterator<Item = &Link> {
-        self.live().filter(move |link| link.local == local && link.peer == peer)
+    /// Returns the links between `peer` and this thread's engine at `engine_index`.
+    pub fn to(&self, engine_index: usize, peer: NodeId) -> impl Iterator<Item = &Link> {
+        self.live().filter(move |link| link.engine_index == engine_index && link.peer == peer)
     }
 
     /// True if all links between this link's engine and its peer are up.
     pub fn are_all_up(&self, link: usize) -> bool {
-        let Link { local, peer, pairing, .. } = self.links[link];
-        self.to(local, peer).filter(|link| link.is_up).count() == pairing.linked().len()
+        let Link { engine_index, peer, pairing, .. } = self.links[link];
+        self.to(engine_index, peer).filter(|link| link.is_up).count() == pairing.linked().len()
     }
 
     /// The number of links that are up.
@@ -332,14 +339,14 @@ impl Links {
         let link = &mut self.links[link];
         assert!(link.conn.is_none(), "a link has one connection at a time");
         link.conn = Some(conn);
-        link.tried = Some(to);
-        link.address.set(to)
+        link.last_dialed = Some(to);
+        link.kernel_address.set(to)
     }
 
     /// Returns a link's peer, and the address that the link dialled most recently.
     pub fn tried(&self, link: usize) -> Option<(NodeId, SocketAddr)> {
         let link = &self.links[link];
-        link.tried.map(|address| (link.peer, address))
+        link.last_dialed.map(|address| (link.peer, address))
     }
 
     /// Schedules the next attempt after a failure, with exponential backoff.
@@ -358,14 +365,14 @@ impl Links {
         if link.conn == Some(conn) {
             link.conn = None;
             link.retry_at = now;
-            link.falls_back = true;
+            link.dials_in_plain_text = true;
         }
     }
 
     /// Returns true if this attempt must not use TLS, and clears the flag so that the next attempt
     /// tries TLS again.
     pub fn take_fallback(&mut self, link: usize) -> bool {
-        std::mem::take(&mut self.links[link].falls_back)
+        std::mem::take(&mut self.links[link].dials_in_plain_text)
     }
 
     /// A jitter factor in `1..=256`, so that nodes that lost a peer together do not all redial at
@@ -406,7 +413,7 @@ impl Links {
 
     /// Records why the link's handshake was refused, by this node or by the peer. Returns true if
     /// the reason differs from the previous one, and so should be logged.
-    pub fn is_new_refusal(&mut self, link: usize, refusal: &str) -> bool {
+    pub fn record_refusal_if_new(&mut self, link: usize, refusal: &str) -> bool {
         let last_refusal = &mut self.links[link].last_refusal;
         if last_refusal == refusal {
             return false;

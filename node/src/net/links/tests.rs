@@ -52,8 +52,8 @@ fn peers(rows: &[(u32, u8)]) -> impl Iterator<Item = (NodeId, Incarnation)> {
 }
 
 /// The connection of an engine's first link to node 2.
-fn route(links: &Links, local: usize) -> Option<ConnId> {
-    links.to(local, NodeId(2)).next()?.conn()
+fn route(links: &Links, engine_index: usize) -> Option<ConnId> {
+    links.to(engine_index, NodeId(2)).next()?.conn()
 }
 
 fn hello_of(from: &Identity, engine: u32) -> PeerHello {
@@ -155,19 +155,19 @@ fn links_follow_the_nodes_and_keep_their_places() {
     links.on_dial(dialed, conn(8), "127.0.0.1:1".parse().unwrap());
 
     // Remove node 1 from the peers, and add node 4.
-    let gone = links.follow(peers(&[(2, 2), (4, 4)]));
-    let one = Gone { conn: conn(8), local: 0, peer: NodeId(1), was_up: false };
+    let gone = links.set_peers(peers(&[(2, 2), (4, 4)]));
+    let one = Gone { conn: conn(8), engine_index: 0, peer: NodeId(1), was_up: false };
     assert_eq!(gone, [one]);
     assert_eq!(links.find(0, NodeId(1)), None);
     assert_eq!((links.find(1, NodeId(2)), route(&links, 1)), (Some(to_two), Some(conn(7))));
     let new = links.find(0, NodeId(4)).unwrap();
     assert_eq!(new, dialed, "its place is used again");
     assert!(!links.on_down(Time::ZERO, new, conn(8)), "the old connection is not the new link's");
-    assert_eq!(links.follow(peers(&[(2, 2), (4, 4)])), [], "nothing changed");
+    assert_eq!(links.set_peers(peers(&[(2, 2), (4, 4)])), [], "nothing changed");
 
     // Node 2 has a new incarnation, so its links are closed and redialled at once.
-    let gone = links.follow(peers(&[(2, 9), (4, 4)]));
-    assert_eq!(gone, [Gone { conn: conn(7), local: 1, peer: NodeId(2), was_up: true }]);
+    let gone = links.set_peers(peers(&[(2, 9), (4, 4)]));
+    assert_eq!(gone, [Gone { conn: conn(7), engine_index: 1, peer: NodeId(2), was_up: true }]);
     assert_eq!((route(&links, 1), links.up()), (None, 0));
     let mut dialed = Vec::new();
     while let Some(due) = links.due(Time::ZERO) {
@@ -177,7 +177,7 @@ fn links_follow_the_nodes_and_keep_their_places() {
     dialed.sort_unstable();
     assert_eq!(dialed, [(0, 2), (1, 2)], "node 4 dials by itself, and nobody dials node 1");
 
-    assert_eq!(links.follow(peers(&[])), []);
+    assert_eq!(links.set_peers(peers(&[])), []);
     assert_eq!((links.due(Time::MAX), links.wake_at()), (None, Time::MAX));
 }
 
@@ -238,9 +238,9 @@ fn a_peer_with_more_engines_is_up_while_all_its_links_are() {
     let mut links = Links::new(NodeId(1), &[0], 1, peers(&[(2, 2)]));
     let conn = |index| ConnId { index, generation: 0 };
     links.on_up(0, conn(4));
-    assert_eq!(links.resize(0, 1), []);
-    let gone = |index, was_up| Gone { conn: conn(index), local: 0, peer: NodeId(2), was_up };
-    assert_eq!(links.resize(0, 2), [gone(4, true)]);
+    assert_eq!(links.set_peer_engine_count(0, 1), []);
+    let gone = |index, was_up| Gone { conn: conn(index), engine_index: 0, peer: NodeId(2), was_up };
+    assert_eq!(links.set_peer_engine_count(0, 2), [gone(4, true)]);
     let [first, second] = [0, 1].map(|engine| links.find_to(0, NodeId(2), engine).unwrap());
     links.on_up(first, conn(5));
     assert!(!links.are_all_up(first));
@@ -250,17 +250,17 @@ fn a_peer_with_more_engines_is_up_while_all_its_links_are() {
     assert!(!links.on_down(Time::ZERO, second, conn(6)), "the peer is lost once");
     links.on_up(first, conn(7));
     links.on_up(second, conn(8));
-    assert_eq!(links.follow(peers(&[])), [gone(7, true), gone(8, false)]);
+    assert_eq!(links.set_peers(peers(&[])), [gone(7, true), gone(8, false)]);
 }
 
 #[test]
 fn a_repeated_refusal_is_logged_once() {
     let mut links = Links::new(NodeId(1), &[0], 1, peers(&[(2, 2)]));
-    assert!(links.is_new_refusal(0, "no"));
-    assert!(!links.is_new_refusal(0, "no"));
-    assert!(links.is_new_refusal(0, "never"));
+    assert!(links.record_refusal_if_new(0, "no"));
+    assert!(!links.record_refusal_if_new(0, "no"));
+    assert!(links.record_refusal_if_new(0, "never"));
     links.on_up(0, ConnId { index: 0, generation: 0 });
-    assert!(links.is_new_refusal(0, "never"));
+    assert!(links.record_refusal_if_new(0, "never"));
 }
 
 #[test]

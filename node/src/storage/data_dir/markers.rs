@@ -13,7 +13,7 @@
 //! `CLUSTER` is a cluster id, and `CALLER` and `MEMBER` are node ids. The enums `Origin` and `Halt`
 //! explain the values of `ORIGIN` and `STOPPED`.
 
-use super::{DataDir, DirError, Manifest, refuse, unhex};
+use super::{DataDir, DirError, Manifest, io_error, unhex};
 use crate::storage::files::sync_dir;
 use engine::cluster::{Halt, Origin};
 use engine::ids::{ClusterId, NodeId};
@@ -61,7 +61,7 @@ impl DataDir {
         match std::fs::read(self.path.join(SECURITY)) {
             Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).trim().to_owned())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(refuse(&self.path, &error, &format!("reading {SECURITY}"))),
+            Err(error) => Err(io_error(&self.path, &error, &format!("reading {SECURITY}"))),
         }
     }
 
@@ -93,7 +93,7 @@ impl DataDir {
         };
 
         let halt = self.read_marker(STOPPED, parse);
-        halt.map_err(|error| refuse(&self.path, &error, &format!("reading {STOPPED}")))
+        halt.map_err(|error| io_error(&self.path, &error, &format!("reading {STOPPED}")))
     }
 
     /// Durably records why the node must stay stopped, or removes that record if `halt` is `None`.
@@ -162,6 +162,6 @@ impl DataDir {
                 removed => removed.and_then(|()| sync_dir(&self.path)),
             },
         };
-        written.map_err(|error| refuse(&self.path, &error, &format!("writing {name}")))
+        written.map_err(|error| io_error(&self.path, &error, &format!("writing {name}")))
     }
 }

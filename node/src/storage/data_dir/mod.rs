@@ -51,12 +51,12 @@ use std::path::{Path, PathBuf};
 pub const FORMAT: u32 = 4;
 /// The largest manifest that is read, in bytes.
 const MANIFEST_BYTES_MAX: u64 = 4 << 20;
-const NAME: &str = "MANIFEST";
-const NAME_NEW: &str = "MANIFEST.new";
+const MANIFEST: &str = "MANIFEST";
+const MANIFEST_NEW: &str = "MANIFEST.new";
 const LOCK: &str = "LOCK";
 const RESTORING: &str = "RESTORING";
 /// The name prefix of the engines' directories.
-const ENGINE: &str = "engine-";
+const ENGINE_DIR_PREFIX: &str = "engine-";
 /// The entry that a new file system has in its root directory.
 const LOST_AND_FOUND: &str = "lost+found";
 /// The remedy for a lost manifest. Only the manifest says whether the node has peers.
@@ -331,7 +331,7 @@ pub struct DataDir {
 impl DataDir {
     /// Returns true if a node or a restore has used the directory before.
     pub fn exists(path: &Path) -> bool {
-        path.join(LOCK).exists() || path.join(NAME).exists()
+        path.join(LOCK).exists() || path.join(MANIFEST).exists()
     }
 
     /// Locks a directory for this process. A missing directory is created with mode 0700.
@@ -339,7 +339,7 @@ impl DataDir {
     /// # Errors
     /// [`DirError`] if the path is not a directory, is in use, or is not accessible.
     pub fn take(path: &Path, codec: Codec) -> Result<DataDir, DirError> {
-        let refused = |e: std::io::Error, what: &str| refuse(path, &e, what);
+        let failed = |e: std::io::Error, what: &str| io_error(path, &e, what);
         match std::fs::metadata(path) {
             Ok(meta) if !meta.is_dir() => {
                 return Err(DirError::NotADirectory { path: path.to_owned() });
@@ -347,24 +347,26 @@ impl DataDir {
             Ok(_) => {}
             Err(e) if e.kind() == ErrorKind::NotFound => {
                 let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-                made.map_err(|e| refused(e, "creating it"))?;
+                made.map_err(|e| failed(e, "creating it"))?;
+
+                // Make the new entry durable. A relative path of one component has an empty parent.
                 let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
                 let parent = parent.unwrap_or(".".as_ref());
-                sync_dir(parent).map_err(|e| refused(e, "syncing its parent"))?;
+                sync_dir(parent).map_err(|e| failed(e, "syncing its parent"))?;
             }
-            Err(e) => return Err(refused(e, "reading its metadata")),
+            Err(e) => return Err(failed(e, "reading its metadata")),
         }
 
         // The lock file contains its holder's process id, so truncate it only once the lock is
         // held.
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let mut lock = options.open(path.join(LOCK)).map_err(|e| refused(e, "opening LOCK"))?;
-        acquire(path, &mut lock)?;
+        let mut lock = options.open(path.join(LOCK)).map_err(|e| failed(e, "opening LOCK"))?;
+        lock_exclusively(path, &mut lock)?;
         let written = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
-        written.map_err(|e| refused(e, "writing LOCK"))?;
+        written.map_err(|e| failed(e, "writing LOCK"))?;
 
-        let path = path.canonicalize().map_err(|e| refused(e, "resolving its path"))?;
+        let path = path.canonicalize().map_err(|e| failed(e, "resolving its path"))?;
         Ok(DataDir { path, codec, _lock: Some(lock) })
     }
 
@@ -375,13 +377,13 @@ impl DataDir {
     pub fn take_to_read(path: &Path, codec: Codec) -> Result<DataDir, DirError> {
         let mut lock = match File::open(path.join(LOCK)) {
             Err(e) if e.kind() == ErrorKind::NotFound => None,
-            opened => Some(opened.map_err(|e| refuse(path, &e, "opening LOCK"))?),
+            opened => Some(opened.map_err(|e| io_error(path, &e, "opening LOCK"))?),
         };
         if let Some(lock) = &mut lock {
-            acquire(path, lock)?;
+            lock_exclusively(path, lock)?;
         }
 
-        let path = path.canonicalize().map_err(|e| refuse(path, &e, "resolving its path"))?;
+        let path = path.canonicalize().map_err(|e| io_error(path, &e, "resolving its path"))?;
         Ok(DataDir { path, codec, _lock: lock })
     }
 
@@ -409,18 +411,18 @@ impl DataDir {
     /// [`DirError`] if the manifest has a newer format or is damaged.
     pub fn read_any(&self) -> Result<Option<Manifest>, DirError> {
         let mut text = String::new();
-        let read = File::open(self.path.join(NAME))
+        let read = File::open(self.path.join(MANIFEST))
             .and_then(|f| f.take(MANIFEST_BYTES_MAX).read_to_string(&mut text));
         match read {
             Err(e) if e.kind() == ErrorKind::NotFound => {
                 // Without a manifest the directory must be new.
-                self.refuse_earlier_use()?;
+                self.check_never_used()?;
                 return Ok(None);
             }
             Err(e) if e.kind() == ErrorKind::InvalidData => {
                 return Err(self.damaged("it is not valid UTF-8"));
             }
-            Err(e) => return Err(refuse(&self.path, &e, "reading MANIFEST")),
+            Err(e) => return Err(io_error(&self.path, &e, "reading MANIFEST")),
             Ok(_) => {}
         }
 
@@ -444,7 +446,7 @@ impl DataDir {
     /// [`DirError::Io`] or [`DirError::Permission`] if writing fails. The directory then has either
     /// the old manifest or the new one, never a partial one.
     pub fn write(&self, manifest: &Manifest) -> Result<(), DirError> {
-        self.replace(manifest).map_err(|e| refuse(&self.path, &e, "writing MANIFEST"))
+        self.replace(manifest).map_err(|e| io_error(&self.path, &e, "writing MANIFEST"))
     }
 
     /// Like [`DataDir::write`], but returns the raw I/O error.
@@ -452,7 +454,7 @@ impl DataDir {
     /// # Errors
     /// Any I/O error; the old manifest then remains.
     pub fn replace(&self, manifest: &Manifest) -> std::io::Result<()> {
-        self.replace_file(NAME, &(self.codec.encode)(manifest))
+        self.replace_file(MANIFEST, &(self.codec.encode)(manifest))
     }
 
     /// Replaces a file atomically and durably.
@@ -479,8 +481,8 @@ impl DataDir {
         let names = self.names()?;
         let was_interrupted = names.iter().any(|name| name == RESTORING);
         let is_written_by_restore = |name: &str| {
-            name == NAME_NEW
-                || name.starts_with(ENGINE)
+            name == MANIFEST_NEW
+                || name.starts_with(ENGINE_DIR_PREFIX)
                 || name.starts_with(markers::ORIGIN)
                 || name.starts_with(markers::SECURITY)
         };
@@ -494,7 +496,7 @@ impl DataDir {
             }
         }
 
-        let failed = |e: std::io::Error| refuse(&self.path, &e, "beginning a restore");
+        let failed = |e: std::io::Error| io_error(&self.path, &e, "beginning a restore");
         std::fs::write(self.path.join(RESTORING), "").map_err(failed)?;
         sync_dir(&self.path).map_err(failed)?;
 
@@ -505,7 +507,7 @@ impl DataDir {
                 false => std::fs::remove_file(path),
             };
             removed.map_err(|e| {
-                refuse(&self.path, &e, "removing the files of an interrupted restore")
+                io_error(&self.path, &e, "removing the files of an interrupted restore")
             })?;
         }
         Ok(())
@@ -519,12 +521,12 @@ impl DataDir {
     pub fn end_restore(&self) -> Result<(), DirError> {
         let removed = std::fs::remove_file(self.path.join(RESTORING));
         let ended = removed.and_then(|()| sync_dir(&self.path));
-        ended.map_err(|e| refuse(&self.path, &e, "finishing a restore"))
+        ended.map_err(|e| io_error(&self.path, &e, "finishing a restore"))
     }
 
     /// Fails if this directory, which has no manifest, contains an unfinished restore or the data
     /// of an engine.
-    fn refuse_earlier_use(&self) -> Result<(), DirError> {
+    fn check_never_used(&self) -> Result<(), DirError> {
         if self.path.join(RESTORING).exists() {
             return Err(DirError::Unfinished { path: self.path.clone() });
         }
@@ -535,12 +537,12 @@ impl DataDir {
     }
 
     fn has_engine_dirs(&self) -> Result<bool, DirError> {
-        Ok(self.names()?.iter().any(|name| name.starts_with(ENGINE)))
+        Ok(self.names()?.iter().any(|name| name.starts_with(ENGINE_DIR_PREFIX)))
     }
 
     /// The names of the directory's entries.
     fn names(&self) -> Result<Vec<String>, DirError> {
-        let listed = |e: std::io::Error| refuse(&self.path, &e, "listing it");
+        let listed = |e: std::io::Error| io_error(&self.path, &e, "listing it");
         let rows = std::fs::read_dir(&self.path).map_err(listed)?;
         let name = |row: std::io::Result<std::fs::DirEntry>| {
             row.map(|row| row.file_name().to_string_lossy().into_owned()).map_err(listed)
@@ -554,7 +556,7 @@ impl DataDir {
 }
 
 /// Locks the file `LOCK` of the directory at `path`.
-fn acquire(path: &Path, lock: &mut File) -> Result<(), DirError> {
+fn lock_exclusively(path: &Path, lock: &mut File) -> Result<(), DirError> {
     match flock(&*lock, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(()),
         Err(rustix::io::Errno::WOULDBLOCK) => {
@@ -565,7 +567,7 @@ fn acquire(path: &Path, lock: &mut File) -> Result<(), DirError> {
             let pid = read.ok().and_then(|_| text.trim().parse().ok());
             Err(DirError::InUse { path: path.to_owned(), pid })
         }
-        Err(e) => Err(refuse(path, &e.into(), "locking LOCK")),
+        Err(e) => Err(io_error(path, &e.into(), "locking LOCK")),
     }
 }
 
@@ -586,7 +588,7 @@ fn random() -> [u8; 16] {
     bytes
 }
 
-fn refuse(path: &Path, e: &std::io::Error, what: &str) -> DirError {
+fn io_error(path: &Path, e: &std::io::Error, what: &str) -> DirError {
     let path = path.to_owned();
     match e.kind() {
         ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {

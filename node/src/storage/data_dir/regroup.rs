@@ -19,7 +19,7 @@
 //! - While `DIR/regroup-N/engine-KK` exists, it has not been moved yet. `DIR/engine-KK` is then
 //!   still the old engine's directory, which step 4 may remove.
 
-use super::{DataDir, DirError, Manifest, refuse};
+use super::{DataDir, DirError, Manifest, io_error};
 use crate::host::{clock, environment};
 use crate::storage::files::sync_dir;
 use crate::storage::wal::high_water;
@@ -121,7 +121,7 @@ impl DataDir {
                 remove(&staging)?;
                 sync_dir(&self.path)
             };
-            finish().map_err(|e| refuse(&self.path, &e, "changing the number of engines"))?;
+            finish().map_err(|e| io_error(&self.path, &e, "changing the number of engines"))?;
         }
         Ok(())
     }

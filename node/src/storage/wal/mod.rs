@@ -196,11 +196,11 @@ impl Wal {
             }
         };
 
-        let at = slot as usize;
-        if at >= self.segments.len() {
-            self.segments.resize_with(at + 1, || None);
+        let index = slot as usize;
+        if index >= self.segments.len() {
+            self.segments.resize_with(index + 1, || None);
         }
-        self.segments[at] = Some(Segment { file, map, is_sparse });
+        self.segments[index] = Some(Segment { file, map, is_sparse });
         Ok(())
     }
 

@@ -39,26 +39,26 @@ impl Pace<'_> {
         bytes: u64,
         mut write: impl FnMut(u64, usize) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut at = 0;
+        let mut offset = 0;
         let mut throttle = Throttle::default();
 
-        while at < bytes {
-            let piece = match self {
+        while offset < bytes {
+            let piece_bytes = match self {
                 Pace::AtOnce => PIECE_BYTES_MAX,
                 Pace::Throttled { written, is_urgent } => {
                     throttle.on_wal_progress(written());
                     // An idle WAL that needs this segment next may be waiting for it.
                     let wal_may_be_waiting = throttle.is_wal_idle() && is_urgent();
-                    if wal_may_be_waiting { PIECE_BYTES_MAX } else { throttle.piece_bytes(at) }
+                    if wal_may_be_waiting { PIECE_BYTES_MAX } else { throttle.piece_bytes(offset) }
                 }
             };
 
-            write(at, piece.min(bytes - at) as usize)?;
-            at += piece;
+            write(offset, piece_bytes.min(bytes - offset) as usize)?;
+            offset += piece_bytes;
 
             // A piece has the maximum size only if somebody may be waiting for the segment, or if
             // filling has fallen far behind the WAL.
-            let must_hurry = piece == PIECE_BYTES_MAX;
+            let must_hurry = piece_bytes == PIECE_BYTES_MAX;
             if !must_hurry {
                 std::thread::sleep(PAUSE);
             }
@@ -91,10 +91,10 @@ impl Throttle {
         self.idle_pieces > IDLE_AFTER_PIECES
     }
 
-    /// Returns the size of the piece at offset `at`: enough whole pages to catch up with `due`,
+    /// Returns the size of the piece at `offset`: enough whole pages to catch up with `due`,
     /// within the limits on a piece's size.
-    fn piece_bytes(&self, at: u64) -> u64 {
-        let behind = self.due.saturating_sub(at).next_multiple_of(PAGE_BYTES as u64);
+    fn piece_bytes(&self, offset: u64) -> u64 {
+        let behind = self.due.saturating_sub(offset).next_multiple_of(PAGE_BYTES as u64);
         behind.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX)
     }
 }
@@ -108,8 +108,8 @@ mod tests {
     fn pieces(segment_kib: u64, wal_kib: u64, is_urgent: bool) -> Vec<usize> {
         let (written, mut pieces) = (Cell::new(1 << 40), Vec::new());
         let pace = Pace::Throttled { written: &|| written.get(), is_urgent: &|| is_urgent };
-        let write = |at, length| {
-            assert_eq!(at as usize >> 10, pieces.iter().sum::<usize>());
+        let write = |offset, length| {
+            assert_eq!(offset as usize >> 10, pieces.iter().sum::<usize>());
             written.update(|it| it + (wal_kib << 10));
             pieces.push(length >> 10);
             Ok(())

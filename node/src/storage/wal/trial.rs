@@ -74,10 +74,10 @@ impl fmt::Display for Report {
 /// # Errors
 /// When not even the mapped writer works: the disk is full or broken.
 pub fn trial(dir: &Path) -> io::Result<(Writer, Report)> {
-    let place = dir.join("trial");
+    let trial_dir = dir.join("trial");
     let known = is_known_to_sync(dir)?;
-    let [mapped, direct] = measure(&place, known);
-    match fs::remove_dir_all(&place) {
+    let [mapped, direct] = measure(&trial_dir, known);
+    match fs::remove_dir_all(&trial_dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
@@ -159,13 +159,13 @@ fn choose(mapped: Duration, direct: Duration) -> Writer {
 /// The writers take turns, one round each, so that other disk activity affects both. Each round
 /// yields a median sync time. A writer's result is the median over its rounds, which discards a
 /// disturbed round.
-fn measure(place: &Path, is_direct_allowed: bool) -> [io::Result<Duration>; 2] {
+fn measure(trial_dir: &Path, is_direct_allowed: bool) -> [io::Result<Duration>; 2] {
     let began = Instant::now();
     let mut writers = [Writer::Mapped, Writer::Direct].map(|writer| {
         if writer == Writer::Direct && !is_direct_allowed {
             return Err(io::Error::other("this file system is not known to sync such writes"));
         }
-        Rounds::open(place, writer)
+        Rounds::open(trial_dir, writer)
     });
 
     for round in 1..=ROUNDS {
@@ -205,8 +205,8 @@ struct Rounds {
 }
 
 impl Rounds {
-    fn open(place: &Path, writer: Writer) -> io::Result<Rounds> {
-        let dir = place.join(writer.name());
+    fn open(trial_dir: &Path, writer: Writer) -> io::Result<Rounds> {
+        let dir = trial_dir.join(writer.name());
         segments::ensure(&dir, SEGMENT_BYTES, writer)?;
         let wal = Wal::open(&dir, writer, SEGMENT_BYTES)?;
         let ring = Ring::new(SMALL_SIZES).map_err(|error: RingError| io::Error::other(error))?;
