@@ -11,22 +11,28 @@ pub(super) struct ApplyContext<'w> {
     /// The number of work steps left in the entry's budget.
     pub(super) steps: u32,
     /// The number of work steps that the entry has taken.
-    pub(super) taken: u32,
+    pub(super) steps_taken: u32,
     pub(super) wakes: &'w mut Vec<Wake>,
 }
 
-impl ApplyContext<'_> {
+impl<'w> ApplyContext<'w> {
+    /// Creates a context whose work budget has no limit.
+    #[inline(always)]
+    pub(super) fn unlimited(now: Elapsed, wakes: &'w mut Vec<Wake>) -> ApplyContext<'w> {
+        ApplyContext { now, steps: u32::MAX, steps_taken: 0, wakes }
+    }
+
     /// Charges one step to the entry's budget. Work that cannot be interrupted may call this even
     /// when the budget is used up.
     pub(super) fn step(&mut self) {
         self.steps = self.steps.saturating_sub(1);
-        self.taken = self.taken.saturating_add(1);
+        self.steps_taken = self.steps_taken.saturating_add(1);
     }
 
     /// Returns a context for the same entry with a work budget of zero steps. With it, a service
     /// updates its rows but serves no waiter.
     pub(super) fn without_steps(&mut self) -> ApplyContext<'_> {
-        ApplyContext { now: self.now, steps: 0, taken: 0, wakes: self.wakes }
+        ApplyContext { now: self.now, steps: 0, steps_taken: 0, wakes: self.wakes }
     }
 }
 

@@ -199,7 +199,8 @@ impl Meta {
         Meta { cluster, shards, epoch, nodes, settings, growth: None, ..self.clone() }
     }
 
-    /// Applies the next entry of the meta shard's log, and returns its outcome.
+    /// Applies the next entry of the meta shard's log, and returns its outcome. An entry that
+    /// changes the state raises the epoch, and a successful one returns the epoch as its token.
     ///
     /// A client's request gets an outcome even if it is refused, except for an [`AuthWrite`] below
     /// [`Level::PRINCIPALS`]. That request changes nothing and returns `None`. So does an entry of

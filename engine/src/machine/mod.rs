@@ -399,9 +399,8 @@ impl Machine {
             Read::Queue(it) => View::queue_rows(queues.show(registry, it, at)),
             Read::Queues(it) => View::queue_rows(queues.list(registry, it, at)),
             Read::Subscription { name } => {
-                let no_next_page = 0;
                 let rows = queues.show_subscription(registry, name, at.clock);
-                View::queue_rows((no_next_page, rows))
+                View::queue_rows((pagination::NO_NEXT_PAGE, rows))
             }
             Read::Subscriptions(it) => {
                 View::queue_rows(queues.list_subscriptions(registry, it, at))

@@ -8,6 +8,9 @@
 
 use alloc::vec::Vec;
 
+/// The cursor that a list's last page returns.
+pub(super) const NO_NEXT_PAGE: u64 = 0;
+
 /// The limits of one page: slots inspected, rows returned, and bytes. The last row may exceed the
 /// byte limit.
 pub(super) struct PageLimits {
@@ -18,7 +21,7 @@ pub(super) struct PageLimits {
 
 /// One page of a list.
 pub(super) struct ListPage {
-    /// The cursor of the next page; 0 = this page is the last.
+    /// The cursor of the next page, or [`NO_NEXT_PAGE`].
     pub(super) cursor: u64,
     /// 1 if the list restarted from the beginning, because leadership changed after the cursor was
     /// issued; otherwise 0.
@@ -28,7 +31,7 @@ pub(super) struct ListPage {
 
 impl ListPage {
     /// Reads the page at `cursor` from a table with `slots` slots. `write` appends a slot's row if
-    /// the row belongs in the list.
+    /// the row belongs in the list. `tenure` identifies the current period of leadership.
     pub(super) fn read(
         cursor: u64,
         tenure: u64,
@@ -38,6 +41,7 @@ impl ListPage {
     ) -> ListPage {
         assert!(limits.rows > 0, "the request was validated");
 
+        // A cursor from another tenure names no valid slot, so the list restarts.
         let start = slot_of(cursor, tenure);
         let restarted = u8::from(start.is_none());
         let mut slot = start.unwrap_or(0);
@@ -54,11 +58,15 @@ impl ListPage {
             slot += 1;
         }
 
-        // A cursor has the tenure in its high half, and the next slot in its low half.
         assert!(slot > 0 || slots == 0, "a page makes progress");
-        let cursor = if slot < slots { (tenure << 32) | u64::from(slot) } else { 0 };
+        let cursor = if slot < slots { cursor_at(slot, tenure) } else { NO_NEXT_PAGE };
         ListPage { cursor, restarted, rows }
     }
+}
+
+/// Encodes a cursor, with the tenure in its high half and the slot in its low half.
+fn cursor_at(slot: u32, tenure: u64) -> u64 {
+    (tenure << 32) | u64::from(slot)
 }
 
 /// Decodes a cursor into the slot at which its page starts. Returns `None` if leadership changed

@@ -97,15 +97,15 @@ impl Machine {
         });
     }
 
-    /// Calls `add` for one operation of `command`. A batch itself adds nothing, because each of its
-    /// operations is counted separately.
+    /// Calls `add` with the rows that one operation of `command` would add to each table that
+    /// tenants share. A batch itself adds nothing, because its operations are counted one by one.
     fn op_growth(&self, command: &Command<'_>, op: &Op<'_>, add: Add<'_>) {
         match op {
             // Only an `Open` that names a principal counts. Any other opens an anonymous session.
             Op::Session(SessionOp::Open { session, principal: Some(_), .. }) => {
-                let sessions = self.lacks_owner(*session).into();
-                add(Sessions, sessions);
-                add(RecentSessions, sessions);
+                let is_new_session = self.lacks_owner(*session);
+                add(Sessions, is_new_session.into());
+                add(RecentSessions, is_new_session.into());
             }
             Op::Session(
                 SessionOp::Open { .. }
@@ -114,7 +114,8 @@ impl Machine {
                 | SessionOp::RenewOwner,
             ) => {}
             Op::Lock(LockOp::Acquire(_)) => {
-                add(Locks, self.locks.lacks(command.name.expect("a lock has a name")).into());
+                let is_new_lock = self.locks.lacks(command.name.expect("a lock has a name"));
+                add(Locks, is_new_lock.into());
                 add(Grants, 1);
             }
             Op::Lock(
@@ -131,17 +132,20 @@ impl Machine {
         }
     }
 
+    /// Calls `add` with what a cache operation would add to the tables that tenants share. Only a
+    /// namespace's policy adds anything: a row, and bytes of budget.
     fn cache_growth(&self, op: &CacheOp<'_>, add: Add<'_>) {
         match op {
             CacheOp::Configure(Configure { namespace, policy, .. }) => {
-                let before = self.cache.namespace_budget(namespace).map(|(bytes, _)| bytes);
-                add(CacheNamespaces, before.is_none().into());
+                let old_budget = self.cache.namespace_budget(namespace).map(|(bytes, _)| bytes);
+                let is_new_namespace = old_budget.is_none();
+                add(CacheNamespaces, is_new_namespace.into());
 
                 // A budget that exceeds the whole capacity can never fit. Do not count it, so that
                 // the request passes the leader's check of the tenant's share. The state machine
                 // then refuses it with an error that the client does not retry.
                 if policy.bytes_max <= self.cache.budgets_fill().capacity {
-                    add(CacheBudgets, policy.bytes_max.saturating_sub(before.unwrap_or(0)));
+                    add(CacheBudgets, policy.bytes_max.saturating_sub(old_budget.unwrap_or(0)));
                 }
             }
             // Entries are limited by their namespace's budget, and by eviction.

@@ -76,8 +76,8 @@ impl Machine {
         }
 
         let now = self.registry.advance_clock(time);
-        let context = &mut ApplyContext { now, steps: u32::MAX, taken: 0, wakes };
-        self.begin_entry(kind::RUN, context);
+        let context = &mut ApplyContext::unlimited(now, wakes);
+        self.do_work_due_before(kind::RUN, context);
         self.run_command(context, |machine, context| machine.request(command, probe, context))
     }
 

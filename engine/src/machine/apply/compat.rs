@@ -104,6 +104,6 @@ impl Machine {
         }
 
         self.registry.remove_session(slot);
-        self.advance(&left, context);
+        self.serve_waiters_of_each(&left, context);
     }
 }

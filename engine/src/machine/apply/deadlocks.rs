@@ -209,7 +209,7 @@ impl Machine {
     /// The waiter slot of the call that `wait` identifies. A later wait of the same transaction
     /// does not match.
     fn find_wait(&self, wait: &WaitId) -> Option<u32> {
-        let mut waits = self.registry.waits_in(self.owner(&wait.by)?).iter().copied();
+        let mut waits = self.registry.tracked_waits_of(self.owner(&wait.by)?).iter().copied();
         waits.find(|slot| self.registry.waiter(*slot).wait.sequence == wait.sequence)
     }
 }

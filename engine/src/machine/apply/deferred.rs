@@ -87,11 +87,11 @@ impl Machine {
         work: impl FnOnce(&mut Machine, &mut ApplyContext<'_>),
     ) {
         let had = context.steps;
-        let taken = context.taken;
+        let taken_before = context.steps_taken;
 
         context.steps = had.min(share);
         work(self, context);
-        context.steps = had.saturating_sub(context.taken - taken);
+        context.steps = had.saturating_sub(context.steps_taken - taken_before);
     }
 
     /// Continues deferred jobs until the current entry's step budget is used up.
@@ -107,7 +107,7 @@ impl Machine {
                 }
                 self.with_step_limit(share, context, |machine, context| match job {
                     DeferredJob::Session(session) => machine.release_owned(session, context),
-                    DeferredJob::Next(resource) => machine.advance_one(resource, context),
+                    DeferredJob::Next(resource) => machine.serve_waiters_of(resource, context),
                 });
             }
         }

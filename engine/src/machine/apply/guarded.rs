@@ -49,7 +49,7 @@ impl Machine {
         if self.locks.is_held_under(&self.registry, guard.lock, guard.fence) {
             return Ok(());
         }
-        Err(self.registry.refused_under(caller.session, guard.fence, Code::GuardStale))
+        Err(self.registry.refuse_missing_grant(caller.session, guard.fence, Code::GuardStale))
     }
 
     /// Refuses an enclosed write that has a flaw. A kind that was introduced at [`Level::TOPICS`]

@@ -45,21 +45,26 @@ impl Machine {
         payload: &[u8],
         wakes: &mut Vec<Wake>,
     ) -> Applied {
+        // A run packs several calls into one entry, and applies each like an entry of its own.
         if kind == kind::RUN {
             self.apply_run(time, payload, wakes);
             return Applied::Nothing;
         }
+
+        // A leader's no-op can extend sessions, so it takes effect before any timer fires.
         if kind == kind::NOOP {
             self.apply_noop(payload);
         }
+
+        // While a split pauses the shard, no timer fires and no request is applied.
         if self.is_paused() {
             return self.apply_paused(time, kind, payload);
         }
 
         let now = self.registry.advance_clock(time);
-        let context = &mut ApplyContext { now, steps: u32::MAX, taken: 0, wakes };
-        self.begin_entry(kind, context);
-        self.end_entry(kind, payload, context)
+        let context = &mut ApplyContext::unlimited(now, wakes);
+        self.do_work_due_before(kind, context);
+        self.apply_own_command(kind, payload, context)
     }
 
     /// Applies the payload of a [`kind::NOOP`], which comes before any timer fires.
@@ -90,7 +95,7 @@ impl Machine {
 
     /// Fires due timers and continues deferred work, before the entry itself is applied.
     #[inline(always)]
-    pub(super) fn begin_entry(&mut self, kind: Kind, context: &mut ApplyContext<'_>) {
+    pub(super) fn do_work_due_before(&mut self, kind: Kind, context: &mut ApplyContext<'_>) {
         if !self.registry.rules().bounded_work {
             return self.fire_timers_at_once(context);
         }
@@ -98,15 +103,15 @@ impl Machine {
         self.run_due_work(if tick { STEPS_PER_TICK_MAX } else { STEPS_PER_ENTRY_MAX }, context);
     }
 
-    /// Applies the entry's own command, after `begin_entry`.
+    /// Applies the entry's own command, after `do_work_due_before`.
     #[inline(always)]
-    pub(super) fn end_entry(
+    pub(super) fn apply_own_command(
         &mut self,
         kind: Kind,
         payload: &[u8],
         context: &mut ApplyContext<'_>,
     ) -> Applied {
-        self.run_command(context, |machine, context| machine.apply_in(kind, payload, context))
+        self.run_command(context, |machine, context| machine.dispatch_entry(kind, payload, context))
     }
 
     /// Runs a command within its work budget, cancels the fills that it overtook, and breaks any
@@ -127,13 +132,18 @@ impl Machine {
         self.registry.remove_unused_leases();
         #[cfg(test)]
         {
-            self.most_steps = self.most_steps.max(context.taken);
+            self.most_steps = self.most_steps.max(context.steps_taken);
         }
         applied
     }
 
     /// Applies an entry's own command, according to the entry's kind.
-    fn apply_in(&mut self, kind: Kind, payload: &[u8], context: &mut ApplyContext<'_>) -> Applied {
+    fn dispatch_entry(
+        &mut self,
+        kind: Kind,
+        payload: &[u8],
+        context: &mut ApplyContext<'_>,
+    ) -> Applied {
         match kind {
             kind::NOOP | kind::MEMBERS => Applied::Nothing,
             kind::TICK => {
@@ -141,17 +151,12 @@ impl Machine {
                 Applied::Nothing
             }
             kind::LEVEL => {
-                let before = self.registry.level();
-                self.registry.raise_level(Level::decode(payload).unwrap_or_default());
-
-                // The cache's change log begins at the level that introduces watches.
-                if !before.rules().cache_watches && self.registry.rules().cache_watches {
-                    self.cache.begin_changes(&self.registry);
-                }
+                self.apply_level(payload);
                 Applied::Nothing
             }
             kind::RENEW => {
-                for id in payload.as_chunks::<16>().0 {
+                let (session_ids, _) = payload.as_chunks();
+                for id in session_ids {
                     self.renew(SessionId(*id), context);
                 }
                 Applied::Nothing
@@ -167,6 +172,17 @@ impl Machine {
         }
     }
 
+    /// Applies a [`kind::LEVEL`] entry, which raises the shard's feature level.
+    fn apply_level(&mut self, payload: &[u8]) {
+        let had_watches = self.registry.rules().cache_watches;
+        self.registry.raise_level(Level::decode(payload).unwrap_or_default());
+
+        // The cache's change log begins at the level that introduces watches.
+        if !had_watches && self.registry.rules().cache_watches {
+            self.cache.begin_changes(&self.registry);
+        }
+    }
+
     /// Applies an entry that a leader proposed on its own behalf. Returns `None` if the entry's
     /// kind is unknown at the shard's feature level.
     #[inline(never)]
@@ -176,7 +192,8 @@ impl Machine {
         payload: &[u8],
         context: &mut ApplyContext<'_>,
     ) -> Option<Applied> {
-        if self.registry.level() < Kinds::REAL.since(kind)? {
+        let introduced_at = Kinds::REAL.since(kind)?;
+        if self.registry.level() < introduced_at {
             return None;
         }
 
@@ -202,12 +219,15 @@ impl Machine {
             // The replica runs a state check, and the two split steps affect only a paused shard.
             kind::STATE_CHECK | kind::SPLIT_TAKE | kind::SPLIT_RESUME => {}
             kind::SHARD_RANGE => self.learn_range(payload),
-            kind::SHARD_SETTINGS => self.take_settings(payload),
+            kind::SHARD_SETTINGS => self.apply_shard_settings(payload),
             kind::SPLIT => self.freeze(payload),
             kind::SPLIT_DROP | kind::SPLIT_END => self.apply_sweeping(kind, payload),
-            kind::QUEUE_ROOM => self.take_queue_room(payload),
-            kind::BUDGET => self.take_grant(payload),
-            kind::SHORTAGE => self.set_shortage(Shortage(Reader::new(payload).u8().unwrap_or(0))),
+            kind::QUEUE_ROOM => self.apply_queue_room(payload),
+            kind::BUDGET => self.apply_budget_grant(payload),
+            kind::SHORTAGE => {
+                let shortage = Reader::new(payload).u8().map_or(Shortage::NONE, Shortage);
+                self.set_shortage(shortage);
+            }
             kind::SCHEDULE_FIRE => {
                 if let Some(tick) = ScheduleTick::decode(payload) {
                     self.queues.fire_schedule(&mut self.registry, tick, context);

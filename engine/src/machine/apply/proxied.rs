@@ -99,18 +99,21 @@ impl Machine {
     ) -> Result<u32, Code> {
         let id = SessionId(owner.id);
         let Some(slot) = self.live_session(id, context) else {
-            if owner.lease_ms == 0 {
+            let asks_for_lease = owner.lease_ms > 0;
+            if !asks_for_lease {
                 return Err(Code::OwnerUnknown);
             }
             let lease = if owner.has_callers_key { Lease::Keyed } else { Lease::Plain };
             let principal = self.registry.principal(call.session);
             return self.registry.create_lease(id, owner.lease_ms, lease, principal);
         };
+
+        // The owner must not be the gateway's own session, in which this call is running.
         if slot == call.session {
             return Err(Code::BadMessage);
         }
 
-        self.registry.save_session(slot);
+        self.registry.save_session_for_snapshot(slot);
         self.registry.renew(slot);
         Ok(slot)
     }
@@ -127,22 +130,25 @@ impl Machine {
     ) -> Result<Verdict, Code> {
         let owner = self.renew_owner(call, named, context)?;
 
-        // A late duplicate of a cancelled acquire is refused. An acquire that needs an idempotency
-        // record gets that check later, when its record is looked up, unless its transaction
-        // already holds the lock.
         let needs_record = self.needs_record(named, key, acquire);
-        if !needs_record && self.may_have_late_duplicates(named) && self.is_cancelled(owner, key) {
-            return Err(Code::KeyUsed);
-        }
+        let has_earlier_grant = if needs_record {
+            // `run_attempt` looks the key up, and so refuses a duplicate of a cancelled acquire. A
+            // retry whose transaction already holds the lock skips that lookup.
+            self.holds_its_single_lock(owner, acquire)
+        } else {
+            // `run_attempt` will not look the key up, so check for a cancellation here.
+            if self.may_have_late_duplicates(named) && self.is_cancelled(owner, key) {
+                return Err(Code::KeyUsed);
+            }
+            false
+        };
 
         let wait_ms = wait_ms_of(named, acquire);
         let acquire = LockAcquireFor { wait_ms, ..*acquire };
-        let has_earlier_grant = needs_record && self.holds_its_single_lock(owner, &acquire);
-
         let proxy = Proxy::new(key, needs_record, named.keep_ms);
         let attempt =
             Attempt { call, owner, name: acquire.name, wait_ms, proxy, has_earlier_grant };
-        self.attempt(attempt, context, |machine, context| {
+        self.run_attempt(attempt, context, |machine, context| {
             machine.request_lock(SessionCall { session: owner, ..call }, key, &acquire, context)
         })
     }
@@ -210,6 +216,8 @@ impl Machine {
         recorded == Some(Outcome::refused(CANCELLED))
     }
 
+    /// Converts the `named` owner's grant to another mode. The call may be a retry of an earlier
+    /// conversion with the same idempotency key.
     fn convert_as(
         &mut self,
         call: SessionCall,
@@ -220,23 +228,24 @@ impl Machine {
     ) -> Result<Verdict, Code> {
         let owner = self.renew_owner(call, named, context)?;
 
+        // A retry finds the result through an idempotency record. Unlike an acquire, a conversion
+        // does not keep its place in the waitlist between polls.
+        let needs_record = key != NO_KEY;
+        let keep_ms = 0;
+        let proxy = Proxy::new(key, needs_record, keep_ms);
+
         let &LockConvert { wait_ms, name, .. } = convert;
-        let proxy = Proxy::new(key, key != NO_KEY, 0);
         let attempt = Attempt { call, owner, name, wait_ms, proxy, has_earlier_grant: false };
-        self.attempt(attempt, context, |machine, context| {
+        self.run_attempt(attempt, context, |machine, context| {
             let caller = SessionCall { session: owner, ..call };
-            machine.locks.request(
-                &mut machine.registry,
-                caller,
-                &LockOp::Convert(*convert),
-                context,
-            )
+            let op = LockOp::Convert(*convert);
+            machine.locks.request(&mut machine.registry, caller, &op, context)
         })
     }
 
     /// Runs a lock request that may be a retry. The call takes over an earlier attempt's wait, or
     /// repeats its recorded grant. Failing both, `request` is run.
-    fn attempt(
+    fn run_attempt(
         &mut self,
         attempt: Attempt<'_>,
         context: &mut ApplyContext<'_>,
@@ -306,16 +315,17 @@ impl Machine {
         if !attempt.proxy.is_recorded {
             return Ok(None);
         }
-        // The request itself repeats a grant that was found without the record.
+
+        // The transaction still has its grant, which the lock table repeats without the record.
         if attempt.has_earlier_grant {
             return Ok(None);
         }
 
         match self.registry.recorded(principal, attempt.proxy.key) {
-            Some(Outcome::Done { token })
-                if self.locks.is_held_by(&self.registry, attempt.owner, attempt.name, token) =>
+            Some(Outcome::Done { token: fence })
+                if self.locks.is_held_by(&self.registry, attempt.owner, attempt.name, fence) =>
             {
-                Ok(Some(Verdict::Now(Outcome::Done { token })))
+                Ok(Some(Verdict::Now(Outcome::Done { token: fence })))
             }
             // The grant has ended, or the record has another outcome, such as a cancellation.
             Some(_) => Err(Code::KeyUsed),
@@ -335,15 +345,20 @@ impl Machine {
         let Some(waiter) = self.registry.proxied_wait(attempt.owner, attempt.proxy.key) else {
             return Ok(None);
         };
-        if let Some(code) = self.registry.wait_is_over(waiter, context.now) {
-            let left = self.end_wait(waiter, Outcome::refused(code), context);
-            self.advance(&[left], context);
+
+        // Timers may be late. End a wait that has expired, so that the request starts afresh.
+        if let Some(code) = self.registry.expired_wait_error(waiter, context.now) {
+            let lock = self.end_wait(waiter, Outcome::refused(code), context);
+            self.serve_waiters_of_each(&[lock], context);
             return Ok(None);
         }
 
+        // The key must not be reused for another lock.
         if *self.registry.waiter(waiter).wait.name != *attempt.name {
             return Err(Code::BadMessage);
         }
+
+        // The wait has not been granted yet, so a call that may not wait is refused.
         if attempt.wait_ms == 0 {
             return Err(Code::LockHeld);
         }
@@ -379,7 +394,7 @@ impl Machine {
 
             // End the wait, and serve the waiters that were behind it.
             let lock = self.end_wait(waiter, Outcome::refused(Code::KeyUsed), context);
-            self.advance(&[lock], context);
+            self.serve_waiters_of_each(&[lock], context);
         }
 
         // It may also have been granted. The grant ends, unless a caller has received it.
@@ -428,20 +443,13 @@ impl Machine {
 
         // An earlier attempt may have used the legacy form, in which the key is a session's id.
         let session = SessionId(key);
-        if self.registry.remembers(session) && !self.registry.is_foreign(session, principal) {
+        if self.registry.remembers(session)
+            && !self.registry.is_of_other_principal(session, principal)
+        {
             return self.write_in_key_session(key, write, context);
         }
 
-        // The outcome needs room for its record. A full table of records stops every write. A
-        // logged shortage of records stops every write except a plain delete.
-        let is_plain_delete =
-            write.guard().is_none() && matches!(write.op, Op::Cache(CacheOp::Delete(_)));
-        let lacks_room = if is_plain_delete {
-            self.registry.are_records_full()
-        } else {
-            self.registry.are_records_full_or_short()
-        };
-        if lacks_room {
+        if self.lacks_room_to_record(write) {
             return Err(Code::StateFull);
         }
 
@@ -453,6 +461,19 @@ impl Machine {
             Verdict::Later(_) => unreachable!("no write waits"),
         }
         Ok(verdict)
+    }
+
+    /// True if there is no room for a write's idempotency record. A full table of records stops
+    /// every write. A logged shortage of records stops every write except a plain delete.
+    #[inline(always)]
+    fn lacks_room_to_record(&self, write: &Command<'_>) -> bool {
+        let is_plain_delete =
+            write.guard().is_none() && matches!(write.op, Op::Cache(CacheOp::Delete(_)));
+        if is_plain_delete {
+            self.registry.are_records_full()
+        } else {
+            self.registry.are_records_full_or_short()
+        }
     }
 
     /// Applies a write with an idempotency key in the legacy way: as the first call of a session

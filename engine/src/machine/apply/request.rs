@@ -17,7 +17,8 @@ use wire::auth::PrincipalId;
 use wire::command::{CacheOp, Command, Execute, Op, SessionOp};
 
 impl Machine {
-    /// Applies a client's command. `probe` is the hash of a plain put's key, if it is known.
+    /// Applies a client's command. If the command is a cache put without an envelope, the caller
+    /// may pass the hash of its key as `probe`, to save hashing it again.
     #[inline(always)]
     pub(in crate::machine) fn request(
         &mut self,
@@ -25,24 +26,32 @@ impl Machine {
         probe: Option<Probe>,
         context: &mut ApplyContext<'_>,
     ) -> Applied {
-        if self.refuses_write(command) {
+        if self.is_for_moved_name(command) {
             return Applied::Done(Outcome::refused(Code::Busy));
         }
+
+        // Only the commands that open and close a session are not numbered calls of a session.
         let Some(call) = command.call else {
             return Applied::Done(self.open_or_close(&command.op, context));
         };
 
         self.call(call, context, |machine, session, context| {
+            // Fast path: a put goes straight to the cache if no check on the way can stop it.
             if let Some(probe) = probe
                 && let Op::Cache(CacheOp::Put(put)) = &command.op
-                && machine.rules().bounded_work
-                && !machine.has_owners()
-                && !machine.cache.may_block()
+                && machine.may_put_directly()
             {
                 return Verdict::Now(machine.cache.put_hashed(&mut machine.registry, put, probe));
             }
             machine.operate(SessionCall { session, sequence: call.sequence }, command, context)
         })
+    }
+
+    /// True if a cache put may skip the usual dispatch: the feature level needs no expiry before a
+    /// request, and no key is owned by a near cache or blocked.
+    #[inline(always)]
+    fn may_put_directly(&self) -> bool {
+        self.rules().bounded_work && !self.has_owners() && !self.cache.may_block()
     }
 
     /// Applies a command that is not a call.

@@ -108,10 +108,13 @@ impl Machine {
         };
 
         // The session is about to change, so a snapshot in progress must save it first.
-        self.registry.save_session(slot);
+        self.registry.save_session_for_snapshot(slot);
 
-        let is_separate = is_separately_numbered(call);
+        // Each call says which earlier replies its client has received. Their records can go.
         self.forget_answered_in_series(slot, call, context);
+
+        // Calls that may wait for long have their own sequence numbers, and their own limit.
+        let is_separate = is_separately_numbered(call);
 
         // Only a new call that has room goes on. A repeated one is answered from its record.
         match self.registry.recall(slot, call.sequence) {
@@ -166,7 +169,7 @@ impl Machine {
                 "a session cancels only its own or a proxied wait"
             );
             let left = self.end_call(waiter, Outcome::refused(Code::SequenceStale), context);
-            self.advance(&[left], context);
+            self.serve_waiters_of_each(&[left], context);
         }
         Outcome::Done { token: 0 }
     }
@@ -191,7 +194,7 @@ impl Machine {
             left.push(self.end_call(waiter, Outcome::refused(Code::SequenceStale), context));
             next = self.registry.take_answered(slot);
         }
-        self.advance(&left, context);
+        self.serve_waiters_of_each(&left, context);
     }
 
     /// Ends a session whose TTL has expired.
@@ -210,14 +213,14 @@ impl Machine {
         {
             left.push(self.end_call(waiter, Outcome::refused(Code::SequenceStale), context));
         }
-        self.advance(&left, context);
+        self.serve_waiters_of_each(&left, context);
     }
 
     /// Ends a session. Its ordinary waiting calls end now. Its grants, its in-flight messages and
     /// its long waits (the calls numbered from `Call::WAIT_WINDOW_START`) may be many, so they are
     /// released over as many log entries as needed.
     pub(super) fn end_session(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
-        self.registry.save_session(slot);
+        self.registry.save_session_for_snapshot(slot);
         if !self.registry.rules().bounded_work {
             return self.end_session_at_once(slot, context);
         }
@@ -230,7 +233,7 @@ impl Machine {
         self.queues.end_subscriptions_of(&mut self.registry, slot);
         self.registry.end_session(slot);
 
-        self.advance(&left, context);
+        self.serve_waiters_of_each(&left, context);
         self.release_owned(slot, context);
     }
 
@@ -264,7 +267,7 @@ impl Machine {
 
         // Whatever the session still owns is left to a deferred job.
         self.registry.update_cleanup_job(slot);
-        self.advance(&affected, context);
+        self.serve_waiters_of_each(&affected, context);
     }
 
     /// Refuses a waiting call of the ended session in `slot`, and returns what it waited for.
@@ -296,7 +299,7 @@ impl Machine {
         for (_, waiter) in self.registry.all_waiters() {
             left.push(self.end_wait(waiter, Outcome::refused(Code::SessionUnknown), context));
         }
-        self.advance(&left, context);
+        self.serve_waiters_of_each(&left, context);
 
         self.queues.return_deliveries(&mut self.registry, context);
         for (_, session) in sessions {
@@ -343,14 +346,14 @@ impl Machine {
     pub(in crate::machine) fn wait_ended(&mut self, waiter: u32, context: &mut ApplyContext<'_>) {
         let outcome = self.timeout(waiter, context);
         let left = self.end_call(waiter, outcome, context);
-        self.advance(&[left], context);
+        self.serve_waiters_of_each(&[left], context);
     }
 
     /// The outcome of a call whose wait has timed out.
     fn timeout(&self, waiter: u32, context: &ApplyContext<'_>) -> Outcome {
         let code = self.registry.timeout(waiter, context.now);
         match self.registry.waiter(waiter).resource {
-            Resource::Lock(lock) => self.locks.refusal(&self.registry, lock, code),
+            Resource::Lock(lock) => self.locks.refusal_with_holder(&self.registry, lock, code),
             Resource::Queue(_) => Outcome::refused(code),
         }
     }
@@ -358,7 +361,11 @@ impl Machine {
     /// Serves the next waiters of each lock or queue in `left`, in order, skipping duplicates.
     /// Serving a lock or queue may remove it from its table, but never removes another, so the
     /// slots in the rest of `left` stay valid.
-    pub(super) fn advance(&mut self, left: &[Resource], context: &mut ApplyContext<'_>) {
+    pub(super) fn serve_waiters_of_each(
+        &mut self,
+        left: &[Resource],
+        context: &mut ApplyContext<'_>,
+    ) {
         if left.is_empty() {
             return;
         }
@@ -367,13 +374,13 @@ impl Machine {
         for &resource in left {
             let is_new = seen.insert(resource);
             if is_new {
-                self.advance_one(resource, context);
+                self.serve_waiters_of(resource, context);
             }
         }
     }
 
     /// Serves the next waiters of one resource.
-    pub(in crate::machine) fn advance_one(
+    pub(in crate::machine) fn serve_waiters_of(
         &mut self,
         resource: Resource,
         context: &mut ApplyContext<'_>,

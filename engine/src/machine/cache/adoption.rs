@@ -92,6 +92,9 @@ impl Cache {
     /// Scans the next part of the common pool for entries that belong in a namespace's own pool.
     /// Appends an [`Adoption`] to `payload` if it found some or reached the end. Returns false if
     /// no namespace is adopting entries.
+    ///
+    /// The scan goes from newer versions to older ones. The namespace's `pooled_above` is the
+    /// version above which all of its entries have been moved.
     pub(in crate::machine) fn choose_adopted(&mut self, payload: &mut Vec<u8>) -> bool {
         let Some((_, namespace)) = self.namespaces.iter().find(|(_, it)| it.adopts) else {
             return false;

@@ -26,7 +26,7 @@ impl Cache {
             _ => return true,
         };
 
-        let pool = self.pool_of(key, u64::MAX);
+        let pool = self.pool_of_write(key);
         taken.resize(self.pools.len(), 0);
         taken[pool] += (key.len() + value_bytes) as u64 + ENTRY_OVERHEAD_BYTES;
         taken[pool] <= self.pools[pool].bytes_max
@@ -57,7 +57,7 @@ impl Cache {
         };
 
         let found = self.live_entry(registry, &self.entries.probe(key), key);
-        if let Some(refused) = self.refusal(registry, found, expect) {
+        if let Some(refused) = self.precondition_refusal(registry, found, expect) {
             return Err(refused);
         }
         if must_exist && found.is_none() {

@@ -302,8 +302,7 @@ impl Cache {
             return false;
         }
 
-        // A write gives its entry the newest version, which selects the pool.
-        let pool = self.pool_of(key, u64::MAX);
+        let pool = self.pool_of_write(key);
         let is_new_key = found.is_none();
         let this_write = Added {
             entries: is_new_key.into(),

@@ -145,10 +145,13 @@ impl Cache {
         let name = from.bytes()?.into();
 
         // The remaining fields are omitted from the end of the row if they have their defaults.
-        let has_on_full = from.left() > 0;
-        let on_full = if has_on_full { from.u8()? } else { 0 };
-        let adopts = if has_on_full { from.u8()? > 0 } else { false };
-        let on_full = OnFull::from_number(on_full).ok_or(Corrupt::Malformed)?;
+        let mut on_full = OnFull::Evict;
+        let mut adopts = false;
+        if from.left() > 0 {
+            let on_full_number = from.u8()?;
+            adopts = from.u8()? > 0;
+            on_full = OnFull::from_number(on_full_number).ok_or(Corrupt::Malformed)?;
+        }
         let setter =
             if from.left() > 0 { Setter(PrincipalId(from.u32()?)) } else { Setter::OTHERS };
         let divisor = if from.left() > 0 { from.u32()? } else { 1 };
@@ -231,9 +234,12 @@ impl Cache {
         let number = from.u64()?;
         let deadline = from.time()?;
         let key = from.bytes()?.into();
-        let ends = if from.left() > 0 { Some(from.time()?) } else { None };
+        let expires_at = if from.left() > 0 { Some(from.time()?) } else { None };
 
-        self.add_owner(registry, EntryOwner { key, near_cache, version, number, deadline, ends });
+        self.add_owner(
+            registry,
+            EntryOwner { key, near_cache, version, number, deadline, expires_at },
+        );
         Ok(Part::Last)
     }
 
@@ -250,7 +256,7 @@ pub(super) fn put_owner(out: &mut Vec<u8>, owner: &EntryOwner) {
     out.put_u64(owner.number);
     out.put_u64(owner.deadline.0);
     put_bytes(out, &owner.key);
-    if let Some(ends) = owner.ends {
-        out.put_u64(ends.0);
+    if let Some(expires_at) = owner.expires_at {
+        out.put_u64(expires_at.0);
     }
 }

@@ -45,7 +45,9 @@ impl Cache {
         }
     }
 
-    /// Checks that a request may use its keys now. `epoch` is `None` if its kind has none.
+    /// Checks that a request may use its keys now. Two things can stop it: a gateway's hold on a
+    /// key, and a conversion of the Redis databases to another key layout. `epoch` is the stage of
+    /// conversion that the sender knows, or `None` if its kind of request has no such field.
     #[inline]
     pub(super) fn admit_keys<'k>(
         &self,

@@ -82,6 +82,12 @@ pub const ENTRY_OVERHEAD_BYTES: u64 = 96;
 /// The length of the longest decimal 64-bit integer, in bytes.
 const NUMBER_BYTES_MAX: usize = 20;
 
+/// The `kept_bytes` of a write that replaces the whole value.
+const KEEP_NOTHING: usize = 0;
+
+/// The `ttl_ms` of a write that gets its namespace's default TTL, if there is one.
+const DEFAULT_TTL: u32 = 0;
+
 /// The condition that an entry must meet for a write to succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Precondition {
@@ -396,8 +402,7 @@ impl Cache {
     fn count_miss(&self, probe: &Probe, key: &[u8]) {
         self.count_read(key, |reads| &reads.misses);
 
-        let newest_version = u64::MAX;
-        let pool = &self.pools[self.pool_of(key, newest_version)];
+        let pool = &self.pools[self.pool_of_write(key)];
         pool.replacement.update_shadow(|shadow| shadow.on_read(probe, None));
     }
 
@@ -453,7 +458,7 @@ impl Cache {
         expect: Precondition,
     ) -> Outcome {
         let found = self.live_entry(registry, &self.entries.probe(key), key);
-        let refused = self.refusal(registry, found, expect);
+        let refused = self.precondition_refusal(registry, found, expect);
         let token = found.map_or(0, |slot| self.entries[slot].version);
         refused.unwrap_or(Outcome::Done { token })
     }
@@ -469,6 +474,8 @@ impl Cache {
         self.put(registry, (put.key, probe), put.value, put.ttl_ms, expect)
     }
 
+    /// Stores a value if `expect` is met and the cache has room, and returns the entry's new
+    /// version. `probe` is the key's hash.
     #[inline(always)]
     fn put(
         &mut self,
@@ -478,12 +485,12 @@ impl Cache {
         ttl_ms: u32,
         expect: Precondition,
     ) -> Outcome {
-        if !self.fits_budget(key, value.len()) {
+        if !self.fits_empty_pool(key, value.len()) {
             return Outcome::refused(Code::OverBudget);
         }
 
         let found = self.live_entry(registry, &probe, key);
-        if let Some(refused) = self.refusal(registry, found, expect) {
+        if let Some(refused) = self.precondition_refusal(registry, found, expect) {
             return refused;
         }
         if self.is_full(registry, found, key, value.len()) {
@@ -491,23 +498,24 @@ impl Cache {
         }
 
         let deadline = self.deadline_of(key, ttl_ms, registry.expiry_clock());
-        let version = self.write(registry, Lookup { key, probe, found }, 0, value, deadline);
+        let version =
+            self.write(registry, Lookup { key, probe, found }, KEEP_NOTHING, value, deadline);
         Outcome::Done { token: version }
     }
 
     /// True if the entry would fit in its pool's budget when the pool is empty.
-    fn fits_budget(&self, key: &[u8], value_bytes: usize) -> bool {
+    fn fits_empty_pool(&self, key: &[u8], value_bytes: usize) -> bool {
         (key.len() + value_bytes) as u64 + ENTRY_OVERHEAD_BYTES <= self.budget_of(key)
     }
 
     /// Overwrites or creates an entry, and returns its new version. The stored value is the first
-    /// `kept` bytes of the old value, followed by the given value.
+    /// `kept_bytes` of the old value, followed by the given value.
     #[inline]
     fn write(
         &mut self,
         registry: &mut SessionRegistry,
         Lookup { key, probe, found }: Lookup<'_>,
-        kept: usize,
+        kept_bytes: usize,
         value: &[u8],
         deadline: Elapsed,
     ) -> u64 {
@@ -516,7 +524,7 @@ impl Cache {
 
         let version = registry.issue();
         let pool = self.pool_of(key, version);
-        let length = key.len() + kept + value.len();
+        let length = key.len() + kept_bytes + value.len();
 
         // Store the value in an entry that is in no pool. `resized` reports a reallocation.
         let (slot, entry, resized) = match found {
@@ -532,7 +540,7 @@ impl Cache {
                 entry.version = version;
                 entry.charge = charge;
                 entry.deadline = deadline;
-                let resized = entry.set_value(kept, value);
+                let resized = entry.set_value(kept_bytes, value);
 
                 // For the eviction policy, an overwrite counts as a read.
                 self.pools[pool].note_read(entry);
@@ -592,16 +600,16 @@ impl Cache {
             return Outcome::refused(Code::KeyUnknown);
         };
 
-        let kept = self.entries[slot].value().len();
+        let kept_bytes = self.entries[slot].value().len();
         // Check the size again, because the namespace may have been given a smaller budget since
         // the entry was written.
-        if !self.fits_budget(key, kept) {
+        if !self.fits_empty_pool(key, kept_bytes) {
             return Outcome::refused(Code::OverBudget);
         }
 
         let deadline = entry_deadline(ttl_ms, registry.expiry_clock());
         let lookup = Lookup { key, probe, found: Some(slot) };
-        let version = self.write(registry, lookup, kept, &[], deadline);
+        let version = self.write(registry, lookup, kept_bytes, &[], deadline);
         Outcome::Done { token: version }
     }
 
@@ -609,23 +617,23 @@ impl Cache {
     fn append(&mut self, registry: &mut SessionRegistry, key: &[u8], more: &[u8]) -> Outcome {
         let probe = self.entries.probe(key);
         let Some(slot) = self.live_entry(registry, &probe, key) else {
-            return self.put(registry, (key, probe), more, 0, Precondition::Any);
+            return self.put(registry, (key, probe), more, DEFAULT_TTL, Precondition::Any);
         };
 
-        let kept = self.entries[slot].value().len();
+        let kept_bytes = self.entries[slot].value().len();
         let deadline = self.entries[slot].deadline;
-        if kept + more.len() > VALUE_BYTES_MAX {
+        if kept_bytes + more.len() > VALUE_BYTES_MAX {
             return Outcome::refused(Code::TooLarge);
         }
-        if !self.fits_budget(key, kept + more.len()) {
+        if !self.fits_empty_pool(key, kept_bytes + more.len()) {
             return Outcome::refused(Code::OverBudget);
         }
-        if self.is_full(registry, Some(slot), key, kept + more.len()) {
+        if self.is_full(registry, Some(slot), key, kept_bytes + more.len()) {
             return Outcome::refused(Code::StateFull);
         }
 
         let lookup = Lookup { key, probe, found: Some(slot) };
-        let version = self.write(registry, lookup, kept, more, deadline);
+        let version = self.write(registry, lookup, kept_bytes, more, deadline);
         Outcome::Done { token: version }
     }
 
@@ -643,7 +651,7 @@ impl Cache {
         };
 
         let text = alloc::format!("{sum}");
-        if !self.fits_budget(key, text.len()) {
+        if !self.fits_empty_pool(key, text.len()) {
             return Outcome::refused(Code::OverBudget);
         }
         if self.is_full(registry, found, key, text.len()) {
@@ -654,7 +662,7 @@ impl Cache {
             Some(slot) => self.entries[slot].deadline,
             None => self.deadline_of(key, ttl_ms, registry.expiry_clock()),
         };
-        self.write(registry, Lookup { key, probe, found }, 0, text.as_bytes(), deadline);
+        self.write(registry, Lookup { key, probe, found }, KEEP_NOTHING, text.as_bytes(), deadline);
         Outcome::Done { token: sum.cast_unsigned() }
     }
 
@@ -700,7 +708,7 @@ impl Cache {
         expect: Precondition,
     ) -> Outcome {
         let found = self.live_entry(registry, &self.entries.probe(key), key);
-        if let Some(refused) = self.refusal(registry, found, expect) {
+        if let Some(refused) = self.precondition_refusal(registry, found, expect) {
             return refused;
         }
 
@@ -742,7 +750,7 @@ impl Cache {
     /// Checks a write's precondition. Returns the refusal if the precondition fails, and `None` if
     /// it is met.
     #[inline(always)]
-    fn refusal(
+    fn precondition_refusal(
         &self,
         registry: &SessionRegistry,
         found: Option<u32>,
@@ -765,14 +773,14 @@ impl Cache {
         }
     }
 
-    /// Removes an entry, and returns its version. `became` is the reason, as watchers see it.
+    /// Removes an entry, and returns its version. `reason` is reported to watchers.
     fn remove_entry(
         &mut self,
         registry: &mut SessionRegistry,
         slot: u32,
-        became: ChangeKind,
+        reason: ChangeKind,
     ) -> u64 {
-        assert!(!became.exists(), "the change is a removal");
+        assert!(!reason.exists(), "the change is a removal");
 
         // A snapshot in progress may still need the entry.
         self.save_entry_for_snapshot(slot);
@@ -782,21 +790,21 @@ impl Cache {
         let probe = self.entries.probe(entry.key());
         pool.unlink(registry, slot, entry);
 
-        if became == ChangeKind::Expired {
+        if reason == ChangeKind::Expired {
             pool.expired += 1;
-        } else if became == ChangeKind::Evicted {
+        } else if reason == ChangeKind::Evicted {
             pool.evicted += 1;
         }
 
         // The shadow cache simulates the other eviction policy, which makes its own evictions.
-        if became != ChangeKind::Evicted {
+        if reason != ChangeKind::Evicted {
             pool.replacement.update_shadow(|shadow| shadow.on_ended(&probe));
         }
 
         // Record the removal for watchers, and for later `AbsentSince` checks.
         if registry.rules().cache_watches {
             let number = registry.issue();
-            self.changes.note(number, became, entry.key());
+            self.changes.note(number, reason, entry.key());
         }
         let version = entry.version;
         if self.removals.is_started() {

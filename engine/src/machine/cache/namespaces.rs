@@ -171,7 +171,14 @@ impl Cache {
     /// The budget, in bytes, of the pool that a write of this key would go to.
     #[inline]
     pub(super) fn budget_of(&self, key: &[u8]) -> u64 {
-        self.pools[self.pool_of(key, u64::MAX)].bytes_max
+        self.pools[self.pool_of_write(key)].bytes_max
+    }
+
+    /// The index of the pool that a write of this key would go to. A write gives its entry a
+    /// version that is newer than all others.
+    #[inline(always)]
+    pub(super) fn pool_of_write(&self, key: &[u8]) -> usize {
+        self.pool_of(key, u64::MAX)
     }
 
     /// The index of the pool that an entry with this key and version belongs to.
@@ -319,7 +326,7 @@ impl Cache {
 
     /// True if a write of this key may add an entry that cannot be evicted.
     pub(in crate::machine) fn may_pin(&self, key: &[u8]) -> bool {
-        match self.pool_of(key, u64::MAX) {
+        match self.pool_of_write(key) {
             COMMON => redis::is_database(name::namespace(key)),
             pool => !self.pools[pool].evicts,
         }
@@ -355,6 +362,8 @@ impl Cache {
         self.namespaces.find(name).map_or(OnFull::Evict, |slot| self.namespaces[slot].on_full)
     }
 
+    /// Checks that the namespace `name` may get a policy. `found` is the slot of its present row,
+    /// if any. `forces_pool` is true if it gets a pool of its own even without a budget.
     fn validate_policy(
         &self,
         name: &[u8],
@@ -363,6 +372,7 @@ impl Cache {
         found: Option<u32>,
         forces_pool: bool,
     ) -> Result<(), Code> {
+        // A key's namespace ends at its first slash.
         if name.contains(&b'/') {
             return Err(Code::BadMessage);
         }
@@ -370,15 +380,21 @@ impl Cache {
             return Err(Code::StateFull);
         }
 
-        let before = found.map_or(0, |slot| self.namespaces[slot].policy.bytes_max);
-        let spare = (self.assignable() + before).saturating_sub(self.assigned());
-        let fits = match policy.bytes_max {
-            0 if forces_pool => true,
-            // Otherwise, a namespace that has a pool cannot give up its budget.
-            0 if found.is_some_and(|slot| self.namespaces[slot].pool != COMMON) => before == 0,
-            // The common pool always evicts, by S3-FIFO.
-            0 => policy.eviction == Eviction::S3Fifo && evicts(on_full),
-            bytes_max => bytes_max <= spare.max(before),
+        let old_row = found.map(|slot| &self.namespaces[slot]);
+        let old_budget = old_row.map_or(0, |old| old.policy.bytes_max);
+        let wants_budget = policy.bytes_max > 0;
+        let fits = if wants_budget {
+            // A budget may grow into what the other namespaces leave, and may always shrink.
+            let available = (self.assignable() + old_budget).saturating_sub(self.assigned());
+            policy.bytes_max <= available.max(old_budget)
+        } else if forces_pool {
+            true
+        } else if old_row.is_some_and(Namespace::has_own_pool) {
+            // A namespace keeps its pool, so it cannot give up a budget that the pool has.
+            old_budget == 0
+        } else {
+            // The namespace shares the common pool, which always evicts, by S3-FIFO.
+            policy.eviction == Eviction::S3Fifo && evicts(on_full)
         };
         if fits { Ok(()) } else { Err(Code::BudgetUnfit) }
     }

@@ -29,8 +29,8 @@ use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX, NAME_BYTES_MAX, VALUE_BYTES_M
 use wire::queues::Receipt;
 use wire::{Code, name};
 
-/// Stands for the version that a write will give its entry, which is newer than all others.
-const NEWEST_VERSION: u64 = u64::MAX;
+/// The `hold` of a read that names no hold.
+const NO_HOLD: u64 = 0;
 
 /// An encoded list of operations, with the fields that only a `CacheExecute` has.
 #[derive(Clone, Copy, Default)]
@@ -61,6 +61,19 @@ impl<'a> Draft<'a> {
     fn apply(&mut self, stored: &[u8], op: Op<&'a [u8]>) -> ops::Outcome {
         self.is_deleted |= op == Op::Delete;
         self.entry.apply(stored, op)
+    }
+
+    /// Applies `op` only if the key exists, `condition` is met, and the previous operation has not
+    /// failed. `is_deleted` stays as it is, because it matters only for an absent key.
+    #[inline(always)]
+    fn apply_if(
+        &mut self,
+        stored: &[u8],
+        op: Op<&'a [u8]>,
+        condition: IfValue<'_>,
+        previous: ops::Outcome,
+    ) -> ops::Outcome {
+        self.entry.apply_if(stored, op, condition, previous)
     }
 }
 
@@ -116,6 +129,7 @@ impl Cache {
         let mut drafts = Vec::new();
         let probes = self.prefetch_all(ops.iter().map(|it| it.key));
 
+        // An operation that `joins` its predecessor is in the same group.
         for group in ops.chunk_by(|_, next| next.joins) {
             // Each earlier operation has one result, so this is the group's index in the list.
             let start = results.len();
@@ -146,8 +160,8 @@ impl Cache {
         results
     }
 
-    /// Runs an atomic group without storing its writes. Adds a draft for each key to `drafts`, and
-    /// the result of each operation to `results`.
+    /// Runs an atomic group without storing its writes. Adds a draft (the pending state) of each
+    /// key to `drafts`, and the result of each operation to `results`.
     ///
     /// A *check* is an operation that fails the whole group with `Conflict` if it does not hold. A
     /// *condition* ([`IfValue`]) decides only whether its own operation runs.
@@ -163,8 +177,8 @@ impl Cache {
 
         let mut previous_outcome = Ok(0);
         for (&Keyed { key, op, .. }, &probe) in group {
-            let at = self.find_or_add_draft(registry, drafts, probe, key);
-            let draft = &mut drafts[at];
+            let draft_index = self.find_or_add_draft(registry, drafts, probe, key);
+            let draft = &mut drafts[draft_index];
 
             // A check refers to the stored entry, not to the draft.
             let cached = draft.found.map(|slot| &self.entries[slot]);
@@ -177,12 +191,10 @@ impl Cache {
             // `results` has one result for each earlier operation, including those of other groups.
             let index_in_list = results.len();
             let outcome = match conditions {
-                // An operation with a condition runs only if the previous one has not failed.
+                // Conditions are in list order, so only the first can belong to this operation.
                 [condition, rest @ ..] if usize::from(condition.index) == index_in_list => {
                     conditions = rest;
-
-                    // `is_deleted` matters only for an absent key, on which this runs nothing.
-                    draft.entry.apply_if(stored, op, *condition, previous_outcome)
+                    draft.apply_if(stored, op, *condition, previous_outcome)
                 }
                 _ => draft.apply(stored, op),
             };
@@ -239,7 +251,7 @@ impl Cache {
     }
 
     /// Evaluates a put or a deletion, whose effect does not depend on the stored value.
-    pub(super) fn draft_blind<'a>(
+    pub(super) fn draft_blind_write<'a>(
         &mut self,
         registry: &mut SessionRegistry,
         keyed: &Keyed<'a>,
@@ -284,7 +296,7 @@ impl Cache {
     #[inline(always)]
     fn ensure_pool(&mut self, registry: &mut SessionRegistry, key: &[u8]) -> Result<(), Failure> {
         let needs_pool =
-            self.pool_of(key, NEWEST_VERSION) == COMMON && redis::is_database(name::namespace(key));
+            self.pool_of_write(key) == COMMON && redis::is_database(name::namespace(key));
         if !needs_pool {
             return Ok(());
         }
@@ -304,7 +316,7 @@ impl Cache {
         let value_bytes = draft.entry.value_bytes();
 
         // The entry alone may be too large, even for an empty pool.
-        if !self.fits_budget(draft.key, value_bytes) {
+        if !self.fits_empty_pool(draft.key, value_bytes) {
             return Err(Failure::Full);
         }
 
@@ -355,8 +367,8 @@ impl Cache {
         Fetch { keys, epoch, hold }: Fetch<'_>,
         at: ReadAt,
     ) -> View<'_> {
-        // A read names either no hold (0), or the caller's hold, which must cover every key.
-        let admitted = if hold == 0 {
+        // A hold reserves keys for one caller. A read that names a hold may use only those keys.
+        let admitted = if hold == NO_HOLD {
             self.admit_keys(epoch, keys.iter().copied())
         } else if self.holds.admit(hold, &keys) {
             Ok(())
@@ -381,13 +393,15 @@ impl Cache {
                     let left_ms = remaining_ms(self.entries[slot].deadline, now);
                     Fetched { version, left_ms, value }
                 }
+                // An absent key has version 0.
                 View::Refused(Code::KeyUnknown) => Fetched { version: 0, left_ms: 0, value: &[] },
                 // If one key is refused or has to wait, so does the whole read.
                 other => return other,
             };
 
             reply_bytes += fetched.encoded_bytes();
-            if !entries.is_empty() && reply_bytes > VALUE_BYTES_MAX {
+            let fits = entries.is_empty() || reply_bytes <= VALUE_BYTES_MAX;
+            if !fits {
                 break;
             }
             entries.push(fetched);

@@ -28,7 +28,7 @@
 //! Goodman: Using cache memory to reduce processor-memory traffic, 1983: the first write goes
 //! through. Gray, Cheriton: Leases, 1989.
 
-use super::{Cache, ChangeKind, Lookup, Precondition};
+use super::{Cache, ChangeKind, DEFAULT_TTL, KEEP_NOTHING, Lookup, Precondition};
 use crate::ids::SessionId;
 use crate::limits::OWNED_ENTRIES_MAX;
 use crate::machine::Outcome;
@@ -55,7 +55,7 @@ pub(super) struct EntryOwner {
     pub number: u64,
     pub deadline: Elapsed,
     /// The entry's expiry time, if write-backs preserve it.
-    pub ends: Option<Elapsed>,
+    pub expires_at: Option<Elapsed>,
 }
 
 impl Row for EntryOwner {
@@ -106,11 +106,11 @@ impl Cache {
         let &CacheOwn { agent: near_cache, version, expect, key, value, .. } = request;
         let may_own = self.may_own(key);
         let expect = Precondition::of(expect, version);
-        let written = self.put(registry, (key, self.probe(key)), value, 0, expect);
+        let written = self.put(registry, (key, self.probe(key)), value, DEFAULT_TTL, expect);
 
         match written {
             Outcome::Done { token } if may_own => {
-                self.lease(registry, key, SessionId(near_cache), token, None)
+                self.grant_ownership(registry, key, SessionId(near_cache), token, None)
             }
             Outcome::Done { .. } => UNOWNED,
             refused => refused,
@@ -128,46 +128,50 @@ impl Cache {
         let &CacheUpdate { agent: near_cache, version, expect, claims, key, value, .. } = request;
 
         let found = self.live_entry(registry, &self.entries.probe(key), key);
-        let ends = found.map(|slot| self.entries[slot].deadline);
-        let written = self.put_until(registry, key, value, ends, Precondition::of(expect, version));
+        let expires_at = found.map(|slot| self.entries[slot].deadline);
+        let written =
+            self.put_until(registry, key, value, expires_at, Precondition::of(expect, version));
         let Outcome::Done { token } = written else { return written };
 
         match self.deadline(key) {
-            Some(ends) if claims > 0 && self.may_own(key) && outlasts(registry, ends, 2) => {
-                self.lease(registry, key, SessionId(near_cache), token, Some(ends))
+            Some(expires_at)
+                if claims > 0 && self.may_own(key) && outlasts(registry, expires_at, 2) =>
+            {
+                self.grant_ownership(registry, key, SessionId(near_cache), token, Some(expires_at))
             }
             _ => UNOWNED,
         }
     }
 
-    /// Writes an entry that expires at `ends`. If `ends` is `None`, behaves like a put without a
-    /// TTL.
+    /// Writes an entry that expires at `expires_at`. If that is `None`, behaves like a put without
+    /// a TTL.
     fn put_until(
         &mut self,
         registry: &mut SessionRegistry,
         key: &[u8],
         value: &[u8],
-        ends: Option<Elapsed>,
+        expires_at: Option<Elapsed>,
         expect: Precondition,
     ) -> Outcome {
-        let Some(ends) = ends else {
-            return self.put(registry, (key, self.probe(key)), value, 0, expect);
+        let Some(expires_at) = expires_at else {
+            return self.put(registry, (key, self.probe(key)), value, DEFAULT_TTL, expect);
         };
 
-        if !self.fits_budget(key, value.len()) {
+        if !self.fits_empty_pool(key, value.len()) {
             return Outcome::refused(Code::OverBudget);
         }
 
         let probe = self.entries.probe(key);
         let found = self.live_entry(registry, &probe, key);
-        if let Some(refused) = self.refusal(registry, found, expect) {
+        if let Some(refused) = self.precondition_refusal(registry, found, expect) {
             return refused;
         }
         if self.is_full(registry, found, key, value.len()) {
             return Outcome::refused(Code::StateFull);
         }
 
-        let version = self.write(registry, Lookup { key, probe, found }, 0, value, ends);
+        let version =
+            self.write(registry, Lookup { key, probe, found }, KEEP_NOTHING, value, expires_at);
         Outcome::Done { token: version }
     }
 
@@ -184,7 +188,7 @@ impl Cache {
     ) -> Option<SessionId> {
         let owner = &self.owners[self.owners.find(key)?];
         let may_stay = self.sharing_mode(key) == NearCacheMode::WriteBack
-            && owner.ends.is_none_or(|ends| outlasts(registry, ends, 2));
+            && owner.expires_at.is_none_or(|expires_at| outlasts(registry, expires_at, 2));
         (!may_stay).then_some(owner.near_cache)
     }
 
@@ -202,13 +206,13 @@ impl Cache {
         // The owner identifies itself by the version of its previous write.
         let found = self.owners.find(key).filter(|slot| self.owners[*slot].version == version);
         let Some(slot) = found else { return Outcome::refused(Code::NotOwner) };
-        let entry_expiry = self.owners[slot].ends;
+        let entry_expiry = self.owners[slot].expires_at;
 
         let keeps_ownership = action == WriteBackAction::Kept;
         let writes_value = action != WriteBackAction::Unchanged;
 
-        // Refuse to renew the lease if the entry would not outlast the new lease. The leader has
-        // already asked the owner to give the entry up, one lease period earlier.
+        // An ownership lease must end before its entry expires, so refuse a renewal that would not.
+        // The leader has already asked the owner to give the entry up, one lease period earlier.
         let lease_periods = 1;
         let expires_too_soon = |expiry| !outlasts(registry, expiry, lease_periods);
         if keeps_ownership && entry_expiry.is_some_and(expires_too_soon) {
@@ -228,7 +232,7 @@ impl Cache {
         // End the current lease. An owner that keeps the entry gets a new one.
         let EntryOwner { near_cache, .. } = self.remove_owner(registry, slot);
         if keeps_ownership {
-            self.lease(registry, key, near_cache, latest_version, entry_expiry)
+            self.grant_ownership(registry, key, near_cache, latest_version, entry_expiry)
         } else {
             UNOWNED
         }
@@ -245,20 +249,22 @@ impl Cache {
         }
     }
 
-    fn lease(
+    /// Gives a near cache a new ownership lease on a key, and returns `version` as the token.
+    fn grant_ownership(
         &mut self,
         registry: &mut SessionRegistry,
         key: &[u8],
         near_cache: SessionId,
         version: u64,
-        ends: Option<Elapsed>,
+        expires_at: Option<Elapsed>,
     ) -> Outcome {
         assert!(self.owner_of(key).is_none(), "an entry has one owner");
         assert!(self.owned() < OWNED_ENTRIES_MAX, "owners are bounded");
 
         let number = registry.issue();
         let deadline = registry.clock() + millis(OWNED_LEASE_MS);
-        let owner = EntryOwner { key: key.into(), near_cache, version, number, deadline, ends };
+        let owner =
+            EntryOwner { key: key.into(), near_cache, version, number, deadline, expires_at };
         self.add_owner(registry, owner);
         Outcome::Done { token: version }
     }
@@ -277,7 +283,7 @@ impl Cache {
     }
 }
 
-/// True if the expiry time `ends` is more than `leases` lease periods away.
-fn outlasts(registry: &SessionRegistry, ends: Elapsed, leases: u32) -> bool {
-    ends > registry.expiry_clock() + millis(leases * OWNED_LEASE_MS)
+/// True if the expiry time `expires_at` is more than `leases` lease periods away.
+fn outlasts(registry: &SessionRegistry, expires_at: Elapsed, leases: u32) -> bool {
+    expires_at > registry.expiry_clock() + millis(leases * OWNED_LEASE_MS)
 }

@@ -68,7 +68,7 @@ impl Recency {
 
     /// Lowers an entry's read count by `by` when the eviction scan visits the entry. Returns the
     /// previous count, and whether the entry was used in the current or previous generation.
-    pub(super) fn pass(&self, entry: &CacheEntry, by: u8) -> (u8, bool) {
+    pub(super) fn lower_reads(&self, entry: &CacheEntry, by: u8) -> (u8, bool) {
         let reads = entry.reads.get() & READS_MAX;
         let stamp = entry.reads.get() & !READS_MAX;
         let is_recent = stamp == self.stamp.get() || stamp == self.stamp_before.get();

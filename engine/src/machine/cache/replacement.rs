@@ -304,6 +304,9 @@ impl Pool {
     /// Chooses entries to evict until their total cost reaches `wanted` bytes, or the round reaches
     /// its limits. `is_copied` is true for a key that a near cache has a copy of, and
     /// `is_protected` for one that must not be evicted.
+    ///
+    /// As in S3-FIFO, a candidate is either the oldest of the young (recently written) entries, or
+    /// the old entry that a clock hand has reached.
     fn choose(
         &mut self,
         entries: &EntryTable,
@@ -391,7 +394,7 @@ impl Pool {
 
         // Keep the entry if it was read or is in a near cache. Lowering its read count by
         // `READS_MAX` makes it join the old entries with a count of 0.
-        let (reads, _) = self.recency.pass(entry, READS_MAX);
+        let (reads, _) = self.recency.lower_reads(entry, READS_MAX);
         reads > 0 || is_copied(entry.key())
     }
 
@@ -403,42 +406,46 @@ impl Pool {
         is_copied: bool,
         round: &mut EvictionRound,
     ) -> bool {
-        let Replacement { lap, census, .. } = &mut self.replacement;
-
+        let lap = &mut self.replacement.lap;
         if is_copied {
-            // This total decides whether the next lap is a probe.
+            // The leader cannot see reads of a copy in a near cache. So if a lap meets many copies,
+            // the next lap invalidates them, to probe which ones are fetched again.
             lap.copied_bytes += entry.cost();
-            // A probe invalidates each copy, to see whether a near cache fetches it again.
             if lap.probes {
                 round.probed.push(entry.key().into());
             }
         }
+
         let is_kept_for_copy = is_copied && lap.spares_copies;
-
-        // The census of ages exists only under LRU, so it tells the two policies apart.
-        match census {
+        if self.replacement.is_lru {
+            self.inspect_old_by_lru(entry, is_kept_for_copy)
+        } else {
             // S3-FIFO decides by the read count, which each lap lowers.
-            None => {
-                let lowered_by = 1;
-                let (reads_before, is_recent) = self.recency.pass(entry, lowered_by);
-                reads_before > 0 || is_kept_for_copy || (is_recent && lap.spares_recent)
-            }
-            // LRU decides by age, and counts a copy in a near cache as a use.
-            Some(census) => {
-                if is_kept_for_copy {
-                    self.ages.on_used(entry);
-                }
-                let is_recent = || !census.is_due(&self.ages, entry);
-                let is_kept = is_kept_for_copy || (lap.spares_recent && is_recent());
-
-                // The census counts the kept entries by age, and derives from those counts the age
-                // at which an entry is due for eviction.
-                if is_kept {
-                    census.count(entry);
-                }
-                is_kept
-            }
+            let lowered_by = 1;
+            let (reads_before, is_recent) = self.recency.lower_reads(entry, lowered_by);
+            let is_kept_as_recent = is_recent && lap.spares_recent;
+            reads_before > 0 || is_kept_for_copy || is_kept_as_recent
         }
+    }
+
+    /// Decides by its age whether LRU keeps an old entry. A copy in a near cache counts as a use.
+    #[inline]
+    fn inspect_old_by_lru(&mut self, entry: &CacheEntry, is_kept_for_copy: bool) -> bool {
+        let Replacement { lap, census, .. } = &mut self.replacement;
+        let census = census.as_mut().expect("LRU has a census");
+
+        if is_kept_for_copy {
+            self.ages.on_used(entry);
+        }
+        let is_recent = || !census.is_due(&self.ages, entry);
+        let is_kept = is_kept_for_copy || (lap.spares_recent && is_recent());
+
+        // The census counts the kept entries by age, and derives from those counts the age at which
+        // an entry is due for eviction.
+        if is_kept {
+            census.count(entry);
+        }
+        is_kept
     }
 
     /// Takes the next eviction candidate: a young entry if the young entries exceed their share or
@@ -549,13 +556,7 @@ impl Cache {
         is_copied: impl Fn(&[u8]) -> bool,
         round: &mut EvictionRound,
     ) {
-        // Update each pool's limit. Writes do not wait for a pool that exceeds a lowered budget but
-        // is within its `tolerated` size. That size follows the pool down as the pool shrinks.
-        let limits = Vec::from_iter(self.limits().map(|(_, limit)| limit));
-        for (pool, limit) in self.pools.iter_mut().zip(limits) {
-            pool.limit = limit;
-            pool.tolerated = pool.tolerated.min(pool.bytes);
-        }
+        self.update_pool_limits();
 
         // List the index of each pool that is nearly full, with the bytes to evict from it.
         let surpluses = self.pools.iter().map(|pool| pool.surplus(pool.limit));
@@ -576,6 +577,16 @@ impl Cache {
                 is_protected,
                 round,
             );
+        }
+    }
+
+    /// Updates each pool's limit. Writes do not wait for a pool that exceeds a lowered budget but
+    /// is within its `tolerated` size. That size follows the pool down as the pool shrinks.
+    fn update_pool_limits(&mut self) {
+        let limits = Vec::from_iter(self.limits().map(|(_, limit)| limit));
+        for (pool, limit) in self.pools.iter_mut().zip(limits) {
+            pool.limit = limit;
+            pool.tolerated = pool.tolerated.min(pool.bytes);
         }
     }
 

@@ -39,6 +39,7 @@ impl Cache {
         CacheState {
             version: entry.map_or(0, |entry| entry.version),
             left_ms: entry.map_or(0, |entry| left_ms(entry.deadline, now)),
+            // An owned entry reports at least 1 ms, because 0 means that it has no owner.
             owned_ms: owner.map_or(0, |owner| left_ms(owner.deadline, at).max(1)),
             agent: owner.map_or(0, |owner| near_cache_number(owner.near_cache.0)),
             sharing: self.sharing_mode(key),
@@ -128,7 +129,8 @@ impl Cache {
         let mut rows = Vec::new();
 
         // A watch without a cursor gets no changes, only the cursor from which to continue.
-        if watch.cursor > 0 {
+        let has_cursor = watch.cursor > 0;
+        if has_cursor {
             if watch.cursor > end {
                 // This shard never issued the cursor; it may come from another cluster.
                 return View::Refused(Code::ChangesForgotten);
@@ -141,7 +143,8 @@ impl Cache {
             cursor = stopped_at.unwrap_or(end);
 
             // A watch that may wait is not answered while there is nothing to report.
-            if rows.is_empty() && cursor == end && watch.wait_ms > 0 {
+            let is_caught_up = cursor == end;
+            if rows.is_empty() && is_caught_up && watch.wait_ms > 0 {
                 return View::Quiet;
             }
         }

@@ -277,12 +277,13 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         let Ok(found) = found else { panic!("the row at slot {slot} is in its bucket") };
         found.remove();
 
+        // An empty bucket gives up its allocation. A small one is kept for a later insert to reuse.
         if bucket.is_empty() {
-            let mut room = core::mem::take(bucket);
-            if room.allocation_size() <= SPARE_BYTES_MAX {
+            let mut allocation = core::mem::take(bucket);
+            if allocation.allocation_size() <= SPARE_BYTES_MAX {
                 // Draining clears the tombstones that removals left.
-                drop(room.drain());
-                self.spare.push(room);
+                drop(allocation.drain());
+                self.spare.push(allocation);
             }
         }
         row
@@ -354,7 +355,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
 
     /// Records that the running snapshot has written only part of the row at `slot`, so that the
     /// row must still be saved before it changes. `None` means that no row is partly written.
-    pub(in crate::machine) fn set_open(&mut self, slot: Option<u32>) {
+    pub(in crate::machine) fn set_partly_written(&mut self, slot: Option<u32>) {
         let walk = self.walk.as_mut().expect("a row is handed out by a walk");
         walk.open = slot;
     }

@@ -171,12 +171,12 @@ impl Locks {
             put_lock_header(out, row, self.walk_level);
             next = row.grants.first();
             end_row_after(out, at, grants_bytes(row, self.walk_level));
-            self.locks.set_open(Some(lock));
+            self.locks.set_partly_written(Some(lock));
         } else {
             put_count(out, saved.len());
         }
 
-        self.open = Some(PartialLock { lock, next, saved, written: 0 });
+        self.partial = Some(PartialLock { lock, next, saved, written: 0 });
     }
 
     /// Continues writing a partly written lock to the snapshot, if there is one. Returns `Done` if
@@ -188,14 +188,14 @@ impl Locks {
         out: &mut Vec<u8>,
     ) -> SliceProgress {
         let level = self.walk_level;
-        let Some(open) = &mut self.open else { return SliceProgress::Done };
+        let Some(partial) = &mut self.partial else { return SliceProgress::Done };
 
         // While the lock is unchanged, its grants are written from the table.
-        while let Some(grant) = open.next {
+        while let Some(grant) = partial.next {
             let grant = &self.grants[grant];
             let before = out.len();
             put_grant(out, grant, registry, level);
-            open.next = grant.links.next();
+            partial.next = grant.links.next();
 
             let has_budget = slice.spend(1, out.len() - before);
             if !has_budget {
@@ -204,17 +204,17 @@ impl Locks {
         }
 
         // If the lock has changed, the rest of its row was saved. Otherwise `saved` is empty.
-        let unwritten = &open.saved[open.written..];
+        let unwritten = &partial.saved[partial.written..];
         let length = unwritten.len().min(slice.bytes);
         out.put(&unwritten[..length]);
-        open.written += length;
+        partial.written += length;
         if length < unwritten.len() {
             return SliceProgress::More;
         }
 
         // The row is complete. Tell the table too, so that the lock may change without being saved.
-        self.open = None;
-        self.locks.set_open(None);
+        self.partial = None;
+        self.locks.set_partly_written(None);
         let has_budget = slice.spend(0, length);
         if has_budget { SliceProgress::Done } else { SliceProgress::More }
     }
@@ -233,12 +233,12 @@ impl Locks {
     fn save_for_snapshot(&mut self, registry: &SessionRegistry, slot: u32) {
         let level = self.walk_level;
 
-        match &mut self.open {
+        match &mut self.partial {
             // The lock is partly written.
-            Some(open) if open.lock == slot => {
-                open.save_unwritten_grants(&self.grants, registry, level);
+            Some(partial) if partial.lock == slot => {
+                partial.save_unwritten_grants(&self.grants, registry, level);
                 // The snapshot no longer depends on the table's row.
-                self.locks.set_open(None);
+                self.locks.set_partly_written(None);
             }
             // The snapshot has not reached the lock yet, so its whole row is saved.
             _ => {
@@ -306,9 +306,14 @@ impl Locks {
         let count = from.u32()?;
         let deadline = from.time()?;
 
-        // Snapshots older than `VERSION_CLAIMS` have no provisional grants.
+        // Fences start at 1.
+        if fence == 0 {
+            return Err(Corrupt::Malformed);
+        }
+
+        // A grant that counts no acquire is provisional, and older snapshots have no such grants.
         let is_provisional = count == 0;
-        if fence == 0 || (is_provisional && from.version < VERSION_CLAIMS) {
+        if is_provisional && from.version < VERSION_CLAIMS {
             return Err(Corrupt::Malformed);
         }
 
@@ -418,18 +423,19 @@ fn put_extras(out: &mut Vec<u8>, lock: &Lock) {
     let with_value = extras.filter(|extras| !extras.value.is_empty());
     let closed = extras.and_then(|extras| extras.closed);
     let permits = lock.permits().permits;
+    let is_semaphore = permits > 0;
 
     let flag_if = |is_set: bool, flag| if is_set { flag } else { 0 };
     out.put_u8(
-        flag_if(permits > 0, PERMITS)
+        flag_if(is_semaphore, PERMITS)
             | flag_if(with_value.is_some(), VALUE)
             | flag_if(closed.is_some(), CLOSED),
     );
 
-    if permits > 0 {
+    if is_semaphore {
         out.put_u32(permits);
     }
-    if let Some(LockExtras { value, written: writer_fence, .. }) = with_value {
+    if let Some(LockExtras { value, writer_fence, .. }) = with_value {
         out.put_u64(*writer_fence);
         put_bytes(out, value);
     }

@@ -34,19 +34,23 @@ impl Locks {
         let slot = match self.grant_with_fence(registry, call.session, name, fence, context) {
             Ok(slot) => slot,
             Err(code) => {
-                return Verdict::Now(registry.refused_under(call.session, fence, code));
+                return Verdict::Now(registry.refuse_missing_grant(call.session, fence, code));
             }
         };
         let owner = self.grants[slot].owner();
         let Grant { lock, count, .. } = self.grants[slot];
 
+        // A semaphore's permits cannot be converted.
         if self.locks[lock].mode == LockMode::Counted {
             return Verdict::Now(Outcome::refused(Code::HeldCounted));
         }
         if self.locks[lock].mode == mode {
             return Verdict::Now(Outcome::Done { token: fence });
         }
-        if count > 1 {
+
+        // The owner's other acquires of a re-entered grant rely on its present mode.
+        let is_reentered = count > 1;
+        if is_reentered {
             return Verdict::Now(Outcome::refused(Code::HeldAgain));
         }
 
@@ -92,10 +96,10 @@ impl Locks {
             let members = [owner, other].map(|it| member_of(registry, it, name));
             registry.note_deadlock(&Detail::cycle(members.into()));
             self.deadlocks += 1;
-            return Verdict::Now(self.refusal(registry, lock, Code::Deadlock));
+            return Verdict::Now(self.refusal_with_holder(registry, lock, Code::Deadlock));
         }
         if wait_ms == 0 {
-            return Verdict::Now(self.refusal(registry, lock, Code::LockHeld));
+            return Verdict::Now(self.refusal_with_holder(registry, lock, Code::LockHeld));
         }
 
         let ask = WaitRequest::Upgrade { transaction: owner.transaction };
@@ -168,7 +172,7 @@ impl Locks {
 
         // The grant's timer and its session's index are keyed by the fence, so the grant is linked
         // anew.
-        let mut grant = self.take_grant(registry, slot, EndReason::Upgraded);
+        let mut grant = self.remove_grant(registry, slot, EndReason::Upgraded);
         self.locks.row_mut(lock).mode = LockMode::Exclusive;
         grant.set_fence(registry.issue());
 

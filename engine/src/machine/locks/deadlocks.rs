@@ -48,7 +48,7 @@ use wire::message::LockMode;
 struct Reached {
     owner: Owner,
     /// The edge by which the search reached this owner; `None` for the starting owner.
-    by: Option<Edge>,
+    edge: Option<Edge>,
 }
 
 /// A wait that the cycle search has followed.
@@ -104,36 +104,41 @@ impl Locks {
         budget: &mut u32,
     ) -> Option<Vec<u32>> {
         let mut seen = BTreeSet::from([start.key()]);
-        let mut reached = Vec::from([Reached { owner: start, by: None }]);
+        let mut reached = Vec::from([Reached { owner: start, edge: None }]);
 
-        // `reached` is also the queue of the breadth-first search, and `at` is its front.
-        let mut at = 0;
-        while at < reached.len() {
-            let owner = reached[at].owner;
-            for wait in registry.waits_in(owner).iter().copied() {
-                for holder in self.waited_for(registry, wait) {
+        // `reached` is also the queue of the breadth-first search, which continues at `front`.
+        let mut front = 0;
+        while front < reached.len() {
+            let owner = reached[front].owner;
+            for wait in registry.tracked_waits_of(owner).iter().copied() {
+                for holder in self.all_blocking_holders(registry, wait) {
                     *budget = budget.checked_sub(1)?;
                     if holder.is(start) {
-                        return Some(path_to(&reached, at, wait));
+                        return Some(path_to(&reached, front, wait));
                     }
 
                     // A holder that waits for nothing cannot be in a cycle.
-                    if registry.waits_in(holder).is_empty() {
+                    if registry.tracked_waits_of(holder).is_empty() {
                         continue;
                     }
                     let is_new = seen.insert(holder.key());
                     if is_new {
-                        reached.push(Reached { owner: holder, by: Some(Edge { wait, from: at }) });
+                        let edge = Some(Edge { wait, from: front });
+                        reached.push(Reached { owner: holder, edge });
                     }
                 }
             }
-            at += 1;
+            front += 1;
         }
         None
     }
 
     /// Returns the holders that block a wait, excluding the owner that is waiting.
-    fn waited_for(&self, registry: &SessionRegistry, wait: u32) -> impl Iterator<Item = Owner> {
+    fn all_blocking_holders(
+        &self,
+        registry: &SessionRegistry,
+        wait: u32,
+    ) -> impl Iterator<Item = Owner> {
         let own = owner_of(registry.waiter(wait));
         let for_all = self.is_blocked_by_all_holders(registry, wait);
         let first = self.locks[lock_of(registry, wait)].grants.first().filter(|_| for_all);
@@ -149,7 +154,8 @@ impl Locks {
     ///   expired. The next log entries will advance the waitlist, and may grant this wait too.
     fn is_blocked_by_all_holders(&self, registry: &SessionRegistry, wait: u32) -> bool {
         let waitlist = &self.locks[lock_of(registry, wait)].waitlist;
-        let moves = waitlist.unserved() > 0 || registry.first_is_over(waitlist, registry.clock());
+        let moves =
+            waitlist.has_unserved_waiter() || registry.first_is_over(waitlist, registry.clock());
         if moves && registry.rules().lock_fixes {
             return false;
         }
@@ -218,7 +224,8 @@ impl Locks {
     }
 
     /// The owners that block a wait, with their fences. If the lock has more than `most` holders,
-    /// only the next `most` after `cursor` are returned, and the cursor advances round-robin.
+    /// only the next `most` after `cursor` are returned, and the cursor advances round-robin. The
+    /// cursor is the [`Owner::key`] of the last holder that was returned.
     pub(in crate::machine) fn blocking_holders(
         &self,
         registry: &SessionRegistry,
@@ -226,6 +233,7 @@ impl Locks {
         cursor: &mut (u32, u64),
         most: usize,
     ) -> Vec<(Owner, u64)> {
+        // A wait that can be granted without every holder releasing is no edge of a deadlock cycle.
         if !self.is_blocked_by_all_holders(registry, wait) {
             return Vec::new();
         }
@@ -234,11 +242,12 @@ impl Locks {
         let waiting_owner = owner_of(registry.waiter(wait));
         let grants = &self.locks[lock].grants;
 
-        // Paging needs the grant index, which omits a lock with at most `FEW_GRANTS` grants.
-        let slots: Vec<u32> = if grants.len() <= most.max(FEW_GRANTS) {
-            grants.iter(&self.grants).collect()
-        } else {
+        // Paging needs the grant index, which omits a lock with few grants.
+        let is_indexed = grants.len() > FEW_GRANTS;
+        let slots: Vec<u32> = if is_indexed && grants.len() > most {
             self.next_page_of_grants(lock, cursor, most)
+        } else {
+            grants.iter(&self.grants).collect()
         };
 
         // An owner that waits to upgrade is a holder too, but does not block itself.
@@ -270,7 +279,7 @@ impl Locks {
 fn path_to(reached: &[Reached], last: usize, wait: u32) -> Vec<u32> {
     let mut path = Vec::from([wait]);
     let mut at = last;
-    while let Some(Edge { wait, from }) = reached[at].by {
+    while let Some(Edge { wait, from }) = reached[at].edge {
         path.push(wait);
         at = from;
     }

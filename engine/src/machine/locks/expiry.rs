@@ -50,7 +50,8 @@ impl Locks {
             let is_hold_over = self.opens_at(lock).is_some_and(|until| until <= context.now);
             let expired = self.first_expired_grant(registry, lock);
             let is_waitlist_due = self.is_waitlist_due(registry, lock, context.now);
-            if !is_hold_over && expired.is_none() && !is_waitlist_due {
+            let has_overdue_work = is_hold_over || expired.is_some() || is_waitlist_due;
+            if !has_overdue_work {
                 return LockLookup::Held(lock);
             }
             if context.steps == 0 {
@@ -82,7 +83,7 @@ impl Locks {
     #[inline]
     fn is_waitlist_due(&self, registry: &SessionRegistry, lock: u32, now: Elapsed) -> bool {
         let waitlist = &self.locks[lock].waitlist;
-        registry.first_is_over(waitlist, now) || waitlist.unserved() != 0
+        registry.first_is_over(waitlist, now) || waitlist.has_unserved_waiter()
     }
 
     /// Returns a lock's oldest grant, if it has expired. For a semaphore, returns the first expired

@@ -46,7 +46,7 @@ impl Locks {
                 return;
             }
             context.step();
-            self.take_grant(registry, grant, EndReason::Released);
+            self.remove_grant(registry, grant, EndReason::Released);
         }
 
         if self.is_closed(lock) {

@@ -46,7 +46,8 @@ struct Extras {
 }
 
 impl Grant {
-    /// Creates a grant with an acquire count of 1. It is not yet linked into any list.
+    /// Creates a grant with an acquire count of 1, no lease and no permits. It is not yet linked
+    /// into any list. `held_until` is the end of its minimum hold time, or zero if it has none.
     #[inline]
     pub(super) fn new(
         lock: u32,
@@ -56,7 +57,9 @@ impl Grant {
         note: &[u8],
     ) -> Grant {
         let Owner { session, transaction: Transaction { begun_ms, id } } = owner;
-        let plain = begun_ms == 0 && held_until == Elapsed::ZERO && note.is_empty();
+
+        // The rarely used fields are allocated only if one of them is set.
+        let has_extras = begun_ms != 0 || held_until != Elapsed::ZERO || !note.is_empty();
         let extras = || Box::new(Extras { begun_ms, held_until, note: note.into() });
 
         Grant {
@@ -68,7 +71,7 @@ impl Grant {
             since: Elapsed::ZERO,
             count: 1,
             weight: 0,
-            extras: (!plain).then(extras),
+            extras: has_extras.then(extras),
             links: Links::NONE,
         }
     }

@@ -35,7 +35,7 @@ impl Locks {
         let &LockHandOver { fence, to, name, .. } = hand_over;
         let slot = match self.grant_with_fence(registry, call.session, name, fence, context) {
             Ok(slot) => slot,
-            Err(code) => return registry.refused_under(call.session, fence, code),
+            Err(code) => return registry.refuse_missing_grant(call.session, fence, code),
         };
 
         // Make every check before the grant ends, so that a refused caller keeps the lock.
@@ -43,7 +43,8 @@ impl Locks {
         if let Some(code) = refusal_unless_exclusive(self.locks[lock].mode) {
             return Outcome::refused(code);
         }
-        if count > 1 {
+        let is_reentered = count > 1;
+        if is_reentered {
             return Outcome::refused(Code::HeldAgain);
         }
         let recipient = self.find_recipient(registry, lock, to, context);
@@ -51,9 +52,9 @@ impl Locks {
             return Outcome::refused(Code::NotWaiting);
         };
 
-        // Unlike `drop_grant`, `take_grant` does not close the lock for a minimum hold time.
+        // Unlike `drop_grant`, `remove_grant` does not close the lock for a minimum hold time.
         context.step();
-        self.take_grant(registry, slot, EndReason::HandedOver);
+        self.remove_grant(registry, slot, EndReason::HandedOver);
         assert!(self.locks[lock].grants.is_empty(), "it was held by nobody else");
         self.serve(registry, lock, waiter, owner, claim, context);
 
@@ -76,8 +77,8 @@ impl Locks {
             let waiter = registry.waiter(slot);
             let WaitRequest::Lock { claim, .. } = waiter.wait.ask else { continue };
 
-            let can_be_served =
-                registry.wait_is_over(slot, context.now).is_none() && row.has_enough(&claim);
+            let can_be_served = registry.expired_wait_error(slot, context.now).is_none()
+                && row.could_ever_grant(&claim);
             let is_named = detail::owner(registry.session_id(waiter.wait.session).0) == to;
             if can_be_served && is_named {
                 return Some(Recipient { waiter: slot, owner: owner_of(waiter), claim });

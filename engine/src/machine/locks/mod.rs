@@ -123,7 +123,7 @@ pub(super) struct Locks {
     /// The feature level at the time when the snapshot in progress began.
     walk_level: Level,
     /// The lock that the snapshot in progress has only partly written, if any.
-    open: Option<PartialLock>,
+    partial: Option<PartialLock>,
     /// The lock that is partly read from a snapshot, if any.
     read: Option<LoadingLock>,
 }
@@ -188,7 +188,7 @@ impl Locks {
             claims_max: GRANTS_MAX,
             waiters_max: WAITERS_MAX,
             walk_level: Level::OLDEST,
-            open: None,
+            partial: None,
             read: None,
         }
     }
@@ -310,7 +310,7 @@ impl Locks {
                 // The lock may turn out to be free once all its overdue grants and waits have
                 // ended.
                 LockLookup::Unfinished(_) => Verdict::NotYet,
-                _ => Verdict::Now(self.refusal(registry, lock, Code::LockHeld)),
+                _ => Verdict::Now(self.refusal_with_holder(registry, lock, Code::LockHeld)),
             };
         }
 
@@ -387,7 +387,7 @@ impl Locks {
         // grant.
         let slot = match self.grant_with_fence(registry, session, name, fence, context) {
             Ok(slot) => slot,
-            Err(code) => return registry.refused_under(session, fence, code),
+            Err(code) => return registry.refuse_missing_grant(session, fence, code),
         };
         let Grant { lock, count, .. } = self.grants[slot];
 
@@ -439,7 +439,12 @@ impl Locks {
     }
 
     /// Builds a refusal whose detail describes the lock's oldest grant, or a semaphore's permits.
-    pub(super) fn refusal(&self, registry: &SessionRegistry, lock: u32, code: Code) -> Outcome {
+    pub(super) fn refusal_with_holder(
+        &self,
+        registry: &SessionRegistry,
+        lock: u32,
+        code: Code,
+    ) -> Outcome {
         let row = &self.locks[lock];
         let Lock { mode, grants, .. } = row;
         match grants.first().map(|oldest| self.grants[oldest].fence()) {
@@ -510,7 +515,7 @@ impl Locks {
         registry.arm(deadline, fence, Timer::LockLease(slot));
         self.index_grant(lock, slot);
         registry.own(owner.session, fence, Owned::Grant(slot));
-        registry.note_grant(owner);
+        registry.count_transaction_grant(owner);
         if fills::is_fill_note(self.grants[slot].note()) {
             self.index_fill(registry, slot);
         }
@@ -533,7 +538,7 @@ impl Locks {
             // `HeldShared` advises a transaction to convert its grant instead.
             let is_transaction = owner.transaction != Transaction::NONE;
             let code = if is_transaction { Code::HeldShared } else { Code::LockHeld };
-            return self.refusal(registry, lock, code);
+            return self.refusal_with_holder(registry, lock, code);
         }
 
         // An upgrade will change the mode and fence that this caller would rely on.
@@ -574,7 +579,7 @@ impl Locks {
         slot: u32,
         end: EndReason,
     ) -> u32 {
-        let grant = self.take_grant(registry, slot, end);
+        let grant = self.remove_grant(registry, slot, end);
         let lock = grant.lock;
         if grant.deadline <= registry.clock() {
             self.leases_expired += 1;
@@ -590,7 +595,7 @@ impl Locks {
     /// Removes a grant from its lock and its session, disarms its timer, and records it in the
     /// history.
     #[inline(always)]
-    fn take_grant(&mut self, registry: &mut SessionRegistry, slot: u32, end: EndReason) -> Grant {
+    fn remove_grant(&mut self, registry: &mut SessionRegistry, slot: u32, end: EndReason) -> Grant {
         let lock = self.grants[slot].lock;
         self.save_lock_for_snapshot(registry, lock);
         self.locks.row_mut(lock).grants.unlink(&mut self.grants, slot);
@@ -615,7 +620,7 @@ impl Locks {
 
         registry.disarm(grant.deadline, grant.fence());
         registry.disown(owner.session, grant.fence(), Owned::Grant(slot));
-        registry.note_grant_over(owner);
+        registry.uncount_transaction_grant(owner);
         self.unindex_grant(lock, owner);
         if fills::is_fill_note(grant.note()) {
             self.unindex_fill(registry, lock, slot);
@@ -682,7 +687,7 @@ impl Locks {
             };
 
             // Refuse a waiter that asks for more permits than the semaphore now has in total.
-            if !self.locks[lock].has_enough(&claim) {
+            if !self.locks[lock].could_ever_grant(&claim) {
                 let outcome = Outcome::refused(Code::WeightTooLarge);
                 registry.end_wait(self.waitlist(lock), waiter, outcome, context);
                 continue;
@@ -695,8 +700,9 @@ impl Locks {
         self.update_unserved(registry, lock);
 
         let row = &self.locks[lock];
-        let has_deferred_job = row.waitlist.unserved() != 0;
-        if row.grants.is_empty() && !has_deferred_job && !row.has_retained_state() {
+        let has_deferred_job = row.waitlist.has_unserved_waiter();
+        let is_in_use = !row.grants.is_empty() || has_deferred_job || row.has_retained_state();
+        if !is_in_use {
             assert!(row.waitlist.is_empty(), "a free lock has no waiters");
             let probe = row.probe;
             self.save_lock_for_snapshot(registry, lock);
@@ -725,7 +731,7 @@ impl Locks {
         // The new holder may have other waiting calls. Answer any that wait for this same lock.
         // Those that wait for other locks may now form a cycle, so queue the holder for the
         // deadlock check.
-        if registry.session_waits(owner.session) {
+        if registry.session_has_waits(owner.session) {
             self.grant_other_waits(registry, lock, owner, context);
             self.queue_deadlock_check(registry, owner);
         }
@@ -751,7 +757,7 @@ impl Locks {
         owner: Owner,
         context: &mut ApplyContext<'_>,
     ) {
-        for waiter in registry.waits_by(owner) {
+        for waiter in registry.waits_of_owner(owner) {
             // Consider only this owner's acquires of this lock.
             let row = registry.waiter(waiter);
             let WaitRequest::Lock { claim, .. } = row.wait.ask else { continue };
@@ -759,7 +765,7 @@ impl Locks {
                 continue;
             }
 
-            let outcome = match registry.wait_is_over(waiter, context.now) {
+            let outcome = match registry.expired_wait_error(waiter, context.now) {
                 Some(code) => Outcome::refused(code),
                 None => {
                     let grant = self.grant_of(lock, owner).expect("it was just granted");
@@ -842,7 +848,7 @@ impl Locks {
         match next.wait.ask {
             WaitRequest::Lock { ref claim, .. } => {
                 let row = &self.locks[lock];
-                !row.has_enough(claim) || (row.admits(claim) && !self.is_closed(lock))
+                !row.could_ever_grant(claim) || (row.admits(claim) && !self.is_closed(lock))
             }
             WaitRequest::Upgrade { .. } => self.ends_upgrade(lock, owner_of(next)),
             WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {

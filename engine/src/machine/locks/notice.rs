@@ -32,7 +32,7 @@ impl Locks {
         let lock = self.locks.find(name);
         let grant = self.claimed_grant_by_fence(registry, name, session, fence);
         let Some((lock, grant)) = lock.zip(grant) else {
-            return match registry.refused_under(session, fence, Code::NotHolder) {
+            return match registry.refuse_missing_grant(session, fence, Code::NotHolder) {
                 Outcome::Refused { code, detail: Some(detail) } => View::RefusedFor(code, detail),
                 _ => View::Refused(Code::NotHolder),
             };

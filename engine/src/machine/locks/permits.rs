@@ -83,7 +83,7 @@ impl Lock {
 
     /// False if `claim` asks for more than the total number of permits, and so can never be
     /// granted.
-    pub(super) fn has_enough(&self, claim: &Claim) -> bool {
+    pub(super) fn could_ever_grant(&self, claim: &Claim) -> bool {
         claim.mode != LockMode::Counted || claim.weight <= self.permits().permits
     }
 }

@@ -41,7 +41,7 @@ impl Locks {
         };
         let old_slot = match self.grant_with_fence(registry, old_session, name, fence, context) {
             Ok(slot) => slot,
-            Err(code) => return registry.refused_under(old_session, fence, code),
+            Err(code) => return registry.refuse_missing_grant(old_session, fence, code),
         };
 
         let Grant { lock, weight, .. } = self.grants[old_slot];
@@ -60,7 +60,7 @@ impl Locks {
         context.step();
 
         // End the old grant without serving any waiter, so that nobody gets the lock in between.
-        self.take_grant(registry, old_slot, EndReason::Resumed);
+        self.remove_grant(registry, old_slot, EndReason::Resumed);
         registry.note_revoked(old_session, fence, RESUMED);
 
         // The previous process may still believe that it holds the lock, so the fence must change.
@@ -74,7 +74,7 @@ impl Locks {
 
         // Answer the new owner's own waits for this lock. Those for other locks may now be in a
         // deadlock cycle, which makes the owner a suspect for the deadlock check.
-        if registry.session_waits(owner.session) {
+        if registry.session_has_waits(owner.session) {
             self.grant_other_waits(registry, lock, owner, context);
             self.queue_deadlock_check(registry, owner);
         }

@@ -28,7 +28,7 @@ pub(super) struct LockExtras {
     /// The value that an exclusive holder last stored; empty if there is none.
     pub(super) value: Box<[u8]>,
     /// The fencing token of the grant that stored `value`; 0 if no value was stored.
-    pub(super) written: u64,
+    pub(super) writer_fence: u64,
     /// Set if a grant ended before its minimum hold time.
     pub(super) closed: Option<Closed>,
 }
@@ -167,7 +167,7 @@ impl Locks {
         self.save_lock_for_snapshot(registry, lock);
         let extras = self.locks.row_mut(lock).extras.get_or_insert_default();
         extras.value = value.into();
-        extras.written = fence;
+        extras.writer_fence = fence;
         self.drop_extras(lock);
     }
 
@@ -186,7 +186,9 @@ impl Locks {
         let lock = self.locks.find(name).map(|lock| &self.locks[lock]);
         let extras = lock.and_then(|lock| lock.extras.as_deref());
         match extras.filter(|extras| !extras.value.is_empty()) {
-            Some(LockExtras { value, written, .. }) => View::Entry { version: *written, value },
+            Some(LockExtras { value, writer_fence, .. }) => {
+                View::Entry { version: *writer_fence, value }
+            }
             None => View::Entry { version: 0, value: &[] },
         }
     }

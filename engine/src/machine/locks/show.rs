@@ -18,7 +18,7 @@ use super::retained::Closed;
 use super::{Grant, Lock, Locks, owner_of};
 use crate::ids::SessionId;
 use crate::limits::{LOCK_LIST_BYTES_MAX, LOCK_LIST_SLOTS_MAX, LOCK_PARTIES_SHOWN_MAX};
-use crate::machine::pagination::{ListPage, PageLimits};
+use crate::machine::pagination::{ListPage, NO_NEXT_PAGE, PageLimits};
 use crate::machine::sessions::{
     Owned, Owner, Resource, SessionRegistry, WaitRequest, Waiter, left_ms, millis_since,
 };
@@ -45,7 +45,8 @@ const FREE: LockState<'static> = LockState {
 };
 
 impl Locks {
-    /// The state of one lock, with its holders and waiters.
+    /// The state of one lock, with its holders and waiters. Returns [`View::Due`] if a change to
+    /// that state is overdue, so that the read waits for the log entry that makes the change.
     pub(in crate::machine) fn show(
         &self,
         registry: &SessionRegistry,
@@ -56,9 +57,8 @@ impl Locks {
         let lock = &self.locks[lock_slot];
         let Lock { mode, grants, waitlist, extras, .. } = lock;
 
-        // Whenever a change is overdue, the read waits for the log entry that makes it. Here that
-        // is serving a waiter or reopening the lock, and below it is ending a grant or a wait.
-        if waitlist.unserved() > 0 || self.opens_at(lock_slot).is_some_and(|opens| opens <= now) {
+        let is_minimum_hold_over = self.opens_at(lock_slot).is_some_and(|opens| opens <= now);
+        if waitlist.has_unserved_waiter() || is_minimum_hold_over {
             return View::Due;
         }
 
@@ -68,21 +68,22 @@ impl Locks {
             if grant.deadline <= now || registry.is_session_over(grant.session(), now) {
                 return View::Due;
             }
-            held_by(registry, grant, *mode, now).write(&mut held);
+            describe_holder(registry, grant, *mode, now).write(&mut held);
         }
 
         let mut waiting = Vec::new();
         for slot in registry.waitlist_slots(waitlist).take(LOCK_PARTIES_SHOWN_MAX) {
-            if registry.wait_is_over(slot, now).is_some() {
+            if registry.expired_wait_error(slot, now).is_some() {
                 return View::Due;
             }
-            awaited_by(registry, registry.waiter(slot), now).write(&mut waiting);
+            describe_waiter(registry, registry.waiter(slot), now).write(&mut waiting);
         }
 
         let Permits { taken, permits } = lock.permits();
         state_answer(&LockState {
             holders: count(grants.len()),
             waiters: count(waitlist.len()),
+            // A semaphore's total is reported only while some permits are taken.
             permits: if taken > 0 { permits } else { 0 },
             taken,
             closed_ms: self.opens_at(lock_slot).map_or(0, |opens| left_ms(opens, now)),
@@ -109,16 +110,12 @@ impl Locks {
             bytes: LOCK_LIST_BYTES_MAX,
         };
 
-        let ListPage { cursor, restarted, rows } =
-            ListPage::read(list.cursor, at.tenure, slots, &limits, |slot, rows| {
-                if let Some(row) = self.row_at(registry, list, slot, at.clock) {
-                    row.write(rows);
-                }
-            });
-
-        let mut body = Vec::new();
-        LockRows { cursor, anew: restarted, rows: &rows }.encode(&mut body);
-        View::Answer { kind: LockRows::KIND, body }
+        let page = ListPage::read(list.cursor, at.tenure, slots, &limits, |slot, rows| {
+            if let Some(row) = self.row_at(registry, list, slot, at.clock) {
+                row.write(rows);
+            }
+        });
+        page_answer(&page)
     }
 
     /// The name of a grant's lock.
@@ -160,19 +157,13 @@ impl Locks {
                 return View::Due;
             }
 
-            let holders = count(lock.grants.len());
-            let waiters = count(lock.waitlist.len());
-            let party = held_by(registry, grant, lock.mode, now);
-            Row { name: &lock.name, holders, waiters, party }.write(&mut rows);
+            let party = describe_holder(registry, grant, lock.mode, now);
+            row_of(lock, party).write(&mut rows);
         }
 
         // Only a full page has a cursor, which is its last fence or ticket.
-        let cursor = page.get(OWNED_ROWS_MAX - 1).map_or(0, |(number, _)| *number);
-
-        // This listing never restarts, so the restart flag `anew` is not set.
-        let mut body = Vec::new();
-        LockRows { cursor, anew: 0, rows: &rows }.encode(&mut body);
-        View::Answer { kind: LockRows::KIND, body }
+        let cursor = page.get(OWNED_ROWS_MAX - 1).map_or(NO_NEXT_PAGE, |(number, _)| *number);
+        page_answer(&ListPage { cursor, restarted: false.into(), rows })
     }
 
     /// Builds the listing row for `slot`, if the slot is in use and matches the request's filters.
@@ -188,34 +179,54 @@ impl Locks {
             LockFilter::Waits => {
                 let waiter = registry.waiter_at(slot)?;
                 let Resource::Lock(lock) = waiter.resource else { return None };
-                (&self.locks[lock], awaited_by(registry, waiter, now))
+                (&self.locks[lock], describe_waiter(registry, waiter, now))
             }
             LockFilter::Held | LockFilter::Awaited => {
                 let lock = self.locks.get(slot)?;
-                let party = match lock.grants.first() {
-                    Some(oldest) => held_by(registry, &self.grants[oldest], lock.mode, now),
-                    // List a lock without grants only while an ended grant's minimum hold time
-                    // blocks it. Skip a row that exists only for its stored value, or for a waiter
-                    // that has yet to be served.
-                    None => {
-                        let Closed { until, fence } = lock.extras.as_ref()?.closed?;
-                        closed_placeholder(until, fence, now)
-                    }
-                };
-                (lock, party)
+                (lock, self.listed_holder(registry, lock, now)?)
             }
         };
 
-        // An `owner` of 0 matches any owner.
-        let is_wanted = lock.name.starts_with(list.prefix)
-            && !registry.is_foreign_row(&lock.name)
-            && (list.owner == 0 || list.owner == party.owner)
-            && (list.listed != LockFilter::Awaited || !lock.waitlist.is_empty());
-
-        let holders = count(lock.grants.len());
-        let waiters = count(lock.waitlist.len());
-        is_wanted.then_some(Row { name: &lock.name, holders, waiters, party })
+        let is_any_owner_wanted = list.owner == 0;
+        let matches_owner = is_any_owner_wanted || list.owner == party.owner;
+        let matches_filter = match list.listed {
+            LockFilter::Awaited => !lock.waitlist.is_empty(),
+            LockFilter::Held | LockFilter::Waits => true,
+        };
+        let matches_name =
+            lock.name.starts_with(list.prefix) && !registry.is_foreign_row(&lock.name);
+        (matches_name && matches_owner && matches_filter).then(|| row_of(lock, party))
     }
+
+    /// The holder that a listing shows for a lock: that of its oldest grant, or a placeholder while
+    /// an ended grant's minimum hold time blocks the lock. Returns `None` for a row that exists
+    /// only for its stored value, or for a waiter that has yet to be served.
+    fn listed_holder<'a>(
+        &'a self,
+        registry: &SessionRegistry,
+        lock: &Lock,
+        now: Elapsed,
+    ) -> Option<Party<'a>> {
+        if let Some(oldest) = lock.grants.first() {
+            return Some(describe_holder(registry, &self.grants[oldest], lock.mode, now));
+        }
+
+        let Closed { until, fence } = lock.extras.as_ref()?.closed?;
+        Some(closed_placeholder(until, fence, now))
+    }
+}
+
+/// The listing row that shows a lock with one of its holders or waiters.
+fn row_of<'a>(lock: &'a Lock, party: Party<'a>) -> Row<'a> {
+    let holders = count(lock.grants.len());
+    let waiters = count(lock.waitlist.len());
+    Row { name: &lock.name, holders, waiters, party }
+}
+
+fn page_answer(page: &ListPage) -> View<'static> {
+    let mut body = Vec::new();
+    LockRows { cursor: page.cursor, anew: page.restarted, rows: &page.rows }.encode(&mut body);
+    View::Answer { kind: LockRows::KIND, body }
 }
 
 fn state_answer(state: &LockState<'_>) -> View<'static> {
@@ -225,7 +236,7 @@ fn state_answer(state: &LockState<'_>) -> View<'static> {
 }
 
 /// Describes the holder of a grant.
-fn held_by<'a>(
+fn describe_holder<'a>(
     registry: &SessionRegistry,
     grant: &'a Grant,
     mode: LockMode,
@@ -264,7 +275,7 @@ fn closed_placeholder(opens: Elapsed, fence: u64, now: Elapsed) -> Party<'static
 }
 
 /// Describes a waiter for a lock.
-fn awaited_by<'a>(registry: &SessionRegistry, waiter: &'a Waiter, now: Elapsed) -> Party<'a> {
+fn describe_waiter<'a>(registry: &SessionRegistry, waiter: &'a Waiter, now: Elapsed) -> Party<'a> {
     let (owner, transaction) = public_ids(registry, owner_of(waiter));
     let (mode, weight) = match waiter.wait.ask {
         WaitRequest::Lock { claim, .. } => (claim.mode, claim.weight),

@@ -46,7 +46,7 @@ impl Locks {
         let fence = self.grants[slot].fence();
         let session = self.grants[slot].session();
         registry.note_revoked(session, fence, reason);
-        registry.note_forced(name, fence, Some(session), call.session, reason);
+        registry.record_revocation_history(name, fence, Some(session), call.session, reason);
 
         // The revocation counts towards the entry's work budget.
         context.step();
@@ -77,7 +77,7 @@ impl Locks {
         };
         assert!(self.locks[lock].grants.is_empty(), "a closed lock is not held");
 
-        registry.note_forced(take.name, fence, None, by, take.reason);
+        registry.record_revocation_history(take.name, fence, None, by, take.reason);
         context.step();
         self.force_open(registry, lock);
         self.serve_waiters(registry, lock, context);

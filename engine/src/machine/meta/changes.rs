@@ -223,35 +223,42 @@ impl Meta {
     fn check_zones(&self, new: &Settings) -> Result<(), Refusal> {
         let nodes = self.candidates();
         let wanted = new.replicas as usize;
-        let zone = &new.leader_zone;
         let voting = || nodes.iter().filter(|(_, profile)| profile.is_voting);
         let voters = voting().count();
         let zones = placement::zone_count(&nodes);
 
-        let grows = new.replicas > self.settings.replicas;
-        let is_new_zone = !zone.is_empty() && *zone != self.settings.leader_zone;
+        let refuse = |text| Err(Refusal::new(Code::TooFewZones, text));
 
-        let text = if grows && voters < wanted {
-            format!(
+        let adds_replicas = new.replicas > self.settings.replicas;
+        if adds_replicas && voters < wanted {
+            return refuse(format!(
                 "{wanted} replicas need {wanted} voting nodes, and the cluster has {voters}. Add nodes first"
-            )
-        } else if grows && !placement::survives_a_zone(&nodes, wanted) {
-            format!(
+            ));
+        }
+        if adds_replicas && !placement::survives_a_zone(&nodes, wanted) {
+            return refuse(format!(
                 "{wanted} replicas need {wanted} voting nodes with at most {} in each zone, so that the loss of a zone leaves a majority. The {zones} zones do not have them. Add nodes in smaller or new zones, or restart nodes with another --zone",
                 wanted / 2
-            )
-        } else if grows && zones < wanted && !self.level.rules().zone_sharing {
-            format!(
+            ));
+        }
+
+        let needs_zone_per_replica = !self.level.rules().zone_sharing;
+        if adds_replicas && needs_zone_per_replica && zones < wanted {
+            return refuse(format!(
                 "below feature level {}, {wanted} replicas need {wanted} zones, and the voting nodes are in {zones}. Upgrade all nodes, and start them without --level-max",
                 Level::ZONE_SHARING.0
-            )
-        } else if is_new_zone && !voting().any(|(_, profile)| profile.zone == *zone) {
-            format!("no voting node is in zone {zone}. Start one with --zone {zone} first")
-        } else {
-            return Ok(());
-        };
+            ));
+        }
 
-        Err(Refusal::new(Code::TooFewZones, text))
+        // A newly chosen leader zone needs a node that can lead. An empty name chooses no zone.
+        let zone = &new.leader_zone;
+        let is_new_leader_zone = !zone.is_empty() && *zone != self.settings.leader_zone;
+        if is_new_leader_zone && !voting().any(|(_, profile)| profile.zone == *zone) {
+            return refuse(format!(
+                "no voting node is in zone {zone}. Start one with --zone {zone} first"
+            ));
+        }
+        Ok(())
     }
 
     /// Checks that no node's share of the cache would grow past the node's memory allowance.

@@ -155,7 +155,7 @@ impl SessionRegistry {
     /// Saves a session's current state for the snapshot in progress. Must be called before the
     /// session or one of its calls changes.
     #[inline]
-    pub(in crate::machine) fn save_session(&mut self, slot: u32) {
+    pub(in crate::machine) fn save_session_for_snapshot(&mut self, slot: u32) {
         if self.sessions.table.owes(slot) {
             let level = self.sessions.walk_level;
             let waiters = &self.waiters;
@@ -186,7 +186,7 @@ impl SessionRegistry {
             principal,
             window,
             separate,
-            taken: revoked,
+            revoked,
             ..Session::new(id, number, ttl_ms, deadline)
         };
         let slot = self.sessions.table.insert(row);
@@ -219,7 +219,7 @@ impl SessionRegistry {
                 Call::Done(outcome) => {
                     self.remember(slot, sequence, CallState::Outcome(outcome));
                 }
-                Call::Waits { ticket, wait } => _ = self.waiters.read.insert(ticket, wait),
+                Call::Waits { ticket, wait } => _ = self.waiters.loaded.insert(ticket, wait),
             }
         }
         Ok(())
@@ -232,7 +232,7 @@ impl SessionRegistry {
                 return Err(Corrupt::Malformed);
             };
             let proxy = Some(Box::new(read_proxy(from)?));
-            self.waiters.read.insert(ticket, Wait { sequence: ticket, proxy, ..wait });
+            self.waiters.loaded.insert(ticket, Wait { sequence: ticket, proxy, ..wait });
         }
         Ok(())
     }
@@ -250,7 +250,7 @@ impl SessionRegistry {
     /// Takes the next wait that was read from a snapshot, in ticket order. The caller adds it to
     /// its waitlist.
     pub(in crate::machine) fn take_read_wait(&mut self) -> Option<(u64, Wait)> {
-        self.waiters.read.pop_first()
+        self.waiters.loaded.pop_first()
     }
 
     /// Adds a wait that was read from a snapshot to its waitlist and its session.
@@ -264,18 +264,23 @@ impl SessionRegistry {
         let session = wait.session;
         let sequence = wait.sequence;
         let slot = self.link_wait(waitlist, resource, ticket, wait);
+
+        // If the session has ended, a deferred job must end the wait.
         self.note_if_ended(session);
 
+        // An ordinary wait is a call of its own session.
         let Some(proxy) = &self.waiters.rows[slot].wait.proxy else {
             self.remember(session, sequence, CallState::Waiting(slot));
             return;
         };
 
+        // A wait that a gateway began for `session` is found by its idempotency key. While the
+        // gateway is polling, the wait is also a call of the gateway's session.
         self.waiters.proxied.insert((session, proxy.key), slot);
-        if let Some(Caller { session, sequence, .. }) = proxy.caller {
-            self.list_with_caller(slot, session);
-            self.remember(session, sequence, CallState::Waiting(slot));
-            self.note_if_ended(session);
+        if let Some(Caller { session: gateway, sequence: poll_sequence, .. }) = proxy.caller {
+            self.list_with_caller(slot, gateway);
+            self.remember(gateway, poll_sequence, CallState::Waiting(slot));
+            self.note_if_ended(gateway);
         }
     }
 
@@ -345,8 +350,8 @@ pub(super) fn put_session(
         // A 0 stands for a session without a window of separately numbered calls.
         out.put_u64(session.separate.as_ref().map_or(0, |window| window.answered_below));
 
-        put_count(out, session.taken.len());
-        for RevokedGrant { fence, reason } in &session.taken {
+        put_count(out, session.revoked.len());
+        for RevokedGrant { fence, reason } in &session.revoked {
             out.put_u64(*fence);
             put_bytes(out, reason);
         }
@@ -484,6 +489,7 @@ fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
     }
 }
 
+/// Writes the outcome of a call, after a tag that identifies its variant.
 pub(super) fn put_outcome(out: &mut Vec<u8>, outcome: &Outcome) {
     match outcome {
         Outcome::Done { token } => {

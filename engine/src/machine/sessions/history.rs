@@ -44,7 +44,7 @@ pub(super) struct LockHistory {
     /// The total number of rows ever written to each ring buffer.
     written: [u64; LOCK_HISTORY_RINGS],
     deadlocks: VecDeque<(Elapsed, Detail<'static>)>,
-    taken: VecDeque<Revocation>,
+    revocations: VecDeque<Revocation>,
     /// Duration statistics of all finished grants, and of all finished waits.
     held: DurationTotals,
     waited: DurationTotals,
@@ -128,7 +128,7 @@ impl LockHistory {
             secret,
             written: [0; LOCK_HISTORY_RINGS],
             deadlocks: VecDeque::new(),
-            taken: VecDeque::new(),
+            revocations: VecDeque::new(),
             held: DurationTotals::NONE,
             waited: DurationTotals::NONE,
         }
@@ -185,13 +185,13 @@ impl LockHistory {
                 }
             }
             HistoryReport::Deadlocks => {
-                for (at, cycle) in self.deadlocks.iter().rev() {
-                    let ended_ms = millis_since(*at, now);
+                for (broken_at, cycle) in self.deadlocks.iter().rev() {
+                    let ended_ms = millis_since(*broken_at, now);
                     Deadlock { ended_ms, circle: cycle.clone() }.write(&mut rows);
                 }
             }
             HistoryReport::Taken => {
-                for revocation in self.taken.iter().rev() {
+                for revocation in self.revocations.iter().rev() {
                     revocation.as_wire(now).write(&mut rows);
                 }
             }
@@ -374,7 +374,7 @@ impl SessionRegistry {
     }
 
     /// Records that session `by` has revoked a lock from session `from`.
-    pub(in crate::machine) fn note_forced(
+    pub(in crate::machine) fn record_revocation_history(
         &mut self,
         name: &[u8],
         fence: u64,
@@ -384,7 +384,7 @@ impl SessionRegistry {
     ) {
         assert!(fence <= self.issued, "a fence was issued");
 
-        let taken = Revocation {
+        let revocation = Revocation {
             at: self.clock,
             fence,
             from: from.map(|from| self.session_id(from)),
@@ -392,7 +392,7 @@ impl SessionRegistry {
             name: name.into(),
             reason: reason.into(),
         };
-        push_bounded(&mut self.history.taken, taken, LOCK_HISTORY_REVOCATIONS_MAX);
+        push_bounded(&mut self.history.revocations, revocation, LOCK_HISTORY_REVOCATIONS_MAX);
     }
 
     /// Answers a read of the lock history.
@@ -426,8 +426,8 @@ impl SessionRegistry {
                 let (oldest_at, _) = history.deadlocks[0];
                 oldest_at
             }
-            HistoryReport::Taken if history.taken.len() == LOCK_HISTORY_REVOCATIONS_MAX => {
-                history.taken[0].at
+            HistoryReport::Taken if history.revocations.len() == LOCK_HISTORY_REVOCATIONS_MAX => {
+                history.revocations[0].at
             }
             // The report's ring buffer is not full yet.
             HistoryReport::Deadlocks | HistoryReport::Taken => history.begun,

@@ -230,16 +230,19 @@ impl SessionRegistry {
             return;
         }
 
-        // A batch is dropped as a whole, so it accepts the record only if it will last long enough.
-        let until = self.clock + millis(IDEMPOTENCY_MS);
-        let is_open =
-            |batch: &Batch| batch.records.len() < BATCH_RECORDS as usize && batch.deadline >= until;
+        // A principal's records are stored in batches, each of which expires as a whole. Use the
+        // newest batch if it has room and lasts as long as this record must.
+        let keep_until = self.clock + millis(IDEMPOTENCY_MS);
+        let accepts_record = |batch: &Batch| {
+            batch.records.len() < BATCH_RECORDS as usize && batch.deadline >= keep_until
+        };
         let newest = self.records.newest.get(&principal).copied();
-        let slot = match newest.filter(|slot| is_open(&self.records.batches[*slot])) {
+        let slot = match newest.filter(|slot| accepts_record(&self.records.batches[*slot])) {
             Some(slot) => slot,
             None => {
+                // The new batch lasts longer than needed, so that later records can join it.
                 let batch_number = self.issue();
-                let deadline = until + millis(BATCH_OPEN_MS);
+                let deadline = keep_until + millis(BATCH_OPEN_MS);
                 self.add_batch(batch_number, deadline, principal)
             }
         };
@@ -269,8 +272,8 @@ impl SessionRegistry {
         let batch = records.batches.remove(slot);
         assert!(batch.deadline <= context.now, "no record is dropped early");
 
-        // Remove each record from the hash index. The index stores a record's *place*, and the
-        // records of a batch have consecutive places.
+        // Remove each record from the hash index. The index identifies a record by its place:
+        // the batch's slot times `BATCH_RECORDS`, plus the record's position in the batch.
         let first_place = slot * BATCH_RECORDS;
         for (place, record) in (first_place..).zip(&batch.records) {
             let hash = records.secret.hash(&record.key);

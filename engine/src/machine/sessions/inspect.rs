@@ -49,7 +49,7 @@ impl SessionRegistry {
         let for_locks = resources.filter(|it| matches!(it, Resource::Lock(_))).count();
         assert_eq!(for_locks as u64, self.waiters.for_locks, "lock waiters are counted");
 
-        assert!(self.waiters.read.is_empty(), "every loaded wait is in a waitlist");
+        assert!(self.waiters.loaded.is_empty(), "every loaded wait is in a waitlist");
         self.verify_transactions(census.tracked);
         self.verify_usage();
 
@@ -87,7 +87,7 @@ impl SessionRegistry {
         assert!(!session.is_unused_lease(), "an unused lease is removed");
 
         // A session no longer owns the revoked grants that it remembers.
-        let revoked = &session.taken;
+        let revoked = &session.revoked;
         assert!(revoked.len() <= REVOKED_GRANTS_REMEMBERED_MAX, "few are remembered");
         assert!(revoked.iter().all(|grant| session.owned.get(grant.fence).is_none()));
 
@@ -215,19 +215,21 @@ impl SessionRegistry {
         census: &mut Census,
     ) {
         assert_eq!(waitlist.unserved(), unserved, "a servable waiter is recorded");
-        let is_listed = self.is_unfinished(unserved, DeferredJob::Next(resource));
-        assert_eq!(is_listed, unserved > 0, "a servable waiter has a deferred job");
-        census.unserved += usize::from(is_listed);
+        let has_job = self.is_unfinished(unserved, DeferredJob::Next(resource));
+        assert_eq!(has_job, waitlist.has_unserved_waiter(), "a servable waiter has a deferred job");
+        census.unserved += usize::from(has_job);
 
-        let mut last = 0;
-        for (at, waiter) in self.waiters_in(waitlist).enumerate() {
+        let mut previous_ticket = 0;
+        for (position, waiter) in self.waiters_in(waitlist).enumerate() {
             census.waiters += 1;
-            let ahead = matches!(waiter.wait.ask, WaitRequest::Upgrade { .. });
-            assert!(!ahead || at == 0, "an upgrade is the first waiter");
-            assert!(ahead || waiter.ticket > last, "waiters are in the order of their tickets");
+            if matches!(waiter.wait.ask, WaitRequest::Upgrade { .. }) {
+                // An upgrade goes ahead of older waiters, so its ticket is out of order.
+                assert!(position == 0, "an upgrade is the first waiter");
+            } else {
+                assert!(waiter.ticket > previous_ticket, "waiters are in the order of their tickets");
+                previous_ticket = waiter.ticket;
+            }
             assert!(waiter.resource == resource, "a waiter is in its resource's waitlist");
-
-            last = if ahead { 0 } else { waiter.ticket };
         }
     }
 

@@ -39,7 +39,7 @@ impl Session {
             return false;
         }
 
-        self.state == SessionState::Ended || (lease == Lease::Plain && self.taken.is_empty())
+        self.state == SessionState::Ended || (lease == Lease::Plain && self.revoked.is_empty())
     }
 }
 
@@ -72,7 +72,7 @@ impl SessionRegistry {
 
         // List the lease for the check at the end of this entry, which removes a plain lease that
         // the call left unused. A keyed lease stays until it ends.
-        self.sessions.idle.push(slot);
+        self.sessions.leases_to_check.push(slot);
         Ok(slot)
     }
 
@@ -115,7 +115,7 @@ impl SessionRegistry {
     /// be reused.
     #[inline]
     pub(in crate::machine) fn remove_unused_leases(&mut self) {
-        while let Some(slot) = self.sessions.idle.pop() {
+        while let Some(slot) = self.sessions.leases_to_check.pop() {
             self.remove_if_unused(slot);
         }
     }
@@ -133,7 +133,7 @@ impl SessionRegistry {
             SessionState::Ended => self.timers.disarm(deadline, number),
         }
 
-        self.save_session(slot);
+        self.save_session_for_snapshot(slot);
         self.remove_row(slot);
     }
 }

@@ -66,7 +66,7 @@ impl SessionRegistry {
 
     /// True if the session `id`, live or ended, belongs to a principal that is neither `principal`
     /// nor anonymous.
-    pub(in crate::machine) fn is_foreign(&self, id: SessionId, principal: PrincipalId) -> bool {
+    pub(in crate::machine) fn is_of_other_principal(&self, id: SessionId, principal: PrincipalId) -> bool {
         let owner = self.sessions.table.find(&id).map(|slot| self.principal(slot));
         owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
     }

@@ -140,7 +140,7 @@ impl SessionRegistry {
         outcome: Outcome,
         context: &mut ApplyContext<'_>,
     ) {
-        self.save_sessions_for_snapshot(waiter);
+        self.save_wait_for_snapshot(waiter);
         let proxy = self.proxy_mut(waiter);
         let keep_ms = proxy.keep_ms;
         let Some(caller) = proxy.caller.take() else { return };
@@ -169,13 +169,13 @@ impl SessionRegistry {
     /// Saves the sessions of a waiter's owner and gateway for the running snapshot. Must be called
     /// before the waiter changes.
     #[inline]
-    pub(super) fn save_sessions_for_snapshot(&mut self, waiter: u32) {
+    pub(super) fn save_wait_for_snapshot(&mut self, waiter: u32) {
         let wait = &self.waiters.rows[waiter].wait;
         let owner = wait.session;
         let caller = wait.proxy.as_ref().and_then(|proxy| proxy.caller);
-        self.save_session(owner);
+        self.save_session_for_snapshot(owner);
         if let Some(caller) = caller {
-            self.save_session(caller.session);
+            self.save_session_for_snapshot(caller.session);
         }
     }
 
@@ -184,7 +184,7 @@ impl SessionRegistry {
     /// session is over, and `None` if it is still valid. The caller has already checked the owner's
     /// session.
     #[cold]
-    pub(super) fn proxied_wait_is_over(
+    pub(super) fn expired_proxied_wait_error(
         &self,
         proxy: &Proxy,
         deadline: Elapsed,

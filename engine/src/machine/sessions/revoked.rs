@@ -22,26 +22,26 @@ impl SessionRegistry {
     /// Records that a session's grant was revoked.
     pub(in crate::machine) fn note_revoked(&mut self, session: u32, fence: u64, reason: &[u8]) {
         assert!(fence <= self.issued, "a fence was issued");
-        self.save_session(session);
+        self.save_session_for_snapshot(session);
 
-        let taken = &mut self.sessions.table.row_mut(session).taken;
-        if taken.len() == REVOKED_GRANTS_REMEMBERED_MAX {
-            taken.remove(0);
+        let revoked = &mut self.sessions.table.row_mut(session).revoked;
+        if revoked.len() == REVOKED_GRANTS_REMEMBERED_MAX {
+            revoked.remove(0);
         }
-        taken.push(RevokedGrant { fence, reason: reason.into() });
-        assert!(taken.len() <= REVOKED_GRANTS_REMEMBERED_MAX, "few are remembered");
+        revoked.push(RevokedGrant { fence, reason: reason.into() });
+        assert!(revoked.len() <= REVOKED_GRANTS_REMEMBERED_MAX, "few are remembered");
     }
 
     /// Refuses a call whose session has no grant with this fencing token. If the grant was revoked,
     /// the refusal gives the reason for the revocation. Otherwise it uses `code`.
-    pub(in crate::machine) fn refused_under(
+    pub(in crate::machine) fn refuse_missing_grant(
         &self,
         session: u32,
         fence: u64,
         code: Code,
     ) -> Outcome {
-        let mut taken = self.sessions.table[session].taken.iter();
-        match taken.find(|taken| taken.fence == fence) {
+        let revoked = &self.sessions.table[session].revoked;
+        match revoked.iter().find(|grant| grant.fence == fence) {
             Some(RevokedGrant { reason, .. }) => {
                 let reason = Cow::Owned(reason.to_vec());
                 self.refused_for(Code::Taken, Detail::Reason(reason))

@@ -37,7 +37,7 @@ pub(super) struct Sessions {
     /// The number of leases in `table`.
     pub(super) leases: usize,
     /// The slots of the leases that may have become unused during the current log entry.
-    pub(super) idle: Vec<u32>,
+    pub(super) leases_to_check: Vec<u32>,
     /// The total number of calls in all sessions' `Session::separate` windows.
     pub(super) separate_call_count: usize,
     /// The number of sessions that have expired since this replica started. Not replicated state.
@@ -78,7 +78,7 @@ pub(super) struct Session {
     /// The number of waiters in `owned`.
     pub(super) waits: u32,
     /// The session's recently revoked grants, oldest first.
-    pub(super) taken: Vec<RevokedGrant>,
+    pub(super) revoked: Vec<RevokedGrant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,7 +110,7 @@ impl Session {
             separate: None,
             owned: Holdings::default(),
             waits: 0,
-            taken: Vec::new(),
+            revoked: Vec::new(),
         }
     }
 
@@ -152,7 +152,7 @@ impl Sessions {
             table: Table::new(secret),
             ended_count: 0,
             leases: 0,
-            idle: Vec::new(),
+            leases_to_check: Vec::new(),
             separate_call_count: 0,
             expired: 0,
             recent: Box::new([const { Cell::new(NIL) }; RECENT]),
@@ -203,7 +203,7 @@ impl SessionRegistry {
 
     /// True if a session has at least one waiter.
     #[inline]
-    pub(in crate::machine) fn session_waits(&self, slot: u32) -> bool {
+    pub(in crate::machine) fn session_has_waits(&self, slot: u32) -> bool {
         self.sessions.table[slot].waits > 0
     }
 
@@ -231,7 +231,7 @@ impl SessionRegistry {
 
         // A lease may now be unused, which the end of the entry checks.
         if row.lease.is_some() {
-            self.sessions.idle.push(session);
+            self.sessions.leases_to_check.push(session);
         }
 
         let principal = row.principal;
@@ -394,7 +394,7 @@ impl SessionRegistry {
     pub(super) fn set_deadline(&mut self, slot: u32, deadline: Elapsed) {
         let Session { deadline: before, number, .. } = self.sessions.table[slot];
         if deadline != before {
-            self.save_session(slot);
+            self.save_session_for_snapshot(slot);
             self.sessions.table.row_mut(slot).deadline = deadline;
             self.timers.disarm_session(before, number);
             self.timers.arm(deadline, number, Timer::SessionEnd(slot));
@@ -423,7 +423,7 @@ impl SessionRegistry {
 
         // Discard the stored outcomes, and the records of revoked grants.
         session.window = Window::default();
-        session.taken = Vec::new();
+        session.revoked = Vec::new();
 
         // Of the separately numbered calls, keep only those that still wait. Subtract the others
         // from the shard's count over all sessions.
@@ -439,7 +439,7 @@ impl SessionRegistry {
 
         // A lease's row is not kept: the end of the entry removes it if it owns nothing.
         match session.lease {
-            Some(_) => self.sessions.idle.push(slot),
+            Some(_) => self.sessions.leases_to_check.push(slot),
             None => self.sessions.ended_count += 1,
         }
 
@@ -478,7 +478,7 @@ impl SessionRegistry {
         assert!(session.deadline <= self.clock, "an ended session is never forgotten early");
         let number = session.number;
 
-        self.save_session(slot);
+        self.save_session_for_snapshot(slot);
         if self.sessions.table[slot].owned.is_empty() {
             self.remove_row(slot);
         } else {

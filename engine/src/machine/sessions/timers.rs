@@ -229,13 +229,14 @@ impl Timers {
             return None;
         }
 
-        // Compare the first timer on the shard's clock with the first on the expiry clock.
-        // `expiries.earliest` is `expiry_deadline`, converted to the shard's clock.
+        // Timers run on two clocks: TTLs on the expiry clock, which also counts outages, and all
+        // others on the shard's clock. Compare the first timer of each on the shard's clock.
         let (deadline, number) = self.first_on_shard_clock();
         let (expiry_deadline, expiry_number) = self.expiries.first();
-        let is_expiry_first = (self.expiries.earliest, expiry_number) < (deadline, number);
+        let expiry_on_shard_clock = self.expiries.earliest;
+        let is_expiry_first = (expiry_on_shard_clock, expiry_number) < (deadline, number);
         if is_expiry_first {
-            assert!(self.expiries.earliest == self.earliest, "the first expiry is the earliest");
+            assert!(expiry_on_shard_clock == self.earliest, "the first expiry is the earliest");
             let timer = self.disarm_expiry(expiry_deadline, expiry_number)?;
             return Some((expiry_number, timer));
         }

@@ -73,7 +73,7 @@ pub(super) struct TransactionActivity {
 impl SessionRegistry {
     /// Counts a new grant, if its transaction is tracked.
     #[inline]
-    pub(in crate::machine) fn note_grant(&mut self, owner: Owner) {
+    pub(in crate::machine) fn count_transaction_grant(&mut self, owner: Owner) {
         if owner.transaction.is_tracked() {
             self.transactions.entry(owner.key()).or_default().grants += 1;
         }
@@ -81,7 +81,7 @@ impl SessionRegistry {
 
     /// Removes an ended grant from its transaction's count.
     #[inline]
-    pub(in crate::machine) fn note_grant_over(&mut self, owner: Owner) {
+    pub(in crate::machine) fn uncount_transaction_grant(&mut self, owner: Owner) {
         if owner.transaction.is_tracked() {
             self.change_activity(owner, |activity| activity.grants -= 1);
         }
@@ -90,7 +90,7 @@ impl SessionRegistry {
     /// Adds a new wait to the index of waits by transaction. Does nothing for a wait outside a
     /// transaction.
     #[inline]
-    pub(super) fn note_wait(&mut self, session: u32, ask: WaitRequest, ticket: u64, waiter: u32) {
+    pub(super) fn index_transaction_wait(&mut self, session: u32, ask: WaitRequest, ticket: u64, waiter: u32) {
         let Some(owner) = ask.owner(session) else { return };
 
         if owner.transaction.is_tracked() {
@@ -105,7 +105,7 @@ impl SessionRegistry {
 
     /// Removes an ended wait from the index of waits by transaction.
     #[inline]
-    pub(super) fn note_wait_over(
+    pub(super) fn unindex_transaction_wait(
         &mut self,
         session: u32,
         ask: WaitRequest,
@@ -143,7 +143,7 @@ impl SessionRegistry {
     }
 
     /// The slots of a tracked transaction's waits, oldest first. Empty once its session has ended.
-    pub(in crate::machine) fn waits_in(&self, owner: Owner) -> &[u32] {
+    pub(in crate::machine) fn tracked_waits_of(&self, owner: Owner) -> &[u32] {
         match self.transactions.get(&owner.key()) {
             Some(activity) if !self.has_ended(owner.session) => &activity.waits,
             _ => &[],
@@ -158,11 +158,11 @@ impl SessionRegistry {
             self.untracked_waits.range((session, number, 0)..=(session, number, u32::MAX));
         let untracked = untracked.take(TRANSACTION_WAITS_MAX);
 
-        self.waits_in(owner).len() + untracked.count() >= TRANSACTION_WAITS_MAX
+        self.tracked_waits_of(owner).len() + untracked.count() >= TRANSACTION_WAITS_MAX
     }
 
     /// The slots of all of an owner's waits, oldest first.
-    pub(in crate::machine) fn waits_by(&self, owner: Owner) -> Vec<u32> {
+    pub(in crate::machine) fn waits_of_owner(&self, owner: Owner) -> Vec<u32> {
         if owner.transaction == Transaction::NONE {
             return self.waits_of(owner.session);
         }
@@ -171,7 +171,7 @@ impl SessionRegistry {
         let untracked =
             self.untracked_waits.range((session, number, 0)..=(session, number, u32::MAX));
 
-        let mut waits = self.waits_in(owner).to_vec();
+        let mut waits = self.tracked_waits_of(owner).to_vec();
         waits.extend(untracked.map(|((_, _, waiter), ())| *waiter));
         waits.sort_unstable_by_key(|waiter| self.waiter(*waiter).ticket);
         waits

@@ -39,7 +39,7 @@ pub(super) struct Waiters {
     /// The number of waiters for locks.
     pub(super) for_locks: u64,
     /// Waits that were read from a snapshot and are not in a waitlist yet, by ticket.
-    pub(super) read: BTreeMap<u64, Wait>,
+    pub(super) loaded: BTreeMap<u64, Wait>,
     /// Maps (owner's slot, idempotency key) to the slot of a wait that a gateway began.
     pub(super) proxied: BTreeMap<(u32, [u8; 16]), u32>,
 }
@@ -209,6 +209,12 @@ impl Waitlist {
         self.list.len()
     }
 
+    /// True if the first waiter could be served, but was left to a deferred job.
+    #[inline]
+    pub(in crate::machine) fn has_unserved_waiter(&self) -> bool {
+        self.unserved != 0
+    }
+
     /// The first waiter's ticket if that waiter could be served, but was left to a deferred job;
     /// otherwise 0.
     #[inline]
@@ -228,7 +234,7 @@ impl Linked for Waiter {
 
 impl Waiters {
     pub(super) const fn new() -> Waiters {
-        Waiters { rows: Slab::new(), for_locks: 0, read: BTreeMap::new(), proxied: BTreeMap::new() }
+        Waiters { rows: Slab::new(), for_locks: 0, loaded: BTreeMap::new(), proxied: BTreeMap::new() }
     }
 }
 
@@ -321,7 +327,7 @@ impl SessionRegistry {
             }
         }
 
-        self.note_wait(session, ask, ticket, slot);
+        self.index_transaction_wait(session, ask, ticket, slot);
         self.waiters.for_locks += u64::from(matches!(resource, Resource::Lock(_)));
         self.timers.arm(deadline, ticket, Timer::Wait(slot));
 
@@ -350,7 +356,7 @@ impl SessionRegistry {
 
         // A wait is stored in its sessions' snapshot rows. Save those for a snapshot in progress,
         // before the wait changes.
-        self.save_sessions_for_snapshot(slot);
+        self.save_wait_for_snapshot(slot);
 
         waitlist.list.unlink(&mut self.waiters.rows, slot);
         let Waiter { ticket, resource, wait, .. } = self.waiters.rows.remove(slot);
@@ -363,7 +369,7 @@ impl SessionRegistry {
         }
 
         // Remove the wait from its transaction, and add it to the lock history.
-        self.note_wait_over(wait.session, wait.ask, ticket, slot);
+        self.unindex_transaction_wait(wait.session, wait.ask, ticket, slot);
         self.record_wait_history(ticket, &wait, &outcome);
 
         match wait.proxy {
@@ -391,7 +397,7 @@ impl SessionRegistry {
 
         // The lease may now be unused. List it, to be checked at the end of this log entry.
         if session.lease.is_some() {
-            self.sessions.idle.push(session_slot);
+            self.sessions.leases_to_check.push(session_slot);
         }
 
         if state == SessionState::Ended {
@@ -428,14 +434,14 @@ impl SessionRegistry {
 
     /// Returns the error to send to a waiter if its wait or session has expired, even if the timer
     /// has not fired yet.
-    pub(in crate::machine) fn wait_is_over(&self, slot: u32, now: Elapsed) -> Option<Code> {
+    pub(in crate::machine) fn expired_wait_error(&self, slot: u32, now: Elapsed) -> Option<Code> {
         let wait = &self.waiters.rows[slot].wait;
         if self.sessions.table[wait.session].is_over(now) {
             return Some(Code::SessionUnknown);
         }
 
         if let Some(proxy) = &wait.proxy {
-            return self.proxied_wait_is_over(proxy, wait.deadline, now);
+            return self.expired_proxied_wait_error(proxy, wait.deadline, now);
         }
 
         (wait.deadline <= now).then_some(wait.ask.timeout())
@@ -443,7 +449,7 @@ impl SessionRegistry {
 
     /// True if the first waiter's wait or session has expired.
     pub(in crate::machine) fn first_is_over(&self, waitlist: &Waitlist, now: Elapsed) -> bool {
-        waitlist.list.first().is_some_and(|first| self.wait_is_over(first, now).is_some())
+        waitlist.list.first().is_some_and(|first| self.expired_wait_error(first, now).is_some())
     }
 
     /// The first waiter in `waitlist`.
@@ -471,7 +477,7 @@ impl SessionRegistry {
     ) -> Option<u32> {
         while context.steps > 0 {
             let first = waitlist.list.first()?;
-            let over = self.wait_is_over(first, context.now);
+            let over = self.expired_wait_error(first, context.now);
             let Some(code) = over else { return Some(first) };
             self.end_wait(waitlist, first, Outcome::refused(code), context);
         }

@@ -75,12 +75,7 @@ impl Machine {
         // Waiting calls were made to the old cluster, so their answers (`wakes`) are dropped.
         let mut wakes = Vec::new();
         let now = machine.registry.clock();
-        machine.end_sessions(&mut ApplyContext {
-            now,
-            steps: u32::MAX,
-            taken: 0,
-            wakes: &mut wakes,
-        });
+        machine.end_sessions(&mut ApplyContext::unlimited(now, &mut wakes));
 
         // Skip the tokens that the old cluster may have issued since the backup, so none repeats.
         let issued = machine.registry.issued();
@@ -88,7 +83,7 @@ impl Machine {
         machine.registry.skip_to(above_old_tokens);
 
         // Finish or drop the staged writes, and make the partitions of each topic agree again.
-        machine.cache.settle_holds(&mut machine.registry);
+        machine.cache.finish_or_drop_holds(&mut machine.registry);
         machine.queues.reconcile_topics(&mut machine.registry);
 
         assert!(machine.registry.live_count() == 0, "no session is left");

@@ -69,9 +69,9 @@ pub struct Restore {
     machine: Box<Machine>,
     /// The configuration under which the snapshot was written.
     origin: MachineConfig,
-    /// The buffered input, which has been read up to `at`.
-    fed: Vec<u8>,
-    at: usize,
+    /// The buffered input, which has been read up to `position`.
+    input: Vec<u8>,
+    position: usize,
     next: RestoreStep,
     /// The snapshot's format version.
     version: u32,
@@ -198,8 +198,8 @@ impl Restore {
         Restore {
             machine: Box::new(Machine::new(config)),
             origin: config,
-            fed: Vec::new(),
-            at: 0,
+            input: Vec::new(),
+            position: 0,
             next: RestoreStep::Opening,
             version: VERSION,
             rows_left: [0; SECTIONS.len()],
@@ -208,9 +208,9 @@ impl Restore {
 
     /// Buffers the next piece of the snapshot.
     pub fn feed(&mut self, piece: &[u8]) {
-        self.fed.drain(..self.at);
-        self.at = 0;
-        self.fed.extend_from_slice(piece);
+        self.input.drain(..self.position);
+        self.position = 0;
+        self.input.extend_from_slice(piece);
     }
 
     /// Loads buffered input until the input or the work budget `slice` runs out.
@@ -274,11 +274,11 @@ impl Restore {
     /// Reads a section's next row, or its first part if the row takes several steps. Returns the
     /// number of bytes read, or `None` until the whole row has arrived.
     fn start_row(&mut self, section: usize) -> Result<Option<usize>, Corrupt> {
-        let Some(row) = self.whole_row() else { return Ok(None) };
+        let Some(row) = self.take_whole_row() else { return Ok(None) };
         self.rows_left[section] -= 1;
 
-        // `whole_row` has moved past the row, and `read_part` reads from its start.
-        self.at = row.start;
+        // `take_whole_row` has moved past the row, and `read_part` reads from its start.
+        self.position = row.start;
         self.read_part(section, row.len()).map(Some)
     }
 
@@ -298,23 +298,23 @@ impl Restore {
     /// # Errors
     /// [`Corrupt::Malformed`] if the snapshot was incomplete, or had extra bytes.
     pub fn finish(self) -> Result<Machine, Corrupt> {
-        let whole = self.next == RestoreStep::End && self.fed.len() - self.at == TAIL_BYTES;
+        let whole = self.next == RestoreStep::End && self.input.len() - self.position == TAIL_BYTES;
         if whole { Ok(*self.machine) } else { Err(Corrupt::Malformed) }
     }
 
     /// Consumes the next row and returns its range in the buffer. Returns `None` until the whole
     /// row has arrived.
-    fn whole_row(&mut self) -> Option<core::ops::Range<usize>> {
-        let rest = &self.fed[self.at..];
+    fn take_whole_row(&mut self) -> Option<core::ops::Range<usize>> {
+        let rest = &self.input[self.position..];
         let length = Reader::new(rest).u32().ok()? as usize;
-        let from = self.at + LENGTH_BYTES;
+        let from = self.position + LENGTH_BYTES;
 
         // The rest of the row has not arrived yet.
         if rest.len() < LENGTH_BYTES + length {
             return None;
         }
 
-        self.at = from + length;
+        self.position = from + length;
         Some(from..from + length)
     }
 
@@ -331,7 +331,7 @@ impl Restore {
             return Err(Corrupt::Version { got });
         }
 
-        self.at += OPENING_BYTES;
+        self.position += OPENING_BYTES;
         self.version = got;
         self.next = RestoreStep::Head;
         Ok(())
@@ -342,14 +342,14 @@ impl Restore {
     /// more input is needed.
     fn read_head(&mut self) -> Result<Option<usize>, Corrupt> {
         if self.next == RestoreStep::Opening {
-            let Some(&opening) = self.fed[self.at..].first_chunk::<OPENING_BYTES>() else {
+            let Some(&opening) = self.input[self.position..].first_chunk::<OPENING_BYTES>() else {
                 return Ok(None);
             };
             self.read_opening(opening)?;
         }
 
-        let Some(row) = self.whole_row() else { return Ok(None) };
-        let mut from = RowReader::new(&self.fed[row.clone()], self.version);
+        let Some(row) = self.take_whole_row() else { return Ok(None) };
+        let mut from = RowReader::new(&self.input[row.clone()], self.version);
         let machine = &mut self.machine;
         machine.registry.read_level(&mut from)?;
 
@@ -382,9 +382,9 @@ impl Restore {
         }
 
         // The rest of the row lists the ids of ended sessions, which later steps read one by one.
-        // `whole_row` has moved past them, so move back.
+        // `take_whole_row` has moved past them, so move back.
         let unread = from.left();
-        self.at -= unread;
+        self.position -= unread;
         self.next = RestoreStep::EndedSessions { bytes: unread };
         Ok(Some(row.len() - unread))
     }
@@ -392,20 +392,20 @@ impl Restore {
     /// Reads the id of one ended session. `bytes` is the length of the ids still unread. Returns
     /// the number of bytes read.
     fn read_ended(&mut self, bytes: usize) -> Result<usize, Corrupt> {
-        let mut from = RowReader::new(&self.fed[self.at..self.at + bytes], self.version);
+        let mut from = RowReader::new(&self.input[self.position..self.position + bytes], self.version);
         self.machine.registry.read_ended(&mut from)?;
         let left = from.left();
-        self.at += bytes - left;
+        self.position += bytes - left;
         self.next = RestoreStep::EndedSessions { bytes: left };
         Ok(bytes - left)
     }
 
     /// Reads all or part of the remaining `bytes` of a row. Returns the number of bytes read.
     fn read_part(&mut self, section: usize, bytes: usize) -> Result<usize, Corrupt> {
-        let mut from = RowReader::new(&self.fed[self.at..self.at + bytes], self.version);
+        let mut from = RowReader::new(&self.input[self.position..self.position + bytes], self.version);
         let part = (SECTIONS[section].read)(&mut self.machine, &mut from)?;
         let left = from.left();
-        self.at += bytes - left;
+        self.position += bytes - left;
 
         self.next = match part {
             Part::More => RestoreStep::RestOfRow { section, bytes: left },

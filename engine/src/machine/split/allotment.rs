@@ -86,7 +86,7 @@ impl Machine {
 
     /// Applies a [`BUDGET`](crate::entry::kind::BUDGET) entry. Data may have been added since the
     /// report on which the grant is based, so a decrease stops at what the shard cannot evict now.
-    pub(in crate::machine) fn take_grant(&mut self, payload: &[u8]) {
+    pub(in crate::machine) fn apply_budget_grant(&mut self, payload: &[u8]) {
         let Some(grant) = Grant::decode(payload).filter(|it| self.accepts(it)) else { return };
         let floors = self.demands([0; 3]).map(|it| it.floor.min(it.limit));
         self.allotment.term = grant.term;
@@ -124,7 +124,7 @@ impl Machine {
 
     /// Applies a [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) entry. After the first grant, it
     /// sets only the page size.
-    pub(in crate::machine) fn take_queue_room(&mut self, payload: &[u8]) {
+    pub(in crate::machine) fn apply_queue_room(&mut self, payload: &[u8]) {
         let (_, before) = self.queue_room();
         self.queues.set_room(payload);
         if self.has_grant() {

@@ -113,7 +113,7 @@ struct ScanBudget {
 impl Machine {
     /// Continues, by one slice, the leader's scan for foreign rows: those that a split has moved to
     /// another shard. Returns the kind of the entry to propose next, and writes its payload to
-    /// `payload`. Returns `None` if the slice found nothing, or the shard has no foreign rows.
+    /// `payload`. Returns `None` if there is nothing to propose after this slice.
     pub fn next_split_entry(
         &self,
         cursor: &mut SplitCursor,
@@ -124,6 +124,7 @@ impl Machine {
             return None;
         }
 
+        // Restart the scan if it began in another split or in another phase.
         let modulus = self.range()?.modulus;
         let phase = self.phase();
         if cursor.modulus != modulus || cursor.phase != phase {
@@ -132,11 +133,16 @@ impl Machine {
 
         let is_clean = self.find_foreign(cursor, payload);
         assert!(!is_clean || payload.is_empty(), "a pass that names a row is not clean");
-        match phase {
-            _ if !payload.is_empty() => Some(kind::SPLIT_DROP),
-            Phase::Clearing => is_clean.then_some(kind::SPLIT_RESUME),
-            _ => is_clean.then_some(kind::SPLIT_END),
+        if !payload.is_empty() {
+            return Some(kind::SPLIT_DROP);
         }
+        if !is_clean {
+            return None;
+        }
+
+        // A whole pass has found no foreign row, which completes the phase. After clearing, the
+        // shard serves requests again. After sweeping, the split is over.
+        Some(if phase == Phase::Clearing { kind::SPLIT_RESUME } else { kind::SPLIT_END })
     }
 
     /// Scans a bounded number of slots for rows that now belong to another shard, and appends those
@@ -219,7 +225,7 @@ impl Machine {
         let from = &mut Reader::new(payload);
         let wakes = &mut Vec::new();
         let context =
-            &mut ApplyContext { now: self.clock(), steps: STEPS_PER_TICK_MAX, taken: 0, wakes };
+            &mut ApplyContext { now: self.clock(), steps: STEPS_PER_TICK_MAX, steps_taken: 0, wakes };
 
         while context.steps > 0 {
             let Ok(table_index) = from.u8() else { break };
@@ -294,7 +300,7 @@ impl Machine {
             {
                 self.end_wait(waiter, Outcome::refused(Code::Busy), context);
             }
-            self.advance_one(resource, &mut context.without_steps());
+            self.serve_waiters_of(resource, &mut context.without_steps());
         }
     }
 

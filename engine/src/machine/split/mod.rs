@@ -211,7 +211,7 @@ impl Machine {
     /// the request's own name is checked, because any writes nested in the request have the same
     /// hash tag.
     #[inline]
-    pub(super) fn refuses_write(&self, command: &Command<'_>) -> bool {
+    pub(super) fn is_for_moved_name(&self, command: &Command<'_>) -> bool {
         self.split.cut.is_some() && command.name.is_some_and(|name| !self.owns(name))
     }
 

@@ -83,7 +83,7 @@ impl Machine {
 
     /// Applies a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. The entry is ignored
     /// while the shard's range is unknown, because the cache budget depends on the range.
-    pub(in crate::machine) fn take_settings(&mut self, payload: &[u8]) {
+    pub(in crate::machine) fn apply_shard_settings(&mut self, payload: &[u8]) {
         if let Some(settings) = ShardSettings::decode(payload)
             && settings.version > self.settings_version()
             && self.range().is_some()

@@ -176,26 +176,27 @@ impl Blocks {
     /// which moves when the sweep reaches the chunk's first entry.
     fn sweep_step(&mut self, sweep: &mut Sweep) -> u64 {
         // Find the chunk's next entry. If it has none, skip to the next chunk, for a nominal cost.
-        let number = sweep.slot / CHUNK;
+        let chunk_index = sweep.slot / CHUNK;
         let offset = sweep.slot % CHUNK;
-        let taken_ahead = self.chunks[number].taken >> offset;
-        if taken_ahead == 0 {
-            sweep.slot = (number + 1) * CHUNK;
+        let bitmap_from_offset = self.chunks[chunk_index].taken >> offset;
+        if bitmap_from_offset == 0 {
+            sweep.slot = (chunk_index + 1) * CHUNK;
             return 1;
         }
 
-        let slot = sweep.slot + taken_ahead.trailing_zeros() as usize;
+        let free_blocks_skipped = bitmap_from_offset.trailing_zeros() as usize;
+        let slot = sweep.slot + free_blocks_skipped;
         sweep.slot = slot + 1;
         let slot = u32::try_from(slot).expect("slots have 32 bits");
 
         // Inspecting an entry costs one CPU cache line.
-        let size = self[slot].size();
         let mut work = BLOCK_ALIGN as u64;
 
         // The sweep enters each chunk at offset 0, so the chunk moves only once.
         let is_entering_chunk = offset == 0;
-        if is_entering_chunk && sweep.moves(Class::of_block(size)) {
-            work += self.sweep_chunk(sweep, number, size);
+        let size_index = self[slot].size();
+        if is_entering_chunk && sweep.moves(Class::of_block(size_index)) {
+            work += self.sweep_chunk(sweep, chunk_index, size_index);
         }
 
         // Copy a separately allocated key and value to new memory, which frees the old.

@@ -37,6 +37,8 @@ pub(super) const INLINE_CAPACITIES: [usize; 4] =
     [BLOCK_ALIGN - HEAD, 2 * BLOCK_ALIGN - HEAD, 3 * BLOCK_ALIGN - HEAD, 4 * BLOCK_ALIGN - HEAD];
 /// The number of blocks in a chunk: one for each bit of the chunk's `u64` bitmap.
 const CHUNK: usize = u64::BITS as usize;
+/// The `taken` bitmap of a chunk that has no free block.
+const ALL_TAKEN: u64 = u64::MAX;
 
 const _: () = assert!(size_of::<CacheEntry<[u8; INLINE_CAPACITIES[0]]>>() == BLOCK_ALIGN);
 
@@ -352,12 +354,12 @@ impl Blocks {
             None => self.open_chunk(size_index),
         };
 
-        // Take the chunk's first free block. If that fills the chunk, it is no longer open.
+        // Take the first free block in the chunk's bitmap. A chunk that this fills is not open.
         let taken = &mut self.chunks[chunk_index].taken;
-        assert!(*taken != u64::MAX, "an open chunk has a free block");
+        assert!(*taken != ALL_TAKEN, "an open chunk has a free block");
         let block_index = taken.trailing_ones() as usize;
         *taken |= 1 << block_index;
-        if *taken == u64::MAX {
+        if *taken == ALL_TAKEN {
             self.open[size_index].remove(&chunk_index);
         }
         self.len += 1;
@@ -388,12 +390,12 @@ impl Blocks {
     fn move_chunk(&mut self, number: usize, size: usize, packs: bool) {
         let EntryChunk { taken, blocks } = &mut self.chunks[number];
         let blocks = blocks.as_mut().expect("a chunk in use has blocks");
-        assert!(!packs || *taken != u64::MAX, "a full chunk is not packed");
+        assert!(!packs || *taken != ALL_TAKEN, "a full chunk is not packed");
         *blocks = blocks.moved(*taken, packs);
 
         self.open[size].remove(&number);
         self.packed[size].remove(&number);
-        if *taken != u64::MAX {
+        if *taken != ALL_TAKEN {
             let sets = if packs { &mut self.packed } else { &mut self.open };
             sets[size].insert(number);
         }
@@ -444,7 +446,7 @@ impl Blocks {
         // Free the block. A chunk that was full is now open: it has room for a new entry.
         let chunk_index = slot as usize / CHUNK;
         let chunk = &mut self.chunks[chunk_index];
-        if chunk.taken == u64::MAX {
+        if chunk.taken == ALL_TAKEN {
             self.open[size_index].insert(chunk_index);
         }
         chunk.taken &= !(1 << (slot as usize % CHUNK));

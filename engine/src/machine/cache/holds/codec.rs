@@ -1,7 +1,7 @@
 //! The holds' rows in a snapshot. Each hold is followed by its lists, in order.
 //!
 //! ```text
-//! hold:  0 u8 | id u64 | session 16 | until u64 | at the latest u64 | committed u8 | entries u64 | bytes u64 | name
+//! hold:  0 u8 | id u64 | session 16 | deadline u64 | latest deadline u64 | committed u8 | entries u64 | bytes u64 | name
 //! list:  1 u8 | operations
 //! ```
 
@@ -23,15 +23,16 @@ pub(super) enum Row {
 }
 
 impl Row {
+    /// Appends the row to a snapshot.
     fn put(&self, out: &mut Vec<u8>) {
-        let at = begin_row(out);
+        let row_start = begin_row(out);
         match self {
-            Row::Hold(Head { id, session, name, until, until_max, is_committed, growth }) => {
+            Row::Hold(Head { id, session, name, deadline, deadline_max, is_committed, growth }) => {
                 out.put_u8(HOLD);
                 out.put_u64(*id);
                 out.put(&session.0);
-                out.put_u64(until.0);
-                out.put_u64(until_max.0);
+                out.put_u64(deadline.0);
+                out.put_u64(deadline_max.0);
                 out.put_u8((*is_committed).into());
                 out.put_u64(growth.entries);
                 out.put_u64(growth.bytes);
@@ -42,7 +43,7 @@ impl Row {
                 put_bytes(out, list);
             }
         }
-        end_row(out, at);
+        end_row(out, row_start);
     }
 }
 
@@ -85,14 +86,15 @@ impl Holds {
         SliceProgress::Done
     }
 
+    /// Loads one snapshot row: a hold, or a list of staged writes of the hold that was loaded last.
     pub(in crate::machine) fn read(&mut self, from: &mut RowReader<'_>) -> Result<Part, Corrupt> {
         match from.u8()? {
             HOLD => {
                 let head = Head {
                     id: from.u64()?,
                     session: from.session()?,
-                    until: from.time()?,
-                    until_max: from.time()?,
+                    deadline: from.time()?,
+                    deadline_max: from.time()?,
                     is_committed: from.u8()? > 0,
                     growth: Added { entries: from.u64()?, bytes: from.u64()? },
                     name: from.bytes()?.into(),

@@ -56,8 +56,8 @@ struct Head {
     name: Arc<[u8]>,
     /// The time at which the hold ends unless it is renewed or committed, and the latest that it
     /// can be.
-    until: Elapsed,
-    until_max: Elapsed,
+    deadline: Elapsed,
+    deadline_max: Elapsed,
     is_committed: bool,
     /// The entries and bytes that the staged writes add to the cache.
     growth: Added,
@@ -95,7 +95,7 @@ impl Holds {
     /// The time at which a tick is needed, to end a hold or to apply its writes.
     #[inline]
     pub(in crate::machine) fn next_deadline(&self, now: Elapsed) -> Option<Elapsed> {
-        self.all.iter().map(|it| if it.head.is_committed { now } else { it.head.until }).min()
+        self.all.iter().map(|it| if it.head.is_committed { now } else { it.head.deadline }).min()
     }
 
     /// The memory of the staged writes, in bytes.
@@ -135,7 +135,8 @@ impl Cache {
         }
     }
 
-    /// Applies any step but `Begin`. The hold must belong to `session`, and not be committed yet.
+    /// Stages writes in a hold (a gateway's reservation of keys), or commits or aborts it. The hold
+    /// must belong to `session`, and not be committed yet.
     fn continue_hold(
         &mut self,
         registry: &mut SessionRegistry,
@@ -146,32 +147,34 @@ impl Cache {
         let is_requested = |Hold { head, .. }: &Hold| {
             head.id == id && head.session == session && head.covers(name) && !head.is_committed
         };
-        let Some(at) = self.holds.all.iter().position(is_requested) else {
+        let Some(index) = self.holds.all.iter().position(is_requested) else {
             return Verdict::refused(Code::HoldEnded);
         };
 
-        // Every step renews the hold.
-        let head = &mut self.holds.all[at].head;
-        head.until = head.until_max.min(registry.clock() + millis(HOLD_IDLE_MS));
+        // Every step renews the hold, up to the limit on its total duration.
+        let head = &mut self.holds.all[index].head;
+        head.deadline = head.deadline_max.min(registry.clock() + millis(HOLD_IDLE_MS));
 
         match step {
             // Staging nothing only renews the hold.
-            HoldStep::Stage if ops.is_empty() => results([id]),
-            HoldStep::Stage => self.stage(registry, at, ops),
+            HoldStep::Stage if ops.is_empty() => reply_with([id]),
+            HoldStep::Stage => self.stage(registry, index, ops),
             HoldStep::Commit => {
                 head.is_committed = true;
                 // Start applying the staged writes now. Ticks apply any that remain.
                 self.advance_holds(registry);
-                results([id])
+                reply_with([id])
             }
             HoldStep::Abort => {
-                self.holds.all.remove(at);
-                results([id])
+                self.holds.all.remove(index);
+                reply_with([id])
             }
             HoldStep::Begin => unreachable!("`begin_hold` applies this step"),
         }
     }
 
+    /// Reserves for `session` the keys that share `name`'s database and hash tag, and returns the
+    /// new hold's id. The caller must retry if those keys are blocked, or there are too many holds.
     fn begin_hold(
         &mut self,
         registry: &mut SessionRegistry,
@@ -188,22 +191,22 @@ impl Cache {
             id,
             session,
             name: name.into(),
-            until: now + millis(HOLD_IDLE_MS),
-            until_max: now + millis(HOLD_TOTAL_MS),
+            deadline: now + millis(HOLD_IDLE_MS),
+            deadline_max: now + millis(HOLD_TOTAL_MS),
             is_committed: false,
             growth: Added::default(),
         };
         self.holds.all.push(Hold { head, lists: VecDeque::new(), bytes: 0 });
-        results([id])
+        reply_with([id])
     }
 
-    /// Adds a list of writes to the hold at index `at`. Each write's result is 1 if its key exists
+    /// Adds a list of writes to the hold at `index`. Each write's result is 1 if its key exists
     /// now, and otherwise 0.
-    fn stage(&mut self, registry: &mut SessionRegistry, at: usize, list: &[u8]) -> Verdict {
+    fn stage(&mut self, registry: &mut SessionRegistry, index: usize, list: &[u8]) -> Verdict {
         // Only writes whose effect does not depend on the stored value can be staged.
         let may_stage = |keyed: &Keyed<'_>| {
             matches!(keyed.op, Op::Delete | Op::Put(_, Ttl::None | Ttl::Ms(_), When::Always))
-                && self.holds.all[at].head.covers(keyed.key)
+                && self.holds.all[index].head.covers(keyed.key)
         };
         let Some(ops) = decode_list(list).filter(|ops| ops.iter().all(may_stage)) else {
             return Verdict::refused(Code::BadMessage);
@@ -220,18 +223,18 @@ impl Cache {
 
         // Check for room now, together with all that is staged already, so that a commit cannot
         // fail.
-        let drafts = Vec::from_iter(ops.iter().map(|it| self.draft_blind(registry, it)));
+        let drafts = Vec::from_iter(ops.iter().map(|it| self.draft_blind_write(registry, it)));
         let mut growth = Growth::after(self.holds.growth());
         let room = self.find_room(registry, &drafts, Some(&mut growth));
         if room.is_err() {
             return Verdict::refused(Code::StateFull);
         }
 
-        let Hold { head, lists, bytes } = &mut self.holds.all[at];
+        let Hold { head, lists, bytes } = &mut self.holds.all[index];
         head.growth = head.growth.plus(growth.added());
         lists.push_back(list.into());
         *bytes += list.len();
-        results(drafts.iter().map(|it| it.found.is_some().into()))
+        reply_with(drafts.iter().map(|it| it.found.is_some().into()))
     }
 
     /// Ends the holds that have timed out, and applies the next writes of those that are committed.
@@ -246,7 +249,7 @@ impl Cache {
             hold.bytes -= list.len();
 
             for keyed in Keyed::each(&list).map_while(Result::ok) {
-                let draft = self.draft_blind(registry, &keyed);
+                let draft = self.draft_blind_write(registry, &keyed);
                 self.store(registry, &draft);
             }
 
@@ -259,12 +262,12 @@ impl Cache {
         // A committed hold lasts until its writes are applied, and any other until it times out.
         let now = registry.clock();
         self.holds.all.retain(|hold| {
-            if hold.head.is_committed { !hold.lists.is_empty() } else { hold.head.until > now }
+            if hold.head.is_committed { !hold.lists.is_empty() } else { hold.head.deadline > now }
         });
     }
 
     /// Finishes the committed holds at once, and drops the others.
-    pub(in crate::machine) fn settle_holds(&mut self, registry: &mut SessionRegistry) {
+    pub(in crate::machine) fn finish_or_drop_holds(&mut self, registry: &mut SessionRegistry) {
         self.holds.all.retain(|it| it.head.is_committed);
         while !self.holds.is_empty() {
             self.advance_holds(registry);
@@ -272,7 +275,7 @@ impl Cache {
     }
 }
 
-fn results(numbers: impl IntoIterator<Item = u64>) -> Verdict {
+fn reply_with(numbers: impl IntoIterator<Item = u64>) -> Verdict {
     let receipts = Vec::from_iter(numbers.into_iter().map(|it| ops::to_receipt(Ok(it))));
     Verdict::Now(Outcome::Receipts(receipts[..].into()))
 }
