@@ -42,6 +42,7 @@ impl Settings {
     }
 }
 
+/// Parses the keyword argument `name=value` into a function that sets that field of a policy.
 fn setter(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Setter> {
     fn set<T: Copy + Send + Sync + 'static>(value: T, field: fn(&mut Policy) -> &mut T) -> Setter {
         Box::new(move |policy| *field(policy) = value)
@@ -247,6 +248,7 @@ impl Manager {
         }))
     }
 
+    /// Reads up to `most` dead letters, without removing them.
     fn dead_letters(&self, most: Integer<u32>) -> PyResult<Call> {
         let mut reader = self.0.get()?.peek(Selection::of(SubQueue::Dead));
 

@@ -10,7 +10,7 @@
 //! # Ok::<(), client::Error>(())
 //! ```
 
-use super::{Tried, attempt, with_retries};
+use super::{Attempt, attempt, with_retries};
 use crate::limits::{ADMIN_CALL_MAX, BACKOFF_MAX, BACKOFF_MIN, LEVEL_RISES_WITHIN};
 use crate::runtime::error::Error;
 use crate::runtime::net::transport::Transport;
@@ -158,16 +158,16 @@ impl Auth {
         let reply = with_retries(&self.addresses, CHANGE, ADMIN_CALL_MAX, |address| {
             let kind = AuthWrite::KIND;
             match attempt(&self.transport, address, CHANGE, META, kind, Done::KIND, request) {
-                Tried::Unanswered(why) => {
+                Attempt::Unanswered(why) => {
                     had_unanswered_attempt = true;
-                    Tried::Unanswered(why)
+                    Attempt::Unanswered(why)
                 }
                 // Retry `LevelTooLow` for a short time, because a new cluster raises its feature
                 // level only shortly after it starts.
-                Tried::Refused(Error::Refused { code: Code::LevelTooLow, text, .. })
+                Attempt::Refused(Error::Refused { code: Code::LevelTooLow, text, .. })
                     if begun.elapsed() < LEVEL_RISES_WITHIN =>
                 {
-                    Tried::NotYet(text)
+                    Attempt::NotApplied(text)
                 }
                 tried => tried,
             }
@@ -207,15 +207,14 @@ impl Auth {
     ) -> Result<T, Error> {
         with_retries(&self.addresses, subject, ADMIN_CALL_MAX, |address| {
             match attempt(&self.transport, address, subject, META, kind, answer, &request) {
-                Tried::Done((_, body)) => {
-                    decode(&body).map_or_else(|why| Tried::NotYet(why.to_string()), Tried::Done)
-                }
+                Attempt::Done((_, body)) => decode(&body)
+                    .map_or_else(|why| Attempt::NotApplied(why.to_string()), Attempt::Done),
                 // Treat an unanswered read as a plain retry. A read changes nothing, so it must not
                 // end in `OutcomeUnknown`.
-                Tried::NotYet(why) | Tried::Unanswered(why) => Tried::NotYet(why),
-                Tried::Redirect(leader) => Tried::Redirect(leader),
-                Tried::Denied(error) => Tried::Denied(error),
-                Tried::Refused(error) => Tried::Refused(error),
+                Attempt::NotApplied(why) | Attempt::Unanswered(why) => Attempt::NotApplied(why),
+                Attempt::Redirect(leader) => Attempt::Redirect(leader),
+                Attempt::Denied(error) => Attempt::Denied(error),
+                Attempt::Refused(error) => Attempt::Refused(error),
             }
         })
     }

@@ -9,7 +9,7 @@
 //! a shard has split before it was read, or the Redis databases were converted meanwhile. The file
 //! gets its final name only after it is complete, synced to disk and verified.
 
-use super::{Open, Tried, attempt, with_retries};
+use super::{Attempt, NodeConnection, attempt, with_retries};
 use crate::limits::{ADMIN_ANSWER_MAX, BACKOFF_MAX, BACKUP_TRIES_MAX};
 use crate::runtime::error::{Error, text_of};
 use crate::runtime::net::transport::Transport;
@@ -112,7 +112,7 @@ impl Transport {
         on_progress: &mut dyn FnMut(Progress),
     ) -> Result<Summary, Failure> {
         let failed = |why| Failure::File { file: file.to_owned(), why };
-        if let Some(target) = replaceable(file).map_err(failed)? {
+        if let Some(target) = rename_target(file).map_err(failed)? {
             let mut out = Partial::create(&target)?;
             let summary = read_into(self, &mut out, addresses, timeout, on_progress)?;
             out.finish()?;
@@ -172,7 +172,7 @@ fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
 
 /// Follows symbolic links, and returns the path to which the finished backup will be renamed.
 /// Returns `None` if the target, such as a pipe, must be written in place.
-fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
+fn rename_target(path: &Path) -> io::Result<Option<PathBuf>> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
         let kind = match std::fs::symlink_metadata(&path) {
@@ -257,10 +257,14 @@ fn read_into(
         on_progress,
     };
 
-    // A split can raise the number of shards, and send the backup back to group 0.
+    // Group 0 is the meta shard, and group `n + 1` is shard `n`. A split can raise the number of
+    // shards during the loop.
     let mut group = 0;
     while group <= backup.head.shards {
-        group = backup.copy_group(group)?;
+        match backup.copy_group(group)? {
+            NextStep::NextGroup => group += 1,
+            NextStep::StartOver => group = 0,
+        }
     }
     backup.finish()
 }
@@ -270,9 +274,9 @@ fn read_into(
 /// # Errors
 /// [`Failure::File`] if it cannot be read, and [`Failure::Damaged`] if it is incomplete or corrupt.
 pub fn verify(file: &Path) -> Result<Summary, Failure> {
-    let unread = |why| Failure::File { file: file.to_owned(), why };
+    let unreadable = |why| Failure::File { file: file.to_owned(), why };
     let damaged = |why| Failure::Damaged { file: file.to_owned(), why };
-    let mut opened = File::open(file).map_err(unread)?;
+    let mut opened = File::open(file).map_err(unreadable)?;
 
     let mut parser = Parser::default();
     let mut head = None;
@@ -283,7 +287,7 @@ pub fn verify(file: &Path) -> Result<Summary, Failure> {
             Ok(0) => break,
             Ok(count) => count,
             Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
-            Err(e) => return Err(unread(e)),
+            Err(e) => return Err(unreadable(e)),
         };
         bytes += count as u64;
 
@@ -327,19 +331,26 @@ struct SectionCopy {
     first_piece: Option<Vec<u8>>,
 }
 
+/// The way in which a backup continues after `copy_group`.
+enum NextStep {
+    NextGroup,
+    /// Data has moved between shards, so the snapshots that were already copied may lack some.
+    StartOver,
+}
+
 /// The reason why reading a group's snapshot failed.
 enum ReadError {
     /// A transient failure: read the group again.
-    Again(String),
+    Transient(String),
     /// Data has moved between shards since the backup's header was written, so the backup would
     /// miss some and must start over. The value is the new shard count.
-    Moved(u32),
+    DataMoved(u32),
     Final(Failure),
 }
 
 impl ReadError {
-    fn again(why: impl ToString) -> ReadError {
-        ReadError::Again(why.to_string())
+    fn transient(why: impl ToString) -> ReadError {
+        ReadError::Transient(why.to_string())
     }
 }
 
@@ -350,9 +361,8 @@ impl<E: Into<Failure>> From<E> for ReadError {
 }
 
 impl Backup<'_> {
-    /// Copies a Raft group's snapshot from its leader to the output, with retries. Returns the
-    /// group to read next: `group + 1`, or 0 if the backup must start over.
-    fn copy_group(&mut self, group: u32) -> Result<u32, Failure> {
+    /// Copies a Raft group's snapshot from its leader to the output, with retries.
+    fn copy_group(&mut self, group: u32) -> Result<NextStep, Failure> {
         let subject = format!("back up group {group}");
         let begun = Instant::now();
         let mut tries = 0;
@@ -360,15 +370,15 @@ impl Backup<'_> {
 
         loop {
             let last_error = match self.try_copy_group(group, &subject, &mut progress_at) {
-                Ok(()) => return Ok(group + 1),
-                Err(ReadError::Moved(shards)) => {
+                Ok(()) => return Ok(NextStep::NextGroup),
+                Err(ReadError::DataMoved(shards)) => {
                     // Without a writer, the next section replaces the output, with a new header.
                     self.head.shards = shards;
                     self.writer = None;
-                    return Ok(0);
+                    return Ok(NextStep::StartOver);
                 }
                 Err(ReadError::Final(failure)) => return Err(failure),
-                Err(ReadError::Again(why)) => why,
+                Err(ReadError::Transient(why)) => why,
             };
 
             tries += 1;
@@ -412,7 +422,7 @@ impl Backup<'_> {
     /// `group`. Before the first section, it also encodes the backup's header.
     fn begin_section(
         &mut self,
-        node: &mut Open,
+        node: &mut NodeConnection,
         group: u32,
         BackupReady { index, term, total, cache_bytes_max }: BackupReady,
     ) -> Result<SectionCopy, ReadError> {
@@ -423,8 +433,8 @@ impl Backup<'_> {
                 self.head.cache_bytes_max = cache_bytes_max;
 
                 // The header's version depends on the snapshot, so read the piece at offset 0 now.
-                let body = self.piece(node, group, 0)?;
-                let piece = BackupPiece::decode(&body).map_err(ReadError::again)?;
+                let body = self.request_piece(node, group, 0)?;
+                let piece = BackupPiece::decode(&body).map_err(ReadError::transient)?;
                 let version = version_of_snapshot(piece.bytes);
                 (Writer::begin_version(&self.head, version, &mut unwritten), Some(body))
             }
@@ -442,7 +452,7 @@ impl Backup<'_> {
     /// `progress_at` and reports the progress.
     fn copy_pieces(
         &mut self,
-        node: &mut Open,
+        node: &mut NodeConnection,
         copy: &mut SectionCopy,
         progress_at: &mut Instant,
     ) -> Result<(), ReadError> {
@@ -451,12 +461,14 @@ impl Backup<'_> {
         while offset < total {
             let body = match copy.first_piece.take() {
                 Some(body) => body,
-                None => self.piece(node, group, offset)?,
+                None => self.request_piece(node, group, offset)?,
             };
-            let piece = BackupPiece::decode(&body).map_err(ReadError::again)?;
+            let piece = BackupPiece::decode(&body).map_err(ReadError::transient)?;
             let length = piece.bytes.len() as u64;
             if piece.offset != offset || length == 0 || length > total - offset {
-                return Err(ReadError::again("a snapshot piece has the wrong offset or length"));
+                return Err(ReadError::transient(
+                    "a snapshot piece has the wrong offset or length",
+                ));
             }
 
             offset += length;
@@ -485,7 +497,11 @@ impl Backup<'_> {
 
     /// Asks the leader of `group` for a snapshot. Returns the connection to that leader, and its
     /// reply.
-    fn take_snapshot(&self, group: u32, subject: &str) -> Result<(Open, BackupReady), ReadError> {
+    fn take_snapshot(
+        &self,
+        group: u32,
+        subject: &str,
+    ) -> Result<(NodeConnection, BackupReady), ReadError> {
         let request = |out: &mut Vec<u8>| BackupBegin { backup: self.id, group }.encode(out);
         let kind = BackupBegin::KIND;
         let answer = BackupReady::KIND;
@@ -493,12 +509,12 @@ impl Backup<'_> {
             match attempt(self.transport, address, subject, group, kind, answer, request) {
                 // The request changes no state, so a retry is safe. The node keeps serving the same
                 // snapshot.
-                Tried::Unanswered(why) => Tried::NotYet(why),
+                Attempt::Unanswered(why) => Attempt::NotApplied(why),
                 tried => tried,
             }
         })?;
 
-        let ready = BackupReady::decode(&body).map_err(ReadError::again)?;
+        let ready = BackupReady::decode(&body).map_err(ReadError::transient)?;
         Ok((node, ready))
     }
 
@@ -507,11 +523,11 @@ impl Backup<'_> {
     ///
     /// If `group` is the meta shard, the backup's header has not been written yet, so this only
     /// updates the shard count in `self.head`. If `group` is a data shard that has split, its
-    /// snapshot lacks the data that moved to the new shard, so this returns `ReadError::Moved`. A
-    /// split after a shard's snapshot is harmless, because the snapshot has the data of both
+    /// snapshot lacks the data that moved to the new shard, so this returns `ReadError::DataMoved`.
+    /// A split after a shard's snapshot is harmless, because the snapshot has the data of both
     /// halves.
-    fn check_layout(&mut self, node: &mut Open, group: u32) -> Result<(), ReadError> {
-        let Some(announced) = node.follow().map_err(ReadError::again)? else { return Ok(()) };
+    fn check_layout(&mut self, node: &mut NodeConnection, group: u32) -> Result<(), ReadError> {
+        let Some(announced) = node.follow().map_err(ReadError::transient)? else { return Ok(()) };
         let Some(now) = announced.layout() else { return Ok(()) };
         let planned = Layout::with_count(announced.birth, self.head.shards);
         let Some(planned) = planned.filter(|it| *it < now) else { return Ok(()) };
@@ -519,7 +535,7 @@ impl Backup<'_> {
         match group.checked_sub(1) {
             None => self.head.shards = now.count(),
             Some(shard) if planned.range(shard) == now.range(shard) => {}
-            Some(_) => return Err(ReadError::Moved(now.count())),
+            Some(_) => return Err(ReadError::DataMoved(now.count())),
         }
         Ok(())
     }
@@ -529,7 +545,7 @@ impl Backup<'_> {
         let ask = |out: &mut Vec<u8>| CacheUsage { databases: 0 }.encode(out);
         let read = with_retries(&self.addresses, subject, self.timeout, |address| {
             match attempt(self.transport, address, subject, 1, CacheUsage::KIND, Value::KIND, ask) {
-                Tried::Unanswered(why) => Tried::NotYet(why),
+                Attempt::Unanswered(why) => Attempt::NotApplied(why),
                 tried => tried,
             }
         });
@@ -543,36 +559,43 @@ impl Backup<'_> {
 
     /// Checks that no conversion of the Redis databases has moved keys into or out of a shard
     /// before its snapshot.
-    fn check_epoch(&self, node: &mut Open, group: u32) -> Result<(), ReadError> {
+    fn check_epoch(&self, node: &mut NodeConnection, group: u32) -> Result<(), ReadError> {
         let Some(shard) = group.checked_sub(1) else { return Ok(()) };
 
         let ask = |out: &mut Vec<u8>| CacheUsage { databases: 0 }.encode(out);
         let answer = node.channel.ask_shard(shard, CacheUsage::KIND, ADMIN_ANSWER_MAX, ask);
-        let (kind, body) = answer.map_err(ReadError::again)?;
+        let (kind, body) = answer.map_err(ReadError::transient)?;
 
         let epoch = if kind == Value::KIND {
             serving_epoch(&body)?
         } else {
-            let refusal = Refusal::decode(&body).map_err(ReadError::again)?;
+            let refusal = Refusal::decode(&body).map_err(ReadError::transient)?;
             if !Code::from_number(refusal.code).is_some_and(has_no_epochs) {
-                return Err(ReadError::Again(text_of(&refusal)));
+                return Err(ReadError::Transient(text_of(&refusal)));
             }
             Epoch::FIRST
         };
 
-        if epoch == self.epoch { Ok(()) } else { Err(ReadError::Moved(self.head.shards)) }
+        if epoch == self.epoch { Ok(()) } else { Err(ReadError::DataMoved(self.head.shards)) }
     }
 
-    fn piece(&self, node: &mut Open, group: u32, offset: u64) -> Result<Vec<u8>, ReadError> {
+    fn request_piece(
+        &self,
+        node: &mut NodeConnection,
+        group: u32,
+        offset: u64,
+    ) -> Result<Vec<u8>, ReadError> {
         let read = BackupRead { backup: self.id, group, offset };
         match node.channel.ask(BackupRead::KIND, ADMIN_ANSWER_MAX, |out| read.encode(out)) {
             Ok((BackupPiece::KIND, body)) => Ok(body),
             Ok((Refusal::KIND, body)) => {
-                let refusal = Refusal::decode(&body).map_err(ReadError::again)?;
-                Err(ReadError::Again(text_of(&refusal)))
+                let refusal = Refusal::decode(&body).map_err(ReadError::transient)?;
+                Err(ReadError::Transient(text_of(&refusal)))
             }
-            Ok((kind, _)) => Err(ReadError::Again(format!("unexpected reply kind {:#x}", kind.0))),
-            Err(why) => Err(ReadError::again(why)),
+            Ok((kind, _)) => {
+                Err(ReadError::Transient(format!("unexpected reply kind {:#x}", kind.0)))
+            }
+            Err(why) => Err(ReadError::transient(why)),
         }
     }
 }
@@ -584,9 +607,11 @@ fn has_no_epochs(code: Code) -> bool {
 
 /// Decodes the reply to [`CacheUsage`], and fails during a conversion.
 fn serving_epoch(body: &[u8]) -> Result<Epoch, ReadError> {
-    let epoch = Epoch(Value::decode(body).map_err(ReadError::again)?.version);
+    let epoch = Epoch(Value::decode(body).map_err(ReadError::transient)?.version);
     if !epoch.is_serving() {
-        return Err(ReadError::again("the Redis databases are being converted to another layout"));
+        return Err(ReadError::transient(
+            "the Redis databases are being converted to another layout",
+        ));
     }
     Ok(epoch)
 }

@@ -1,7 +1,7 @@
 //! Reading and changing the cluster's settings and its number of shards.
 
 use super::in_parallel;
-use super::leader::{Tried, attempt, with_retries};
+use super::leader::{Attempt, attempt, with_retries};
 use crate::limits::ADMIN_CALL_MAX;
 use crate::runtime::error::Error;
 use crate::runtime::net::transport::Transport;
@@ -66,7 +66,7 @@ impl Transport {
                 ClusterCost::KIND,
                 request,
             );
-            decoded(tried, |body| Cost::decode(ClusterCost::decode(body)?.cost))
+            decode_read(tried, |body| Cost::decode(ClusterCost::decode(body)?.cost))
         })
     }
 
@@ -95,14 +95,14 @@ impl Transport {
                 ClusterState::KIND,
                 request,
             );
-            decoded(tried, |body| State::decode(ClusterState::decode(body)?.state))
+            decode_read(tried, |body| State::decode(ClusterState::decode(body)?.state))
         };
 
         // Ask every node once, and take the newest state, because a node may lag behind. If none
         // returns a state, retry them in turn until one does or the error is final.
         let answers = in_parallel(addresses, |address| read(address));
         let states = answers.into_iter().filter_map(|tried| match tried {
-            Tried::Done(state) => Some(state),
+            Attempt::Done(state) => Some(state),
             _ => None,
         });
         match states.max_by_key(|state| state.epoch) {
@@ -133,17 +133,17 @@ impl Transport {
 }
 
 /// Decodes the reply to a read. A read changes nothing, so an unanswered one can simply be retried.
-fn decoded<C, T>(
-    tried: Tried<(C, Vec<u8>)>,
+fn decode_read<C, T>(
+    tried: Attempt<(C, Vec<u8>)>,
     decode: impl Fn(&[u8]) -> Result<T, WireError>,
-) -> Tried<T> {
+) -> Attempt<T> {
     match tried {
-        Tried::Done((_, body)) => {
-            decode(&body).map_or_else(|why| Tried::NotYet(why.to_string()), Tried::Done)
+        Attempt::Done((_, body)) => {
+            decode(&body).map_or_else(|why| Attempt::NotApplied(why.to_string()), Attempt::Done)
         }
-        Tried::NotYet(why) | Tried::Unanswered(why) => Tried::NotYet(why),
-        Tried::Redirect(at) => Tried::Redirect(at),
-        Tried::Denied(error) => Tried::Denied(error),
-        Tried::Refused(error) => Tried::Refused(error),
+        Attempt::NotApplied(why) | Attempt::Unanswered(why) => Attempt::NotApplied(why),
+        Attempt::Redirect(at) => Attempt::Redirect(at),
+        Attempt::Denied(error) => Attempt::Denied(error),
+        Attempt::Refused(error) => Attempt::Refused(error),
     }
 }

@@ -16,7 +16,7 @@ use wire::topology::engine_of_group;
 use wire::{Code, Kind};
 
 /// A connection to one engine of a node.
-pub(super) struct Open {
+pub(super) struct NodeConnection {
     pub channel: Channel,
     pub welcome: Welcome,
 }
@@ -25,15 +25,15 @@ pub(super) fn open(
     transport: &Transport,
     address: &str,
     engine: u32,
-) -> Result<Open, ConnectionError> {
+) -> Result<NodeConnection, ConnectionError> {
     let (channel, welcome) = Channel::visit(transport, address, engine, "admin")?;
     if welcome.engines == 0 {
         return Err(failed("the node reports 0 engines"));
     }
-    Ok(Open { channel, welcome })
+    Ok(NodeConnection { channel, welcome })
 }
 
-impl Open {
+impl NodeConnection {
     /// Tells the node that this client supports shard splits, and returns the shard layout. Returns
     /// `None` if the node's release does not support splits.
     pub fn follow(&mut self) -> Result<Option<ShardLayout>, ConnectionError> {
@@ -65,12 +65,12 @@ impl Open {
 }
 
 /// The result of one attempt to send an administrative request to a node.
-pub(super) enum Tried<T> {
+pub(super) enum Attempt<T> {
     Done(T),
     /// The node at this address leads the group.
     Redirect(String),
     /// The request was not applied, and a retry may succeed.
-    NotYet(String),
+    NotApplied(String),
     /// The request may have been applied.
     Unanswered(String),
     /// The node refused the credential. This is retried briefly, because a newly created token may
@@ -84,7 +84,7 @@ pub(super) fn with_retries<T>(
     addresses: &[String],
     subject: &str,
     within: Duration,
-    mut attempt: impl FnMut(&str) -> Tried<T>,
+    mut attempt: impl FnMut(&str) -> Attempt<T>,
 ) -> Result<T, Error> {
     let subject = String::from(subject);
     if addresses.is_empty() {
@@ -103,10 +103,10 @@ pub(super) fn with_retries<T>(
 
         // Return a final result, or else keep the reason for the retry.
         let last_error = match attempt(&address) {
-            Tried::Done(done) => return Ok(done),
-            Tried::Refused(error) => return Err(final_error(error, subject, may_be_applied)),
+            Attempt::Done(done) => return Ok(done),
+            Attempt::Refused(error) => return Err(final_error(error, subject, may_be_applied)),
             // A denial is retried briefly, because a new token may not have reached the node yet.
-            Tried::Denied(error) => {
+            Attempt::Denied(error) => {
                 let denied_for = first_denied_at.get_or_insert_with(Instant::now).elapsed();
                 let can_retry = denied_for < CREDENTIAL_GRACE && begun.elapsed() + pause < within;
                 if !can_retry {
@@ -114,7 +114,7 @@ pub(super) fn with_retries<T>(
                 }
                 error.to_string()
             }
-            Tried::Redirect(leader) => {
+            Attempt::Redirect(leader) => {
                 let why = format!("{address} redirects to the leader at {leader}");
                 route.on_redirect(leader);
 
@@ -124,8 +124,8 @@ pub(super) fn with_retries<T>(
                 }
                 why
             }
-            Tried::NotYet(why) => format!("{address}: {why}"),
-            Tried::Unanswered(why) => {
+            Attempt::NotApplied(why) => format!("{address}: {why}"),
+            Attempt::Unanswered(why) => {
                 may_be_applied = true;
                 format!("{address}: {why}")
             }
@@ -181,39 +181,44 @@ fn final_error(refusal: Error, subject: String, may_be_applied: bool) -> Error {
     }
 }
 
-/// Sends a request of `kind` to the engine that runs `group` on a node, and expects a reply of kind
-/// `answer`. Returns the connection and the reply's body.
+/// Sends a request of `kind` to the engine that runs `group` on a node, and expects a reply of
+/// `reply_kind`. Returns the connection and the reply's body.
 pub(super) fn attempt(
     transport: &Transport,
     address: &str,
     subject: &str,
     group: u32,
     kind: Kind,
-    answer: Kind,
+    reply_kind: Kind,
     body: impl Fn(&mut Vec<u8>),
-) -> Tried<(Open, Vec<u8>)> {
+) -> Attempt<(NodeConnection, Vec<u8>)> {
     let mut node = match open_for_request(transport, address, group, kind) {
         Ok(node) => node,
         Err(why) if why.denial().is_some() => {
-            return Tried::Denied(Error::at_node(subject, address, &why));
+            return Attempt::Denied(Error::at_node(subject, address, &why));
         }
-        Err(why) => return Tried::NotYet(why.to_string()),
+        Err(why) => return Attempt::NotApplied(why.to_string()),
     };
 
     let reply = node.channel.ask(kind, ADMIN_ANSWER_MAX, body);
     match reply {
-        Ok((kind, reply)) if kind == answer => Tried::Done((node, reply)),
+        Ok((kind, reply)) if kind == reply_kind => Attempt::Done((node, reply)),
         Ok((Refusal::KIND, reply)) => classify_refusal(&mut node, address, subject, &reply),
-        Ok((kind, _)) => Tried::Unanswered(format!("unexpected reply kind {:#x}", kind.0)),
-        Err(why) => Tried::Unanswered(why.to_string()),
+        Ok((kind, _)) => Attempt::Unanswered(format!("unexpected reply kind {:#x}", kind.0)),
+        Err(why) => Attempt::Unanswered(why.to_string()),
     }
 }
 
 /// Decides whether and where to retry a request that `node` has refused with the reply `body`.
-fn classify_refusal<T>(node: &mut Open, address: &str, subject: &str, body: &[u8]) -> Tried<T> {
+fn classify_refusal<T>(
+    node: &mut NodeConnection,
+    address: &str,
+    subject: &str,
+    body: &[u8],
+) -> Attempt<T> {
     let refusal = match Refusal::decode(body) {
         Ok(refusal) => refusal,
-        Err(error) => return Tried::Unanswered(error.to_string()),
+        Err(error) => return Attempt::Unanswered(error.to_string()),
     };
 
     let text = text_of(&refusal);
@@ -221,20 +226,20 @@ fn classify_refusal<T>(node: &mut Open, address: &str, subject: &str, body: &[u8
         // The refusal names the leader by its id, so look up its address in the node's map.
         Some(Code::NotLeader) => {
             match node.map().map(|map| map.nodes.get(&refusal.node).cloned()) {
-                Ok(Some(leader)) => Tried::Redirect(leader.address),
-                Ok(None) => Tried::NotYet(text),
-                Err(why) => Tried::NotYet(why.to_string()),
+                Ok(Some(leader)) => Attempt::Redirect(leader.address),
+                Ok(None) => Attempt::NotApplied(text),
+                Err(why) => Attempt::NotApplied(why.to_string()),
             }
         }
         Some(Code::Busy | Code::NotReady | Code::Stopping | Code::DeadlineExceeded) => {
-            Tried::NotYet(text)
+            Attempt::NotApplied(text)
         }
         // The request may have been applied: a deposed leader returns `Unavailable` even for calls
         // that it had already begun.
-        Some(Code::Unavailable | Code::OutcomeUnknown) => Tried::Unanswered(text),
+        Some(Code::Unavailable | Code::OutcomeUnknown) => Attempt::Unanswered(text),
         // Do not retry any other code. That includes unknown codes from a newer server, which are
         // reported as `UnknownKind`.
-        code => Tried::Refused(Error::Refused {
+        code => Attempt::Refused(Error::Refused {
             code: code.unwrap_or(Code::UnknownKind),
             subject: String::from(subject),
             node: String::from(address),
@@ -251,7 +256,7 @@ fn open_for_request(
     address: &str,
     group: u32,
     kind: Kind,
-) -> Result<Open, ConnectionError> {
+) -> Result<NodeConnection, ConnectionError> {
     // The group's engine depends on the number of engines, which the node reports in its welcome.
     let mut node = open(transport, address, 0)?;
     let engine = engine_of_group(group, node.welcome.engines);

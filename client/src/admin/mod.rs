@@ -42,7 +42,7 @@ use crate::runtime::net::blocking::Channel;
 use crate::runtime::net::handshake::{failed, refusal};
 use crate::runtime::net::transport::Transport;
 pub use growth::Planned;
-use leader::{Open, Tried, attempt, open, with_retries};
+use leader::{Attempt, NodeConnection, attempt, open, with_retries};
 use std::sync::Arc;
 use std::time::Instant;
 use wire::message::{Done, Error as Refusal, LeaderMove, NodeAdd, NodeDrain, NodeForget, Welcome};
@@ -241,7 +241,7 @@ impl Transport {
         // accepts peer handshakes only from that cluster, but identifies itself to any client.
         let first_engine = 0;
         match open(self, address, first_engine) {
-            Ok(Open { welcome: Welcome { node, cluster, engines, .. }, .. }) => {
+            Ok(NodeConnection { welcome: Welcome { node, cluster, engines, .. }, .. }) => {
                 Ok(NodeIdentity { node, incarnation: None, engines, cluster: Some(cluster) })
             }
             // If either attempt had its credential refused, report that alone.
@@ -279,8 +279,9 @@ impl Transport {
             && let Some(only) = map.nodes.get_mut(&node)
             && only.address != address
         {
-            let is_same =
-                |other: Open| other.welcome.node == node && other.welcome.cluster == cluster;
+            let is_same = |other: NodeConnection| {
+                other.welcome.node == node && other.welcome.cluster == cluster
+            };
             let is_reachable = open(self, &only.address, 0).is_ok_and(is_same);
             if !is_reachable {
                 only.address = address.into();

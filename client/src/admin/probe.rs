@@ -43,8 +43,10 @@ impl Transport {
     }
 }
 
+/// Connects to the node at `address`, measures its round-trip time and reads its status.
 fn query(transport: &Transport, address: &str) -> Result<Probe, ConnectionError> {
-    let (mut channel, welcome) = Channel::visit(transport, address, 0, "probe")?;
+    let first_engine = 0;
+    let (mut channel, welcome) = Channel::visit(transport, address, first_engine, "probe")?;
     let Welcome { node, cluster, engines, shards, .. } = welcome;
 
     // Time three heartbeats without a session, and keep the fastest.

@@ -46,7 +46,7 @@ impl Cache {
         let keys = Keys::new(keys);
         let pipeline = Pipeline::new(Arc::clone(&self.handle));
         let layout = self.handle.layout();
-        Operation::new(async move { Ok(keys.read(pipeline, layout).await) }).begun()
+        Operation::new(async move { Ok(keys.read(pipeline, layout).await) }).start_now()
     }
 
     /// Writes any number of keys, in any shards, each as by [`Cache::put`] with this
@@ -83,7 +83,7 @@ impl Cache {
 
         let mut pipeline = Pipeline::new(Arc::clone(&self.handle));
         Operation::new(async move { Ok(pipeline.run(puts?, CALLS_IN_FLIGHT, version_of).await) })
-            .begun()
+            .start_now()
     }
 }
 
@@ -99,7 +99,7 @@ struct ReadProgress {
     /// The result for each key, by position. A key that is not read yet has `Ok(None)`.
     results: Vec<Result<Option<Entry>, Error>>,
     /// The positions of the keys that must be read one by one.
-    singles: Vec<usize>,
+    to_read_singly: Vec<usize>,
 }
 
 impl Keys {
@@ -139,7 +139,7 @@ impl Keys {
 
         let results = Vec::from_iter(self.ranges.iter().map(|_| Ok(None)));
         // An invalid key is read on its own, so that it fails alone.
-        let mut progress = ReadProgress { results, singles: invalid_keys };
+        let mut progress = ReadProgress { results, to_read_singly: invalid_keys };
 
         // A reply has a size limit, so each round returns the keys that did not fit, as new groups.
         let mut unread_groups = groups;
@@ -148,11 +148,14 @@ impl Keys {
         }
 
         // Read the invalid keys and those of failed groups one by one.
-        let ReadProgress { mut results, singles } = progress;
-        let gets = singles.iter().map(|at| Op::new(CacheGet { key: self.key_at(*at) })).collect();
+        let ReadProgress { mut results, to_read_singly } = progress;
+        let gets = to_read_singly
+            .iter()
+            .map(|position| Op::new(CacheGet { key: self.key_at(*position) }))
+            .collect();
         let replies = pipeline.run(gets, CALLS_IN_FLIGHT, entry_of).await;
-        for (at, reply) in singles.into_iter().zip(replies) {
-            results[at] = reply;
+        for (position, reply) in to_read_singly.into_iter().zip(replies) {
+            results[position] = reply;
         }
         results
     }
@@ -190,12 +193,12 @@ impl Keys {
                     // Ask for the remaining keys in groups of the size that did fit.
                     let (answered, unread) = group.split_at(entries.len());
                     unread_groups.extend(unread.chunks(answered.len()));
-                    for (at, entry) in answered.iter().zip(entries) {
-                        progress.results[*at] = Ok(entry);
+                    for (position, entry) in answered.iter().zip(entries) {
+                        progress.results[*position] = Ok(entry);
                     }
                 }
                 // The request failed, or its reply has an impossible number of entries.
-                _ => progress.singles.extend(group),
+                _ => progress.to_read_singly.extend(group),
             }
         }
         unread_groups
@@ -206,7 +209,7 @@ impl Keys {
         for at in &group[1..] {
             put_key(&mut more, self.key_at(*at));
         }
-        Op::new(CacheFetch { key: self.key_at(group[0]), more: &more }).at_present_level()
+        Op::new(CacheFetch { key: self.key_at(group[0]), more: &more }).without_level_retries()
     }
 }
 

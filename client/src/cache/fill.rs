@@ -146,11 +146,11 @@ impl Filler {
         value: &[u8],
         ttl: Option<Duration>,
     ) -> Result<u64, Error> {
-        let Fill { cache, key, note, .. } = &*self.fill;
+        let Fill { cache, key, note: stale_copy_key, .. } = &*self.fill;
 
         // Remove an earlier filler's stale copy if this filler does not replace it.
         if self.has_stale && self.stale_ttl.is_none() {
-            cache.delete(note).under(guard).await?;
+            cache.delete(stale_copy_key).under(guard).await?;
         }
 
         let mut put = cache.put(key, value).under(guard);
@@ -160,11 +160,11 @@ impl Filler {
         let version = put.await?;
 
         if let Some(ttl) = self.stale_ttl {
-            let stale = [&u64_bytes(version)[..], value].concat();
+            let stale_copy = [&u64_bytes(version)[..], value].concat();
             // Ignore a failure to store the stale copy, because the value itself is written.
             // Without the copy, later callers just wait for the next filler, as they do if the copy
             // is evicted.
-            let _unkept = cache.put(note, stale).ttl(ttl).under(guard).await;
+            let _ignored = cache.put(stale_copy_key, stale_copy).ttl(ttl).under(guard).await;
         }
         Ok(version)
     }
@@ -180,7 +180,7 @@ pub(crate) fn get_or_fill(
     while_filling: WhileFilling,
 ) -> Operation<Filled> {
     Operation::new(async move {
-        let until = Moment::now() + wait;
+        let deadline = Moment::now() + wait;
         let Some((lock_name, note)) = lock_of(&key).zip(note_of(&key)) else {
             let what = "a key to fill must have at most 505 bytes, and no } without a { before it";
             return Err(invalid("fill", &key, what.into()));
@@ -199,7 +199,7 @@ pub(crate) fn get_or_fill(
         };
 
         // Try once to become the filler.
-        let unavailable = match fill.lock_exclusively(Duration::ZERO).await {
+        let lock_error = match fill.lock_exclusively(Duration::ZERO).await {
             Ok(guard) => return fill.begin(Some(guard)).await,
             Err(error) if is_taken(&error) || is_at_quota(&error) => error,
             Err(error) => return Err(error),
@@ -208,8 +208,8 @@ pub(crate) fn get_or_fill(
         // The lock is unavailable. Use the stale copy, or else wait if the caller allows it.
         match stale {
             Some(stale) => Ok(stale),
-            None if wait.is_zero() => fill.read_or(unavailable).await,
-            None => fill.await_filler(until).await,
+            None if wait.is_zero() => fill.read_or_fail_with(lock_error).await,
+            None => fill.await_filler(deadline).await,
         }
     })
 }
@@ -278,7 +278,7 @@ impl Fill {
     /// Handles the error of a wait for the fill lock. If the lock is merely still taken, the value
     /// may have been written meanwhile, and is then returned instead of the error.
     async fn on_wait_failed(&self, error: Error) -> Result<Filled, Error> {
-        if is_taken(&error) { self.read_or(error).await } else { Err(error) }
+        if is_taken(&error) { self.read_or_fail_with(error).await } else { Err(error) }
     }
 
     /// Waits for the fill lock in shared mode. The grant only shows that the filler has finished,
@@ -327,7 +327,7 @@ impl Fill {
     }
 
     /// Returns the key's value if it has appeared, and otherwise the error of the wait for it.
-    async fn read_or(&self, error: Error) -> Result<Filled, Error> {
+    async fn read_or_fail_with(&self, error: Error) -> Result<Filled, Error> {
         match self.read().await {
             Ok(Some(known @ (Filled::Line(_) | Filled::Absent))) => Ok(known),
             _ => Err(error),

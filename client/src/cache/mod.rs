@@ -131,23 +131,23 @@ impl Cache {
             put_key(&mut other_keys, key.as_ref());
         }
 
-        // `at_least` is the watermark that a replica must have reached to serve this read. If it is
-        // 0, the read goes to the leader.
+        // `at_least` is the watermark that a replica must have reached to serve this read.
         let layout = self.handle.layout();
-        let asked = Moment::now();
+        let sent_at = Moment::now();
         let shard = Watermarks::key(layout, first_key);
-        let at_least = self.handle.watermarks().at_least(asked, shard, freshness);
+        let at_least = self.handle.watermarks().at_least(sent_at, shard, freshness);
+        let goes_to_leader = at_least == 0;
         let op = Op::new(CacheRead { at_least, key: first_key, more: &other_keys });
 
         self.handle.call(op, Duration::ZERO, None, move |handle, outcome| {
-            let OwnedReply::Rows { cursor: mark, rows } = outcome?.reply else {
+            let OwnedReply::Rows { cursor: watermark, rows } = outcome?.reply else {
                 unreachable!("a read is answered with rows")
             };
 
-            // Remember the leader's watermark for later reads. After a split, it may be that of
-            // another shard.
-            if at_least == 0 && handle.layout() == layout {
-                handle.watermarks().on_watermark(asked, shard, mark);
+            // Remember the leader's watermark for later reads, unless a split has happened
+            // meanwhile. The watermark may then be that of another shard.
+            if goes_to_leader && handle.layout() == layout {
+                handle.watermarks().on_watermark(sent_at, shard, watermark);
             }
 
             // `client::core` accepts a reply only if its rows decode, so this cannot fail.

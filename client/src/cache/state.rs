@@ -63,14 +63,14 @@ impl Cache {
             let state = if shown.copies > 0 { MesiState::Shared } else { MesiState::Invalid };
             Ok((shown, (shown.owned_ms == 0).then_some(state)))
         };
-        Operation::new(steps).begun()
+        Operation::new(steps).start_now()
     }
 
     async fn ask_owner(&self, key: &[u8]) -> Result<Option<MesiState>, Error> {
         const EXCLUSIVE: u64 = OwnerAnswer::Exclusive as u64;
         const MODIFIED: u64 = OwnerAnswer::Modified as u64;
 
-        let op = Op::new(CacheAskOwner { key }).at_present_level();
+        let op = Op::new(CacheAskOwner { key }).without_level_retries();
         match self.handle.call(op, Duration::ZERO, None, |_, outcome| Ok(outcome?.reply)).await {
             Ok(OwnedReply::Token(EXCLUSIVE)) => Ok(Some(MesiState::Exclusive)),
             Ok(OwnedReply::Token(MODIFIED)) => Ok(Some(MesiState::Modified)),

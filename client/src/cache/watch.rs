@@ -304,15 +304,15 @@ impl Watch {
         }
     }
 
-    /// Polls for the next reply from the shard at index `at`, and buffers its changes unless the
+    /// Polls for the next reply from `self.shards[index]`, and buffers its changes unless the
     /// shard has split. If no request is in flight, sends one that waits for at most `wait`.
     fn poll_reply(
         &mut self,
-        at: usize,
+        index: usize,
         wait: Duration,
         context: &mut Context<'_>,
     ) -> Poll<Result<Polled, Error>> {
-        let watched = &mut self.shards[at];
+        let watched = &mut self.shards[index];
         let Watched { range, cursor, .. } = *watched;
         let request = || request_changes(&self.handle, range.shard, cursor, &self.prefix, wait);
         let in_flight = watched.in_flight.get_or_insert_with(request);
@@ -323,7 +323,7 @@ impl Watch {
         // keys that moved, so discard it.
         let has_split = self.handle.layout().range(range.shard).modulus > range.modulus;
         if has_split {
-            self.replace_with_halves(at);
+            self.replace_with_halves(index);
             return Poll::Ready(Ok(Polled::Split));
         }
 
@@ -382,6 +382,8 @@ fn cluster_of(handle: &Handle) -> u64 {
     (u128::from_be_bytes(id.expect("a client is handed out with a topology")) >> 64) as u64
 }
 
+/// Asks `shard` for the changes from `cursor` on to keys with `prefix`, waiting up to `wait` for
+/// one.
 fn request_changes(
     handle: &Arc<Handle>,
     shard: u32,

@@ -155,7 +155,7 @@ impl Batch {
         match self.invalid {
             Some(invalid) => Pending::failed(invalid),
             None if self.writes.iter().all(|write| matches!(write, Write::Ready(_))) => self.call(),
-            None => Pending::of_steps(Operation::new(self.route()).begun()),
+            None => Pending::of_steps(Operation::new(self.route()).start_now()),
         }
     }
 

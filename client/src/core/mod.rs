@@ -97,7 +97,7 @@ use protocol::calls::Call;
 use protocol::links::{Backoff, Link, LinkKey, Purpose, index_of};
 use protocol::proxied::ProxiedSessions;
 use protocol::replicas::Zone;
-use protocol::routes::{EngineCount, Fetch, LoneNode, Unready};
+use protocol::routes::{EngineCount, Fetch, LoneNode, Startup};
 use protocol::seeds::SeedCheck;
 use protocol::session::Session;
 use protocol::subscriptions::Subscriptions;
@@ -203,10 +203,10 @@ pub struct Core<A> {
     /// minus a margin for clock drift.
     lease: Duration,
     /// The maximum time for which a connection may be silent while a reply is due.
-    silence: Duration,
-    half_silence: Duration,
+    silence_max: Duration,
+    half_silence_max: Duration,
     /// How long a session outlasts its lease. See [`Core::outlast_outages`].
-    patience: Duration,
+    outage_grace: Duration,
     phase: Phase,
     map: Option<ClusterMap>,
     layout: Layout,
@@ -227,7 +227,7 @@ pub struct Core<A> {
     /// topology fetch.
     seeds: Option<SeedCheck>,
     links: Slab<Link>,
-    by_key: BTreeMap<LinkKey, LinkId>,
+    link_by_key: BTreeMap<LinkKey, LinkId>,
     backoffs: BTreeMap<Arc<str>, Backoff>,
     /// The core's own sessions, followed by the proxied sessions, which a gateway uses on behalf of
     /// its callers. Indexed by `SessionKey`.
@@ -235,7 +235,7 @@ pub struct Core<A> {
     proxied: ProxiedSessions,
     waits: WaitSessions,
     /// The earliest time at which a heartbeat can be due or a session can expire.
-    sessions_due: Moment,
+    sessions_due_at: Moment,
     calls: Slab<Call<A>>,
     timers: Timers,
     subscriptions: Subscriptions,
@@ -244,12 +244,12 @@ pub struct Core<A> {
     due_at: Moment,
     /// The start time and deadline for fetching the first cluster map. `None` once the core has
     /// stopped waiting for it.
-    unready: Option<Unready>,
+    startup: Option<Startup>,
     call_bytes: usize,
     /// The number of calls accepted so far.
-    accepted: u64,
+    calls_accepted: u64,
     /// The number of request frames written so far.
-    requests: u64,
+    requests_sent: u64,
     rng: Rng,
 }
 
@@ -274,51 +274,52 @@ impl<A: ShardRequest> Core<A> {
 
         let lease = minus_drift(settings.session_ttl);
         // A dead connection must be replaced well before the session expires.
-        let silence = SILENCE_MAX.min(settings.session_ttl / 3);
+        let silence_max = SILENCE_MAX.min(settings.session_ttl / 3);
 
         // Without a map, the core first checks the seeds, and then fetches one before a deadline.
         let needs_map = map.is_none();
-        let unready = needs_map.then(|| Unready { begun: now, until: now + settings.ready_within });
+        let startup =
+            needs_map.then(|| Startup { begun: now, deadline: now + settings.ready_within });
         let seeds = if needs_map { SeedCheck::of(&settings.addresses) } else { None };
 
         let mut core = Core {
             lease,
-            silence,
-            half_silence: silence / 2,
-            patience: Duration::ZERO,
+            silence_max,
+            half_silence_max: silence_max / 2,
+            outage_grace: Duration::ZERO,
             phase: Phase::Running,
             layout,
             bootstrap_shards: None,
             engine_counts: BTreeMap::new(),
             lone_node: None,
             routes: vec![None; layout.count() as usize],
-            unready,
+            startup,
             seeds,
             map,
             fetch: Fetch::default(),
             zone: None,
             links: Slab::default(),
-            by_key: BTreeMap::new(),
+            link_by_key: BTreeMap::new(),
             backoffs: BTreeMap::new(),
             sessions,
             proxied: ProxiedSessions::default(),
             waits: WaitSessions::default(),
-            sessions_due: Moment::MAX,
+            sessions_due_at: Moment::MAX,
             calls: Slab::default(),
             timers: Timers::default(),
             subscriptions: Subscriptions::default(),
             out: Out::default(),
             due_at: Moment::MAX,
             call_bytes: 0,
-            accepted: 0,
-            requests: 0,
+            calls_accepted: 0,
+            requests_sent: 0,
             rng,
             settings,
         };
 
-        if let Some(Unready { until, .. }) = core.unready {
-            core.due(until);
-            core.want_map(now);
+        if let Some(Startup { deadline, .. }) = core.startup {
+            core.schedule_tick(deadline);
+            core.request_topology(now);
         }
         core
     }
@@ -350,23 +351,23 @@ impl<A: ShardRequest> Core<A> {
     pub fn until(&self, session: SessionKey, shard: u32) -> Option<Moment> {
         let of = &self.sessions[session.0 as usize];
         let in_shard = of.in_shard(shard)?;
-        Some(of.capped_by_children(in_shard, in_shard.until, self.lease_of(session)))
+        Some(of.capped_by_children(in_shard, in_shard.lease_end, self.lease_of(session)))
     }
 
     /// Returns the request of an open call.
     pub fn request(&self, call: CallId) -> Option<&A> {
-        Some(&self.calls.get(call.0)?.ask)
+        Some(&self.calls.get(call.0)?.request)
     }
 
     /// Returns the requests of all open calls, in no particular order.
     pub fn open_requests(&self) -> impl Iterator<Item = &A> {
-        self.calls.iter().map(|(_, call)| &call.ask)
+        self.calls.iter().map(|(_, call)| &call.request)
     }
 
     /// Returns the call that sent `request` on a connection, while that request is unanswered.
     pub fn call_of(&self, link: LinkId, request: u64) -> Option<CallId> {
-        match self.links.get(link.0)?.others.get(&request) {
-            Some((Purpose::Call(call), _)) => Some(*call),
+        match self.links.get(link.0)?.other_requests.get(&request) {
+            Some((Purpose::Attempt(call), _)) => Some(*call),
             Some(_) => None,
             None => {
                 let key = self.calls.key_at(index_of(request))?;
@@ -431,7 +432,7 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// Schedules a tick no later than `at`.
-    fn due(&mut self, at: Moment) {
+    fn schedule_tick(&mut self, at: Moment) {
         self.due_at = self.due_at.min(at);
     }
 

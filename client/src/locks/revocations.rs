@@ -91,7 +91,7 @@ impl Checks {
         {
             if let Some(held) = next.upgrade().filter(|it| it.lost(cx.now).is_none()) {
                 self.last_token += 1;
-                let op = held.request(LockEvent::Loss, Duration::ZERO).at_present_level();
+                let op = held.request(LockEvent::Loss, Duration::ZERO).without_level_retries();
                 cx.submit(self.last_token, op, self.interval);
                 self.in_flight.insert(self.last_token, next);
             }

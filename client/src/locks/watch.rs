@@ -277,8 +277,7 @@ impl Task for Notices {
         match outcome {
             // The notice reports waiters, which is the event `Waiters`. Pass it to the callers.
             CoreOutcome::Done { reply: Reply::Notice(notice), .. } if notice.waiters > 0 => {
-                let given = OwnedReply::Notice(notice);
-                let answer = Answer::without_grant(given);
+                let answer = Answer::without_grant(OwnedReply::Notice(notice));
                 self.end(key, &Ok(answer), cx);
             }
             // The poll ended without an event, or timed out. If the lease has expired, `poll`
@@ -301,8 +300,8 @@ impl Task for Notices {
                     // long delay if the cluster is too old to support watches. Even then the watch
                     // is useful, because it detects the expiry of the session or the lease by the
                     // client's clock.
-                    let older = matches!(code, Code::LevelTooLow | Code::UnknownKind);
-                    let delay = if older { NOTICE_WAIT } else { NOTICE_REST };
+                    let is_cluster_too_old = matches!(code, Code::LevelTooLow | Code::UnknownKind);
+                    let delay = if is_cluster_too_old { NOTICE_WAIT } else { NOTICE_REST };
                     self.delay(cx.now, key, delay);
                     return;
                 }

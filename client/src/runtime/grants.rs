@@ -37,7 +37,7 @@ type Lookup = Arc<Promise<Result<Arc<Grants>, Error>>>;
 struct Lookups(BTreeMap<u32, CachedLookup>);
 
 struct CachedLookup {
-    until: Moment,
+    expires_at: Moment,
     lookup: Lookup,
 }
 
@@ -53,11 +53,11 @@ impl Grants {
         let shard = handle.layout().shard(name);
         let now = Moment::now();
         let (lookup, is_new) = handle.with_extension(|lookups: &mut Lookups| {
-            if let Some(cached) = lookups.0.get(&shard).filter(|cached| now < cached.until) {
+            if let Some(cached) = lookups.0.get(&shard).filter(|cached| now < cached.expires_at) {
                 return (Arc::clone(&cached.lookup), false);
             }
             let lookup: Lookup = Promise::new();
-            let cached = CachedLookup { until: now + GRANTS_TTL, lookup: Arc::clone(&lookup) };
+            let cached = CachedLookup { expires_at: now + GRANTS_TTL, lookup: Arc::clone(&lookup) };
             lookups.0.insert(shard, cached);
             (lookup, true)
         });

@@ -26,7 +26,7 @@ impl<T> Operation<T> {
     }
 
     /// Polls the operation once, so that its first calls are sent.
-    pub(crate) fn begun(mut self) -> Operation<T>
+    pub(crate) fn start_now(mut self) -> Operation<T>
     where
         T: Send + 'static,
     {

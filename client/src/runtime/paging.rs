@@ -202,7 +202,7 @@ pub(crate) fn ask_resumed<T: Send + 'static>(
         handle.call_shard(op.clone(), layout.split(), Duration::ZERO, |_, it| it.map(drop)).await?;
         handle.call_shard(op, shard, Duration::ZERO, finish).await
     });
-    Pending::of_steps(steps.begun())
+    Pending::of_steps(steps.start_now())
 }
 
 /// Makes a call in all shards at once, and returns the outcomes. The call is also made in every
@@ -213,20 +213,22 @@ pub(crate) fn in_all_shards(
     op: Op,
 ) -> impl Future<Output = Vec<Result<(), Error>>> + Send + use<> {
     let handle = Arc::clone(handle);
-    let ask_from = move |first: usize| -> Vec<_> {
-        let ask =
+    let call_shards_from = move |first: usize| -> Vec<_> {
+        let call =
             |shard| handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| it.map(drop));
-        (0..handle.shards()).skip(first).map(ask).collect()
+        (0..handle.shards()).skip(first).map(call).collect()
     };
 
-    let mut calls = ask_from(0);
+    let mut calls = call_shards_from(0);
     async move {
         let mut outcomes = Vec::new();
         while !calls.is_empty() {
             for call in calls {
                 outcomes.push(call.await);
             }
-            calls = ask_from(outcomes.len());
+
+            // There is one outcome per shard so far, so any further shard is new.
+            calls = call_shards_from(outcomes.len());
         }
         outcomes
     }

@@ -118,7 +118,8 @@ pub struct OldClient {
 }
 
 impl Growth {
-    /// Builds a `Growth` from the nodes' status documents, as returned by
+    /// Collects the cluster's zones, split progress and replica problems from the nodes' status
+    /// documents, as returned by
     /// [`statuses`](super::statuses).
     pub fn new(statuses: &[Option<Value>]) -> Growth {
         let mut growth = Growth::default();
@@ -138,9 +139,9 @@ impl Growth {
         }
 
         let leaders = leader_rows(statuses);
-        growth.diverged = diverged(statuses);
+        growth.diverged = diverged_replicas(statuses);
         growth.observers = leaders.iter().map(|(group, row)| (*group, observers(row))).collect();
-        growth.ahead = ahead(statuses);
+        growth.ahead = replicas_ahead_of_leader(statuses);
         growth.failures = failures(statuses);
         growth.split = Split::of(newest, &leaders);
         growth.resp_layout =
@@ -236,7 +237,7 @@ fn leader_rows(statuses: &[Option<Value>]) -> BTreeMap<u32, &Value> {
 
 /// Maps a group to the nodes that any of its replicas reports as diverged, sorted and without
 /// duplicates.
-fn diverged(statuses: &[Option<Value>]) -> BTreeMap<u32, Vec<u32>> {
+fn diverged_replicas(statuses: &[Option<Value>]) -> BTreeMap<u32, Vec<u32>> {
     let mut diverged = BTreeMap::<u32, Vec<u32>>::new();
     for row in statuses.iter().flatten().flat_map(groups) {
         let Some(group) = number(row, "group") else { continue };
@@ -250,7 +251,7 @@ fn diverged(statuses: &[Option<Value>]) -> BTreeMap<u32, Vec<u32>> {
     diverged
 }
 
-fn ahead(statuses: &[Option<Value>]) -> BTreeMap<u32, Vec<u32>> {
+fn replicas_ahead_of_leader(statuses: &[Option<Value>]) -> BTreeMap<u32, Vec<u32>> {
     let mut ahead = BTreeMap::<u32, Vec<u32>>::new();
     for status in statuses.iter().flatten() {
         let rows = groups(status).filter(|row| row["conflicts_with"].is_u64());

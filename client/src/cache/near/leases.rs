@@ -8,7 +8,7 @@ use crate::runtime::call::{Op, OwnedReply};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::io::shared::Shared;
-use crate::runtime::io::timer::{before, sleep};
+use crate::runtime::io::timer::{race_timer, sleep};
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -43,7 +43,7 @@ impl Near {
         // hears from the near caches that had a lease from its parent. It also needs the poll's
         // reply to ask this near cache to give up ownership of a key that moved in the split.
         for child in children {
-            self.follow(child);
+            self.poll_for_invalidations(child);
         }
         result
     }
@@ -51,7 +51,7 @@ impl Near {
     /// Starts polling a shard for invalidations, unless it is already polled. Call this after
     /// `CachedEntries` has recorded that the shard is in use. Otherwise `next_poll` finds the shard
     /// unused, and the polling stops at once.
-    pub(super) fn follow(self: &Arc<Near>, shard: u32) {
+    pub(super) fn poll_for_invalidations(self: &Arc<Near>, shard: u32) {
         let is_polled = &self.polled[shard as usize];
         if is_polled.load(Ordering::Relaxed) {
             return;
@@ -78,7 +78,7 @@ impl Near {
             // meanwhile can wait for the lease release.
             let near = Arc::clone(self);
             spawn(async move {
-                before(sleep(&near.shared, until), sent).await;
+                race_timer(sleep(&near.shared, until), sent).await;
                 near.change_releases(|releases| releases - 1);
                 near.wake_waiters();
             });

@@ -224,7 +224,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Extracts the number from the `Token` reply to a write.
-fn token(outcome: Outcome) -> Result<u64, Error> {
+fn token_of(outcome: Outcome) -> Result<u64, Error> {
     match outcome?.reply {
         OwnedReply::Token(token) => Ok(token),
         _ => unreachable!("a write is answered with a token"),

@@ -8,7 +8,7 @@
 //! One timer serves all write-backs and the deadlines of all waiting calls.
 
 use super::stats::Counter;
-use super::{Near, WRITE_GRACE, token};
+use super::{Near, WRITE_GRACE, token_of};
 use crate::cache::{Entry, MesiState};
 use crate::core::mesi::State;
 use crate::core::{Access, LostWrites, OwnedEntries, WriteBackOutcome, WriteOutcome};
@@ -53,9 +53,9 @@ pub(super) struct Ownership {
     waiters: Vec<Waker>,
     /// The earliest deadline among the waiting calls. It may belong to a call that has already
     /// finished, because this field is reset only when the deadline passes.
-    deadline: Moment,
+    earliest_deadline: Moment,
     /// The time of the earliest timer that is set.
-    timer: Moment,
+    earliest_timer: Moment,
     /// The number of lease releases in flight.
     releases: usize,
     /// True once the near cache is closing, after which writes are no longer buffered.
@@ -77,7 +77,7 @@ pub(super) struct Intent {
     pub access: Access,
     /// True if the write cannot be buffered. If this near cache owns the key, it must release the
     /// key first.
-    pub is_through: bool,
+    pub is_unbufferable: bool,
 }
 
 impl Near {
@@ -94,9 +94,9 @@ impl Near {
 
         // Wait for the head of the queue. Each writer wakes the next when it drops its permit.
         let key = &permit.key;
-        let until = Moment::now() + self.shared.config.deadline;
-        let turn = self.wait(until, |state, waker| {
-            if state.writer(key) == Some(ticket) {
+        let deadline = Moment::now() + self.shared.config.deadline;
+        let turn = self.wait(deadline, |state, waker| {
+            if state.first_writer(key) == Some(ticket) {
                 return Some(());
             }
             state.writers.get_mut(key).expect("it is queued").insert(ticket, Some(waker.clone()));
@@ -104,7 +104,11 @@ impl Near {
         });
         match turn.await {
             Some(()) => Ok(permit),
-            None => Err(self.gave_up(Access::Put, key, "other threads are writing the key")),
+            None => Err(self.closed_or_deadline_error(
+                Access::Put,
+                key,
+                "other threads are writing the key",
+            )),
         }
     }
 
@@ -119,13 +123,13 @@ impl Near {
             if state.owned.state(key) != State::Claimed {
                 return true;
             }
-            let writer = state.writer(key);
+            let writer = state.first_writer(key);
             let claimant = *claimant.get_or_insert(writer);
             claimant != writer
         };
         self.wait_for_replies(is_answered).await;
 
-        self.admit(key, Intent { access: Access::Get, is_through: false }).await
+        self.admit(key, Intent { access: Access::Get, is_unbufferable: false }).await
     }
 
     /// Waits until a call may access `key`. If this near cache is giving up its ownership of the
@@ -141,45 +145,48 @@ impl Near {
         key: &[u8],
         intent: Intent,
     ) -> Result<Option<Entry>, Error> {
-        if let Some(admitted) = self.try_admit(&mut self.ownership(), key, intent) {
+        if let Poll::Ready(admitted) = self.poll_admit(&mut self.ownership(), key, intent) {
             return admitted;
         }
 
-        self.send_due();
+        self.send_due_write_backs();
         let admitted = self.wait(Moment::now() + self.shared.config.deadline, |state, waker| {
-            self.try_admit(state, key, intent).or_else(|| state.add_waiter(waker))
+            match self.poll_admit(state, key, intent) {
+                Poll::Ready(admitted) => Some(admitted),
+                Poll::Pending => state.add_waiter(waker),
+            }
         });
         let last = "the key's write-back is not answered";
-        admitted.await.unwrap_or_else(|| Err(self.gave_up(intent.access, key, last)))
+        admitted
+            .await
+            .unwrap_or_else(|| Err(self.closed_or_deadline_error(intent.access, key, last)))
     }
 
-    /// One attempt of [`Near::admit`]. Returns:
-    ///
-    /// - `None` if the call must wait for the key's write-back;
-    /// - `Some(Err(_))` if buffered writes to the key may have been lost;
-    /// - `Some(Ok(entry))` if the call is admitted. There is an entry only if this near cache owns
-    ///   the key and the call is not a put.
-    fn try_admit(
+    /// Checks whether a call may access `key` now; see [`Near::admit`]. Returns `Pending` if it
+    /// must wait for the key's write-back, and an error if buffered writes to the key may have been
+    /// lost. An admitted call gets the entry only if this near cache owns the key and the call is
+    /// not a put.
+    fn poll_admit(
         &self,
         state: &mut Ownership,
         key: &[u8],
         intent: Intent,
-    ) -> Option<Result<Option<Entry>, Error>> {
-        let Intent { access, is_through } = intent;
+    ) -> Poll<Result<Option<Entry>, Error>> {
+        let Intent { access, is_unbufferable } = intent;
         let now = Moment::now();
 
         // A write that goes through to the cluster must also wait while the key is still owned.
-        let must_wait =
-            state.owned.must_wait(now, key, access) || (is_through && state.owned.is_held(key));
+        let must_wait = state.owned.must_wait(now, key, access)
+            || (is_unbufferable && state.owned.is_held(key));
         if must_wait {
             // Mark the key for release, which shortens the wait.
             state.owned.want(key);
-            return None;
+            return Poll::Pending;
         }
 
         let must_report_loss = state.owned.take_loss(key, access);
         if must_report_loss {
-            return Some(Err(Error::Refused {
+            return Poll::Ready(Err(Error::Refused {
                 code: Code::NotOwner,
                 subject: subject(access, key),
                 node: "the near cache".into(),
@@ -190,7 +197,7 @@ impl Near {
 
         // The call is admitted. A put does not need the current value.
         let entry = if access == Access::Put { None } else { self.owned_entry(now, state, key) };
-        Some(Ok(entry))
+        Poll::Ready(Ok(entry))
     }
 
     /// Returns the entry of `key` if this near cache owns it, and counts that as a hit.
@@ -211,17 +218,24 @@ impl Near {
     ) -> WriteOutcome {
         let mut state = self.ownership();
         let now = Moment::now();
-        let outcome = match intent.access {
-            _ if state.is_closing || value.len() > VALUE_BYTES_MAX => WriteOutcome::Through,
-            _ if intent.is_through => state.owned.write_with_ttl(now, key, value),
-            Access::Update => state.owned.update(now, key, value),
-            Access::Put | Access::Get => state.owned.write(now, key, value),
+        let outcome = if state.is_closing || value.len() > VALUE_BYTES_MAX {
+            WriteOutcome::Through
+        } else if intent.is_unbufferable {
+            state.owned.write_with_ttl(now, key, value)
+        } else if intent.access == Access::Update {
+            state.owned.update(now, key, value)
+        } else {
+            state.owned.write(now, key, value)
         };
-        let is_due = outcome == WriteOutcome::Through && state.owned.wake_at_for(key) <= now;
+
+        // The cluster delays a write to an owned key until the key is released, so send a release
+        // that is due without waiting for the timer.
+        let is_write_back_due =
+            outcome == WriteOutcome::Through && state.owned.wake_at_for(key) <= now;
         drop(state);
 
-        if is_due {
-            self.send_due();
+        if is_write_back_due {
+            self.send_due_write_backs();
         }
         outcome
     }
@@ -235,7 +249,7 @@ impl Near {
         }
 
         self.ownership().owned.want_all();
-        self.send_due();
+        self.send_due_write_backs();
         self.wait_for_replies(|state| state.owned.is_flushed()).await;
         self.ownership().owned.take_lost().map_or(Ok(()), Err)
     }
@@ -245,7 +259,7 @@ impl Near {
         let mut state = self.ownership();
         let now = Moment::now();
         state.owned.on_answer(now, key, answer);
-        let due = state.owned.wake_at_for(key);
+        let write_back_at = state.owned.wake_at_for(key);
         let is_stopped = state.is_stopped;
         drop(state);
         self.wake_waiters();
@@ -260,16 +274,16 @@ impl Near {
                 entries.listen(now, shard);
                 shard
             });
-            self.follow(shard);
+            self.poll_for_invalidations(shard);
         }
 
         // An unanswered write-back is retried by the timer, so that it cannot fail in a tight loop.
         // A stopped client has no timers.
         let may_send_at_once = answer != WriteBackOutcome::Unanswered || is_stopped;
-        if due <= now && may_send_at_once {
-            self.send_due();
+        if write_back_at <= now && may_send_at_once {
+            self.send_due_write_backs();
         } else {
-            self.set_timer(due);
+            self.set_timer(write_back_at);
         }
     }
 
@@ -286,7 +300,7 @@ impl Near {
         drop(state);
 
         if is_due {
-            self.send_due();
+            self.send_due_write_backs();
         }
     }
 
@@ -328,15 +342,15 @@ impl Near {
     }
 
     /// Sends the write-backs that are due, and sets the timer for the next ones.
-    fn send_due(self: &Arc<Near>) {
+    fn send_due_write_backs(self: &Arc<Near>) {
         let mut state = self.ownership();
         let sends = state.owned.take_sends(Moment::now());
-        let next = state.owned.wake_at().min(state.deadline);
+        let next = state.owned.wake_at().min(state.earliest_deadline);
         drop(state);
 
         for send in sends {
             self.table.counters.count(Counter::WriteBack);
-            let sent = self.shared.call_for_buffer(Op::new(send.request()), WRITE_GRACE, token);
+            let sent = self.shared.call_for_buffer(Op::new(send.request()), WRITE_GRACE, token_of);
             let near = Arc::clone(self);
             let key = send.key;
             spawn(async move {
@@ -357,10 +371,10 @@ impl Near {
 
         let mut state = self.ownership();
         let at = at.max(Moment::now() + TIMER_MIN);
-        if state.is_stopped || state.timer <= at {
+        if state.is_stopped || state.earliest_timer <= at {
             return;
         }
-        state.timer = at;
+        state.earliest_timer = at;
         drop(state);
 
         // The weak reference keeps a pending timer from prolonging the near cache's life.
@@ -374,20 +388,20 @@ impl Near {
         });
     }
 
-    /// Handles the timer that was set for `at`: sends the due write-backs, and wakes the waiting
-    /// calls if a deadline has passed.
-    fn on_timer(self: &Arc<Near>, at: Moment) {
+    /// Handles the timer that was set to fire at `set_for`: sends the due write-backs, and wakes
+    /// the waiting calls if a deadline has passed.
+    fn on_timer(self: &Arc<Near>, set_for: Moment) {
         let mut state = self.ownership();
         let now = Moment::now();
 
-        // Timers are never cancelled, so `state.timer` may belong to another one.
-        if state.timer == at {
-            state.timer = Moment::MAX;
+        // Timers are never cancelled, so `state.earliest_timer` may belong to another one.
+        if state.earliest_timer == set_for {
+            state.earliest_timer = Moment::MAX;
         }
 
         // A timer fires early only when the client stops, so stop buffering writes and release all
         // owned keys.
-        if now < at {
+        if now < set_for {
             state.is_stopped = true;
             state.is_closing = true;
             state.owned.want_all();
@@ -396,15 +410,15 @@ impl Near {
         // Only the earliest deadline is known, so wake all waiting calls. Each one that keeps
         // waiting records its deadline again.
         let mut wakers = Vec::new();
-        if state.is_stopped || state.deadline <= now {
-            state.deadline = Moment::MAX;
+        if state.is_stopped || state.earliest_deadline <= now {
+            state.earliest_deadline = Moment::MAX;
             wakers = std::mem::take(&mut state.waiters);
             let queued = state.writers.values_mut().flat_map(BTreeMap::values_mut);
             wakers.extend(queued.filter_map(Option::take));
         }
         drop(state);
 
-        self.send_due();
+        self.send_due_write_backs();
         for waker in wakers {
             waker.wake();
         }
@@ -424,7 +438,7 @@ impl Near {
                 return Poll::Ready(result);
             }
 
-            state.deadline = state.deadline.min(until);
+            state.earliest_deadline = state.earliest_deadline.min(until);
             drop(state);
             self.set_timer(until);
             Poll::Pending
@@ -448,7 +462,7 @@ impl Near {
 
     /// Builds the error for a call after [`Near::wait`] has returned `None`: the client was closed
     /// or the deadline passed.
-    fn gave_up(&self, access: Access, key: &[u8], last: &str) -> Error {
+    fn closed_or_deadline_error(&self, access: Access, key: &[u8], last: &str) -> Error {
         let subject = subject(access, key);
         let waited = self.shared.config.deadline;
         match self.ownership().is_stopped {
@@ -478,7 +492,7 @@ impl WriteBuffer for Near {
         state.owned.want_all();
         drop(state);
 
-        self.send_due();
+        self.send_due_write_backs();
         self.release_leases();
     }
 
@@ -509,8 +523,8 @@ impl Ownership {
             writers: BTreeMap::new(),
             ticket: 0,
             waiters: Vec::new(),
-            deadline: Moment::MAX,
-            timer: Moment::MAX,
+            earliest_deadline: Moment::MAX,
+            earliest_timer: Moment::MAX,
             releases: 0,
             is_closing: false,
             is_stopped: false,
@@ -526,7 +540,7 @@ impl Ownership {
     }
 
     /// Returns the ticket of the first writer in a key's queue of writers.
-    fn writer(&self, key: &[u8]) -> Option<u64> {
+    fn first_writer(&self, key: &[u8]) -> Option<u64> {
         self.writers.get(key)?.keys().next().copied()
     }
 

@@ -16,7 +16,7 @@ use crate::runtime::background::{Promise, spawn};
 use crate::runtime::call::{Op, Outcome, OwnedReply};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
-use crate::runtime::io::timer::{before, sleep};
+use crate::runtime::io::timer::{race_timer, sleep};
 use crate::runtime::pending::Pending;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -56,9 +56,15 @@ enum Plan {
     Fetch {
         id: FillId,
         promise: Arc<Promise<Fetched>>,
-        /// The request to send and its shard, or `None` if the fetch is already in flight.
-        request: Option<(Op, u32)>,
+        /// The request to send, or `None` if the fetch is already in flight.
+        request: Option<FetchRequest>,
     },
+}
+
+/// The request that starts a fetch.
+struct FetchRequest {
+    op: Op,
+    shard: u32,
 }
 
 /// A guard for one fetch in flight, which the core calls a fill. Dropping it ends the fill, and
@@ -81,13 +87,13 @@ impl NearCache {
             let shard = layout.shard(key);
             (shard, entries.begin_fill(Moment::now(), shard, key))
         });
-        near.follow(shard);
+        near.poll_for_invalidations(shard);
 
         let fill = Fill { near: Arc::clone(near), id, result: None };
         self.handle.call(Op::new(request), Duration::ZERO, None, move |_, it| fill.store(it))
     }
 
-    /// Reads a key that was not found in `table`, which has only the read-only entries. It first
+    /// Reads a key that was not found among the cached read-only entries. It first
     /// checks whether this near cache owns the key for writing, and otherwise asks the cluster.
     pub(super) async fn read(&self, key: &[u8], caller: Caller) -> Result<Option<Entry>, Error> {
         let near = &self.near;
@@ -106,13 +112,13 @@ impl NearCache {
 
             let result_if_usable = if now <= begun + DEADLINE_SLACK {
                 // The request's own deadline is close enough to the read's, so no timer is needed.
-                self.try_read(plan, miss, key, caller).await
+                self.execute_plan(plan, miss, key, caller).await
             } else {
                 // A request that starts this late could outlast the read's deadline, so race it
                 // against a timer. It must not block the thread, or the timer could not end it.
-                let attempt = self.try_read(plan, miss, key, Caller::Async);
+                let attempt = self.execute_plan(plan, miss, key, Caller::Async);
                 let timer = sleep(&near.shared, begun + near.shared.config.deadline);
-                before(timer, attempt).await.ok_or_else(|| timed_out(near, key, begun))?
+                race_timer(timer, attempt).await.ok_or_else(|| timed_out(near, key, begun))?
             };
 
             // Without a usable result, for example after joining an earlier fetch, plan again.
@@ -124,7 +130,7 @@ impl NearCache {
 
     /// Carries out `plan`. Returns `None` if the read must be planned again: either the fetch ended
     /// without a result, or it began before `miss`, the start of this read.
-    async fn try_read(
+    async fn execute_plan(
         &self,
         plan: Plan,
         miss: Option<Miss>,
@@ -146,22 +152,8 @@ impl NearCache {
         };
 
         // Start the fetch, unless this read has joined one.
-        if let Some((op, shard)) = request {
-            near.table.counters.count(Counter::Miss);
-            let is_lookup = op.facts().kind() == CacheLookup::KIND;
-            let fill = Fill { near: Arc::clone(near), id, result: None };
-
-            // Poll the shard for invalidations, because its entries are valid only under the lease
-            // that the polls obtain.
-            near.follow(shard);
-
-            // `finish` passes the result to `promise`. It needs `is_lookup` to detect a node that
-            // is too old for `CacheLookup`.
-            let sent = near.shared.call_for_buffer(op, Duration::ZERO, |outcome| outcome);
-            match caller {
-                Caller::Blocking => fill.finish(sent.wait(), is_lookup),
-                Caller::Async => spawn(async move { fill.finish(sent.await, is_lookup) }),
-            }
+        if let Some(request) = request {
+            near.start_fetch(id, request, caller);
         }
 
         // A fetch that began before this read may have returned a stale value.
@@ -182,6 +174,25 @@ impl NearCache {
 }
 
 impl Near {
+    /// Sends the request of the fetch `id`, whose result goes to the fetch's promise. A blocking
+    /// caller waits for the reply here.
+    fn start_fetch(self: &Arc<Near>, id: FillId, request: FetchRequest, caller: Caller) {
+        let FetchRequest { op, shard } = request;
+        self.table.counters.count(Counter::Miss);
+        let is_lookup = op.facts().kind() == CacheLookup::KIND;
+        let fill = Fill { near: Arc::clone(self), id, result: None };
+
+        // The shard's entries are valid only under the lease that these polls obtain.
+        self.poll_for_invalidations(shard);
+
+        // `finish` needs `is_lookup` to detect a node that is too old for `CacheLookup`.
+        let sent = self.shared.call_for_buffer(op, Duration::ZERO, |outcome| outcome);
+        match caller {
+            Caller::Blocking => fill.finish(sent.wait(), is_lookup),
+            Caller::Async => spawn(async move { fill.finish(sent.await, is_lookup) }),
+        }
+    }
+
     /// Decides how to serve a read that missed. Initializes `miss` on the read's first attempt.
     fn plan(self: &Arc<Near>, now: Moment, key: &[u8], miss: &mut Option<Miss>) -> Plan {
         self.with_entries(|entries, layout| {
@@ -218,7 +229,7 @@ impl Near {
 
             let promise = Promise::new();
             promises.insert(id, Arc::clone(&promise));
-            Plan::Fetch { id, promise, request: Some((op, shard)) }
+            Plan::Fetch { id, promise, request: Some(FetchRequest { op, shard }) }
         })
     }
 }

@@ -6,7 +6,7 @@
 
 use super::ownership::{Intent, WritePermit};
 use super::stats::Counter;
-use super::{Caller, Near, NearCache, WRITE_GRACE, block_on, token};
+use super::{Caller, Near, NearCache, WRITE_GRACE, block_on, token_of};
 use crate::cache::{checked_ttl_ms, invalid};
 use crate::core::{Access, LostWrites, WriteBackOutcome, WriteOutcome};
 use crate::runtime::background::Promise;
@@ -30,7 +30,7 @@ struct Write {
     /// The TTL in milliseconds; 0 = none is given.
     ttl_ms: u32,
     /// True if the write requests ownership of the key.
-    claims: bool,
+    claims_ownership: bool,
 }
 
 impl NearCache {
@@ -174,9 +174,9 @@ impl NearCache {
     ) -> Result<Bytes, Error> {
         let ttl_ms = checked_ttl_ms(self.ttl).map_err(|what| invalid("update", key, what))?;
         let permit = Arc::new(self.near.acquire_permit(key).await?);
-        let until = Moment::now() + self.near.shared.config.deadline;
-        // A write with a TTL cannot be buffered, so `admit` releases an owned key first.
-        let intent = Intent { access: Access::Update, is_through: ttl_ms > 0 };
+        let deadline = Moment::now() + self.near.shared.config.deadline;
+        // A write with a TTL cannot be buffered, so an owned key must be released first.
+        let intent = Intent { access: Access::Update, is_unbufferable: ttl_ms > 0 };
 
         loop {
             // Prefer a local copy: an owned entry, or a cached one, which may record that the key
@@ -198,7 +198,7 @@ impl NearCache {
             match self.write(Write { expect, ttl_ms, ..write }, caller).await {
                 // Another client has written or deleted the key since the read.
                 Err(Error::Refused { code: Code::VersionMismatch | Code::KeyUnknown, .. })
-                    if Moment::now() < until => {}
+                    if Moment::now() < deadline => {}
                 done => return done.map(|()| value),
             }
         }
@@ -234,7 +234,8 @@ impl NearCache {
         if outcome == WriteOutcome::Here {
             return Ok(());
         }
-        self.send(Write { claims: outcome == WriteOutcome::Claims, ..write }, caller).await
+        self.send(Write { claims_ownership: outcome == WriteOutcome::Claims, ..write }, caller)
+            .await
     }
 
     async fn send(&self, write: Write, caller: Caller) -> Result<(), Error> {
@@ -248,18 +249,25 @@ impl NearCache {
 
 impl Write {
     fn new(permit: Arc<WritePermit>, value: Option<Bytes>, access: Access) -> Write {
-        Write { permit, value, expect: Expect::Anything, access, ttl_ms: 0, claims: false }
+        Write {
+            permit,
+            value,
+            expect: Expect::Anything,
+            access,
+            ttl_ms: 0,
+            claims_ownership: false,
+        }
     }
 
     fn intent(&self) -> Intent {
-        Intent { access: self.access, is_through: self.ttl_ms > 0 || self.value.is_none() }
+        Intent { access: self.access, is_unbufferable: self.ttl_ms > 0 || self.value.is_none() }
     }
 
     /// Sends the write to the cluster. If it requests ownership of the key, also passes the outcome
     /// to `OwnedEntries`.
     async fn send(self, near: Arc<Near>, caller: Caller) -> Result<(), Error> {
         let answer = self.request(&near, caller).await;
-        if self.claims {
+        if self.claims_ownership {
             let outcome = match answer {
                 Ok(token) => WriteBackOutcome::Done(token),
                 Err(Error::OutcomeUnknown { .. }) => WriteBackOutcome::Unanswered,
@@ -270,7 +278,8 @@ impl Write {
         answer.map(drop)
     }
 
-    /// Sends the write's request, and returns the number in the cluster's `Token` reply.
+    /// Sends the write's request, and returns the reply's token. If the write claims ownership of
+    /// the key, the token is the version at which this near cache owns it, or 0 if it does not.
     async fn request(&self, near: &Near, caller: Caller) -> Result<u64, Error> {
         // A placeholder: the call gets its identity when it is sent.
         let call = Call::NONE;
@@ -279,17 +288,16 @@ impl Write {
         let key = &self.permit.key[..];
         let ttl_ms = self.ttl_ms;
 
-        // Sends an operation, and passes its outcome to the function `token` to get the number.
-        let ask = |op| caller.finish(near.shared.call_for_buffer(op, WRITE_GRACE, token));
+        let send = |op| caller.finish(near.shared.call_for_buffer(op, WRITE_GRACE, token_of));
 
         let Some(value) = self.value.as_deref() else {
-            return ask(Op::new(CacheDelete { call, version, expect, key })).await;
+            return send(Op::new(CacheDelete { call, version, expect, key })).await;
         };
 
         // An update without a TTL of its own keeps the key's TTL, which only `CacheUpdate` can do.
         // If the cluster is too old for that, go on with an ordinary write.
         if self.access == Access::Update && ttl_ms == 0 {
-            let claims = self.claims.into();
+            let claims = self.claims_ownership.into();
             let update = CacheUpdate { call, agent, version, expect, claims, key, value };
             let answer = try_update(near, update, caller).await;
             if let Some(answer) = answer {
@@ -297,11 +305,11 @@ impl Write {
             }
         }
 
-        let op = match self.claims {
+        let op = match self.claims_ownership {
             true => Op::new(CacheOwn { call, agent, version, expect, key, value }),
             false => Op::new(CachePut { call, version, ttl_ms, expect, key, value }),
         };
-        ask(op).await
+        send(op).await
     }
 }
 
@@ -315,8 +323,8 @@ async fn try_update(
     // those retries if the cluster was too old last time.
     let was_unsupported = near.is_cluster_older.load(Ordering::Relaxed);
     let op = Op::new(update);
-    let op = if was_unsupported { op.at_present_level() } else { op };
-    let answer = caller.finish(near.shared.call_for_buffer(op, WRITE_GRACE, token)).await;
+    let op = if was_unsupported { op.without_level_retries() } else { op };
+    let answer = caller.finish(near.shared.call_for_buffer(op, WRITE_GRACE, token_of)).await;
 
     let code = answer.as_ref().err().and_then(Error::code);
     let is_unsupported = matches!(code, Some(Code::LevelTooLow | Code::UnknownKind));

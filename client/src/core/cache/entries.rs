@@ -74,7 +74,7 @@ pub struct CachedEntries<V> {
     /// The mapping from keys to shards. `None` until the code that drives this near cache supplies
     /// it.
     layout: Option<Layout>,
-    shards: BTreeMap<u32, Followed>,
+    shards: BTreeMap<u32, ShardState>,
     by_key: BTreeMap<Arc<[u8]>, Arc<CachedEntry<V>>>,
     /// Maps each entry's number to its key. Numbers are assigned in insertion order.
     order: BTreeMap<u64, Arc<[u8]>>,
@@ -87,7 +87,7 @@ pub struct CachedEntries<V> {
     changes: Vec<Arc<CachedEntry<V>>>,
     /// The counter from which fill ids and entry numbers are assigned. Its value is the last number
     /// used.
-    number: u64,
+    last_number: u64,
     bytes: usize,
     bytes_max: usize,
     admission: Admission,
@@ -103,7 +103,7 @@ pub struct FillId(u64);
 pub struct Miss(u64);
 
 /// The near cache's state for one shard.
-struct Followed {
+struct ShardState {
     epoch: u64,
     /// Identifies the shard leader's current period of leadership. It comes from the last poll
     /// reply, and is 0 before the first reply.
@@ -115,7 +115,7 @@ struct Followed {
     lease: Arc<Lease>,
     /// The sequence number of the last invalidation applied in this epoch. The next poll
     /// acknowledges it.
-    dropped: u64,
+    last_invalidation: u64,
     /// The entries cached from this shard, identified by their insertion numbers.
     entries: BTreeSet<u64>,
     /// The number of entries that were evicted or discarded in this epoch. The shard still believes
@@ -141,7 +141,7 @@ pub struct CachedEntry<V> {
     value: V,
     lease: Arc<Lease>,
     /// The entry's own expiry time, independent of the lease, or 0 once the entry is dropped.
-    until: AtomicU64,
+    expires_at: AtomicU64,
     /// The visited bit of the SIEVE eviction algorithm: true if the entry was read since the last
     /// eviction scan passed it.
     is_read: AtomicBool,
@@ -152,9 +152,9 @@ struct Fill {
     shard: u32,
     epoch: u64,
     key: Arc<[u8]>,
-    asked: Moment,
+    sent_at: Moment,
     /// True if the result must not be cached, for example because the fill began without a lease.
-    is_void: bool,
+    is_uncacheable: bool,
 }
 
 /// The fills (reads from the shard after a cache miss) that are in flight for one key.
@@ -165,7 +165,7 @@ struct KeyFills {
     newest: u64,
     /// Fills (reads from the shard) numbered up to this value began before the key's last
     /// invalidation, so their results are not cached.
-    void_to: u64,
+    invalidated_through: u64,
 }
 
 impl Miss {
@@ -210,7 +210,7 @@ impl<V> CachedEntry<V> {
 
     /// Returns whether the near cache has dropped the entry, which makes it unusable.
     pub fn is_dropped(&self) -> bool {
-        self.until.load(Ordering::Acquire) == 0
+        self.expires_at.load(Ordering::Acquire) == 0
     }
 
     /// Returns the version and the value if the entry is valid now. It takes no lock, and writes to
@@ -221,7 +221,7 @@ impl<V> CachedEntry<V> {
     ///
     /// 1. Load the lease. Until it expires, the shard does not write a cached key before this near
     ///    cache has acknowledged the invalidation.
-    /// 2. Load `until`. The entry is not dropped, so no invalidation of it was acknowledged.
+    /// 2. Load `expires_at`. The entry is not dropped, so no invalidation of it was acknowledged.
     /// 3. Read the clock last. The lease has not expired, so it was also valid at step 2, and the
     ///    cached value was current then.
     ///
@@ -236,7 +236,7 @@ impl<V> CachedEntry<V> {
         }
 
         let lease = self.lease.0.load(Ordering::Acquire);
-        let until = self.until.load(Ordering::Acquire);
+        let until = self.expires_at.load(Ordering::Acquire);
         (clock().0 < lease.min(until)).then_some((self.version, &self.value))
     }
 }
@@ -245,12 +245,12 @@ impl<V: Clone> Clone for CachedEntries<V> {
     /// Makes an independent deep copy, for model checks that explore every next step. Undrained
     /// changes are not copied.
     fn clone(&self) -> CachedEntries<V> {
-        let clone_shard = |(shard, followed): (&u32, &Followed)| {
-            let until = followed.lease.0.load(Ordering::Acquire);
+        let clone_shard = |(shard, shard_state): (&u32, &ShardState)| {
+            let until = shard_state.lease.0.load(Ordering::Acquire);
             let lease = Arc::new(Lease(AtomicU64::new(until)));
-            (*shard, Followed { lease, entries: followed.entries.clone(), ..*followed })
+            (*shard, ShardState { lease, entries: shard_state.entries.clone(), ..*shard_state })
         };
-        let shards: BTreeMap<u32, Followed> = self.shards.iter().map(clone_shard).collect();
+        let shards: BTreeMap<u32, ShardState> = self.shards.iter().map(clone_shard).collect();
 
         // Each copied entry refers to the copy of its shard's lease.
         let clone_entry = |(key, entry): (&Arc<[u8]>, &Arc<CachedEntry<V>>)| {
@@ -261,7 +261,7 @@ impl<V: Clone> Clone for CachedEntries<V> {
                 version: entry.version,
                 value: entry.value.clone(),
                 lease: Arc::clone(&shards[&entry.shard].lease),
-                until: AtomicU64::new(entry.until.load(Ordering::Acquire)),
+                expires_at: AtomicU64::new(entry.expires_at.load(Ordering::Acquire)),
                 is_read: AtomicBool::new(entry.is_read.load(Ordering::Relaxed)),
             };
             (Arc::clone(key), Arc::new(copy))
@@ -295,7 +295,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             fills: BTreeMap::new(),
             key_fills: BTreeMap::new(),
             changes: Vec::new(),
-            number: 0,
+            last_number: 0,
             bytes: 0,
             bytes_max,
             admission: Admission::NEW,
@@ -341,7 +341,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// redirected to the child. If the child's numbering reused that epoch, the child could take
     /// the old read for a current one.
     fn follow_child(&mut self, parent: u32, child: u32) {
-        let Followed { epoch, used_at, .. } = *self.shard(parent);
+        let ShardState { epoch, used_at, .. } = *self.shard(parent);
         let child_state = self.shard(child);
         child_state.epoch = epoch;
         child_state.used_at = used_at;
@@ -357,7 +357,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// eviction.
     pub fn has(&self, now: Moment, key: &[u8]) -> bool {
         self.by_key.get(key).is_some_and(|entry| {
-            now.0 < entry.until.load(Ordering::Acquire) && self.has_lease(now, entry.shard)
+            now.0 < entry.expires_at.load(Ordering::Acquire) && self.has_lease(now, entry.shard)
         })
     }
 
@@ -374,8 +374,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
 
     /// Returns whether a shard is among [`CachedEntries::followed`].
     pub fn is_followed(&self, now: Moment, shard: u32) -> bool {
-        let is_used = |followed: &Followed| {
-            !followed.entries.is_empty() || now.since(followed.used_at) < FOLLOWED_IDLE
+        let is_used = |shard_state: &ShardState| {
+            !shard_state.entries.is_empty() || now.since(shard_state.used_at) < FOLLOWED_IDLE
         };
         !self.is_closed && self.shards.get(&shard).is_some_and(is_used)
     }
@@ -404,14 +404,15 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// Marks the start of a cache miss. Call this before the read starts a fill (a fetch from the
     /// shard) or joins one.
     pub fn begin_miss(&self) -> Miss {
-        Miss(self.number)
+        Miss(self.last_number)
     }
 
     /// Returns the in-flight fill (read from the shard) of `key`, if a cache miss should wait for
     /// it instead of sending its own.
     pub fn fill_in_flight(&self, key: &[u8]) -> Option<FillId> {
-        let KeyFills { newest, void_to, .. } = self.key_fills.get(key)?;
-        Some(FillId(*newest)).filter(|id| newest > void_to && self.fills.contains_key(id))
+        let KeyFills { newest, invalidated_through, .. } = self.key_fills.get(key)?;
+        Some(FillId(*newest))
+            .filter(|id| newest > invalidated_through && self.fills.contains_key(id))
     }
 
     /// Decides whether the result of a cache miss should be cached. Returns false while caching
@@ -449,7 +450,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// The new leader may be delaying writes until the request arrives. If the request is lost, the
     /// leader waits for the old lease to expire instead.
     pub fn take_announcement(&mut self, shard: u32) -> Option<CacheAnnounce> {
-        let Followed { tenure, announced, .. } = self.shards.get_mut(&shard)?;
+        let ShardState { tenure, announced, .. } = self.shards.get_mut(&shard)?;
 
         // The announcement lets the new leader overwrite keys that were cached under earlier
         // leaders. Those entries are already dropped, and the fence makes that visible to all
@@ -463,7 +464,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
 
     /// Returns whether a shard's lease is valid, so that a fill that begins now may be cached.
     pub fn has_lease(&self, now: Moment, shard: u32) -> bool {
-        let until = self.shards.get(&shard).and_then(|followed| followed.lease.until());
+        let until = self.shards.get(&shard).and_then(|shard_state| shard_state.lease.until());
         until.is_some_and(|until| now < until)
     }
 
@@ -475,41 +476,43 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         shard: u32,
         key: &'k [u8],
     ) -> (FillId, CacheFill<'k>) {
-        self.number += 1;
-        let id = FillId(self.number);
+        self.last_number += 1;
+        let id = FillId(self.last_number);
 
-        let followed = self.shard(shard);
-        followed.used_at = now;
+        let shard_state = self.shard(shard);
+        shard_state.used_at = now;
 
         // Do not cache the result if there is no valid lease now. One leader could answer this read
         // and another grant the next lease. The second leader would not know of the entry, and
         // would never invalidate it.
-        let is_void = followed.lease.until().is_none_or(|until| until <= now);
-        let epoch = followed.epoch;
+        let is_uncacheable = shard_state.lease.until().is_none_or(|until| until <= now);
+        let epoch = shard_state.epoch;
 
         let shared_key = Arc::<[u8]>::from(key);
         let key_fills = self.key_fills.entry(Arc::clone(&shared_key)).or_default();
         key_fills.fills += 1;
         key_fills.newest = id.0;
 
-        self.fills.insert(id, Fill { shard, epoch, key: shared_key, asked: now, is_void });
+        self.fills.insert(id, Fill { shard, epoch, key: shared_key, sent_at: now, is_uncacheable });
         (id, CacheFill { agent: self.near_cache_id, epoch, key })
     }
 
     /// Completes a fill, and caches its result if that is allowed. `keep_ms` is the reply's limit
     /// on the entry's lifetime: 0 forbids caching, and `u64::MAX` means no limit.
     pub fn on_filled(&mut self, id: FillId, version: u64, keep_ms: u64, value: V) {
-        let Some(Fill { shard, key, asked, is_void, .. }) = self.take_fill(id) else { return };
-        let until = match keep_ms {
+        let Some(Fill { shard, key, sent_at, is_uncacheable, .. }) = self.take_fill(id) else {
+            return;
+        };
+        let expires_at = match keep_ms {
             u64::MAX => Moment::MAX,
-            keep_ms => asked + safe_duration(keep_ms),
+            keep_ms => sent_at + safe_duration(keep_ms),
         };
 
         let cost = cost_of(&key, &value);
-        if is_void || keep_ms == 0 || cost > self.bytes_max {
-            // The result is not cached. But if the shard allowed caching (`keep_ms > 0`), it now
-            // tracks the key as cached here, so count the entry in `discarded`.
-            self.shard(shard).discarded += usize::from(keep_ms > 0);
+        let shard_allows_caching = keep_ms > 0;
+        if is_uncacheable || !shard_allows_caching || cost > self.bytes_max {
+            // A shard that allowed caching now believes that the key is cached here.
+            self.shard(shard).discarded += usize::from(shard_allows_caching);
             return;
         }
 
@@ -520,12 +523,12 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         }
 
         // Insert the entry as the newest in the eviction order.
-        self.number += 1;
-        let number = self.number;
+        self.last_number += 1;
+        let number = self.last_number;
         self.order.insert(number, Arc::clone(&key));
         self.bytes += cost;
-        let followed = self.shard(shard);
-        followed.entries.insert(number);
+        let shard_state = self.shard(shard);
+        shard_state.entries.insert(number);
 
         let map_key = Arc::clone(&key);
         let entry = Arc::new(CachedEntry {
@@ -534,8 +537,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             number,
             version,
             value,
-            lease: Arc::clone(&followed.lease),
-            until: AtomicU64::new(until.0),
+            lease: Arc::clone(&shard_state.lease),
+            expires_at: AtomicU64::new(expires_at.0),
             is_read: AtomicBool::new(false),
         });
         self.changes.push(Arc::clone(&entry));
@@ -547,19 +550,19 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         self.take_fill(id);
     }
 
-    /// Removes and returns a fill. Sets `is_void` if the key was invalidated, or the epoch changed,
-    /// after the fill began.
+    /// Removes and returns a fill. Sets `is_uncacheable` if the key was invalidated, or the epoch
+    /// changed, after the fill began.
     fn take_fill(&mut self, id: FillId) -> Option<Fill> {
         let mut fill = self.fills.remove(&id)?;
 
         let in_flight = self.key_fills.get_mut(&fill.key).expect("it has a fill");
         in_flight.fills -= 1;
-        fill.is_void |= id.0 <= in_flight.void_to;
+        fill.is_uncacheable |= id.0 <= in_flight.invalidated_through;
         if in_flight.fills == 0 {
             self.key_fills.remove(&fill.key);
         }
 
-        fill.is_void |= fill.epoch != self.shard(fill.shard).epoch;
+        fill.is_uncacheable |= fill.epoch != self.shard(fill.shard).epoch;
         Some(fill)
     }
 
@@ -571,8 +574,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             self.drop_all(shard);
         }
 
-        let followed = self.shard(shard);
-        if followed.discarded > DISCARDED_PER_ENTRY * followed.entries.len() + DISCARDED_MAX {
+        let shard_state = self.shard(shard);
+        if shard_state.discarded > DISCARDED_PER_ENTRY * shard_state.entries.len() + DISCARDED_MAX {
             // Start a new epoch, so that the shard stops tracking the entries that this near cache
             // has discarded.
             self.drop_all(shard);
@@ -585,10 +588,10 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
 
         // The shard may delay its reply for only a part of the remaining lease, which must last
         // until the next poll is answered. Without a lease, the poll does not wait.
-        let Followed { epoch, dropped, lease, .. } = self.shard(shard);
+        let ShardState { epoch, last_invalidation, lease, .. } = self.shard(shard);
         let left = lease.until().map_or(Duration::ZERO, |until| until.since(now) / FOLLOW_PART);
         let wait_ms = u32::try_from(left.as_millis()).map_or(FOLLOW_MS, |left| left.min(FOLLOW_MS));
-        CacheFollow { agent: near_cache_id, epoch: *epoch, dropped: *dropped, wait_ms }
+        CacheFollow { agent: near_cache_id, epoch: *epoch, dropped: *last_invalidation, wait_ms }
     }
 
     /// Handles the reply to a poll that was sent to `shard` at time `sent` in `epoch`: drops the
@@ -604,19 +607,20 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     ) -> Result<(), WireError> {
         let keys = read_keys(invalidations.keys)?;
         let is_closed = self.is_closed;
-        let followed = self.shard(shard);
+        let shard_state = self.shard(shard);
 
         // Ignore a reply that grants no lease, or that concerns entries that were all dropped after
         // the poll was sent.
-        if is_closed || followed.epoch != epoch || invalidations.lease_ms == 0 {
+        if is_closed || shard_state.epoch != epoch || invalidations.lease_ms == 0 {
             return Ok(());
         }
 
-        // Drop all entries if the lease has lapsed, because invalidations may have been missed, or
-        // if the leader is new, because it does not know which entries are cached. That starts a
-        // new epoch, which this reply's lease does not cover. `tenure` is 0 before the first reply.
-        let is_new_leader = followed.tenure != invalidations.tenure && followed.tenure > 0;
-        if followed.lease.is_over(now) || is_new_leader {
+        // After a lapsed lease, invalidations may have been missed, and a new leader does not know
+        // which entries are cached. Both cases need a new epoch, which this reply's lease does not
+        // cover.
+        let has_known_leader = shard_state.tenure > 0;
+        let is_new_leader = has_known_leader && shard_state.tenure != invalidations.tenure;
+        if shard_state.lease.is_over(now) || is_new_leader {
             self.drop_all(shard);
             self.shard(shard).tenure = invalidations.tenure;
             return Ok(());
@@ -627,45 +631,44 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             self.admission.on_invalidated(key, had_hit);
             self.drop_entry(key);
             if let Some(in_flight) = self.key_fills.get_mut(key) {
-                // The key is being read from the shard, and the results may be stale. Void all its
-                // fills up to the newest id in use, `self.number`, so that they are not cached.
-                in_flight.void_to = self.number;
+                // Every fill of the key that has begun so far may return the old value.
+                in_flight.invalidated_through = self.last_number;
             }
         }
 
         // Record the last invalidation, for the next poll to acknowledge, and extend the lease.
-        let followed = self.shard(shard);
-        followed.tenure = invalidations.tenure;
-        followed.dropped = invalidations.last;
-        followed.lease.extend(sent + safe_duration(u64::from(invalidations.lease_ms)));
+        let shard_state = self.shard(shard);
+        shard_state.tenure = invalidations.tenure;
+        shard_state.last_invalidation = invalidations.last;
+        shard_state.lease.extend(sent + safe_duration(u64::from(invalidations.lease_ms)));
         Ok(())
     }
 
     /// Drops a shard's cached entries, and prevents its in-flight reads from being cached. It also
     /// increments `epoch`, from which the shard learns of the drop with the next request.
     fn drop_all(&mut self, shard: u32) {
-        let followed = self.shard(shard);
+        let shard_state = self.shard(shard);
 
         // Ending the shared lease makes all of the entries unreadable at once.
-        followed.lease.end();
-        followed.lease = Arc::default();
-        followed.epoch += 1;
-        followed.dropped = 0;
-        followed.discarded = 0;
+        shard_state.lease.end();
+        shard_state.lease = Arc::default();
+        shard_state.epoch += 1;
+        shard_state.last_invalidation = 0;
+        shard_state.discarded = 0;
 
-        for number in core::mem::take(&mut followed.entries) {
+        for number in core::mem::take(&mut shard_state.entries) {
             let key = Arc::clone(self.order.get(&number).expect("each entry is in `order`"));
             self.drop_entry(&key);
         }
     }
 
-    fn shard(&mut self, shard: u32) -> &mut Followed {
-        self.shards.entry(shard).or_insert_with(|| Followed {
+    fn shard(&mut self, shard: u32) -> &mut ShardState {
+        self.shards.entry(shard).or_insert_with(|| ShardState {
             epoch: 1,
             tenure: 0,
             announced: 0,
             lease: Arc::default(),
-            dropped: 0,
+            last_invalidation: 0,
             entries: BTreeSet::new(),
             discarded: 0,
             used_at: Moment(0),
@@ -674,14 +677,15 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
 
     fn drop_entry(&mut self, key: &[u8]) {
         let Some(entry) = self.by_key.remove(key) else { return };
-        entry.until.store(0, Ordering::Release);
+        entry.expires_at.store(0, Ordering::Release);
         self.bytes -= cost_of(key, &entry.value);
         self.order.remove(&entry.number);
         self.shard(entry.shard).entries.remove(&entry.number);
         self.changes.push(entry);
     }
 
-    /// Evicts the first entry from `hand` on that was not read since the last scan passed it.
+    /// Evicts one entry by the SIEVE algorithm. `hand` scans the entries in insertion order and
+    /// clears their visited bits. The victim is the first entry whose bit was already clear.
     fn evict_one(&mut self) {
         // One lap runs from `hand` to the newest entry, and then on from the oldest.
         let lap = self.order.range(self.hand..).chain(self.order.range(..self.hand));

@@ -48,8 +48,14 @@ pub struct OwnedEntries<V> {
     bytes_max: usize,
     sends: Vec<WriteBack<V>>,
     lost: LostWrites,
-    /// The keys whose writes may be lost. A key's flag is true once a read has reported the loss.
-    unreported: BTreeMap<Arc<[u8]>, bool>,
+    /// The keys whose writes may be lost, until a write to the key is admitted or fails.
+    unreported: BTreeMap<Arc<[u8]>, Loss>,
+}
+
+/// A possible loss of one key's buffered writes. See [`OwnedEntries::take_loss`].
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Loss {
+    is_reported_to_read: bool,
 }
 
 /// The kind of access that the application makes to a key.
@@ -71,9 +77,9 @@ struct OwnedEntry<V> {
     value: V,
     /// The time at which the last ownership claim or write-back was sent. The lease that it obtains
     /// counts from this time.
-    asked: Moment,
+    sent_at: Moment,
     /// The expiry time of the ownership lease.
-    until: Moment,
+    lease_end: Moment,
     /// True if the entry must be released as soon as it has no request in flight.
     is_wanted: bool,
     /// The earliest time at which the key may be claimed again.
@@ -131,6 +137,16 @@ pub struct LostWrites {
     pub keys: Vec<Arc<[u8]>>,
 }
 
+impl LostWrites {
+    /// Counts a lost entry, and lists its key if it is among the first `ENTRIES_MAX`.
+    fn add(&mut self, key: &[u8]) {
+        self.lines += 1;
+        if self.keys.len() < ENTRIES_MAX {
+            self.keys.push(key.into());
+        }
+    }
+}
+
 impl core::fmt::Display for LostWrites {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let first = self.keys.first().map_or(&[][..], |key| key).readable();
@@ -178,8 +194,10 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     /// Returns the last version that the shard confirmed and the local value, if the key is owned
     /// and its lease is valid.
     pub fn get(&self, now: Moment, key: &[u8]) -> Option<(u64, &V)> {
-        let entry =
-            self.entries.get(key).filter(|entry| entry.state.is_usable() && now < entry.until)?;
+        let entry = self
+            .entries
+            .get(key)
+            .filter(|entry| entry.state.is_usable() && now < entry.lease_end)?;
         Some((entry.version, &entry.value))
     }
 
@@ -193,7 +211,7 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     pub fn must_wait(&self, now: Moment, key: &[u8], access: Access) -> bool {
         self.entries.get(key).is_some_and(|entry| match entry.state {
             State::Unowned | State::Claimed => false,
-            state if state.is_usable() && now < entry.until => {
+            state if state.is_usable() && now < entry.lease_end => {
                 access == Access::Put && entry.keeps_ttl
             }
             _ => true,
@@ -207,9 +225,9 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     /// increments the key. Without an error of its own, B would not learn that its earlier
     /// increments may be lost.
     pub fn take_loss(&mut self, key: &[u8], access: Access) -> bool {
-        let Some(was_read) = self.unreported.get_mut(key) else { return false };
-        let fails = !*was_read || access == Access::Update;
-        *was_read = true;
+        let Some(loss) = self.unreported.get_mut(key) else { return false };
+        let fails = !loss.is_reported_to_read || access == Access::Update;
+        loss.is_reported_to_read = true;
 
         if access != Access::Get {
             self.unreported.remove(key);
@@ -329,13 +347,13 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
                 entry.version = version;
                 // Subtract a margin for clock drift, so that the lease expires on the client before
                 // it does in the shard.
-                entry.until = entry.asked + minus_drift(LEASE);
+                entry.lease_end = entry.sent_at + minus_drift(LEASE);
                 Event::Owned
             }
             // An unanswered write-back is retried until one more lease period has passed after the
             // lease's end, and then counts as refused. A claim has no lease yet.
             WriteBackOutcome::Unanswered
-                if entry.state == State::Claimed || now < entry.until + LEASE =>
+                if entry.state == State::Claimed || now < entry.lease_end + LEASE =>
             {
                 Event::Unanswered
             }
@@ -392,23 +410,15 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
             Action::Nothing | Action::Keep | Action::Claim => {}
             // Queue a write-back. A lease that it renews counts from now.
             Action::Send(kind) => {
-                entry.asked = now;
+                entry.sent_at = now;
                 let version = entry.version;
                 let value = entry.value.clone();
                 self.sends.push(WriteBack { key: key.into(), version, back: kind, value });
             }
-            // The entry's buffered writes may be lost.
+            // The entry's buffered writes may be lost. Report that, and fail the key's next access.
             Action::Mourn => {
-                // Count the entry in the application's report.
-                self.lost.lines += 1;
-
-                // Make the key's next access fail. `false` means that no read has reported it yet.
-                self.unreported.insert(key.into(), false);
-
-                // The report names only the first lost keys.
-                if self.lost.keys.len() < ENTRIES_MAX {
-                    self.lost.keys.push(key.into());
-                }
+                self.lost.add(key);
+                self.unreported.insert(key.into(), Loss { is_reported_to_read: false });
             }
         }
 
@@ -422,13 +432,13 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
 }
 
 impl<V> OwnedEntry<V> {
-    fn new(asked: Moment, value: V) -> OwnedEntry<V> {
+    fn new(sent_at: Moment, value: V) -> OwnedEntry<V> {
         OwnedEntry {
             state: State::Unowned,
             version: 0,
             value,
-            asked,
-            until: Moment(0),
+            sent_at,
+            lease_end: Moment(0),
             is_wanted: false,
             cooldown_until: Moment(0),
             keeps_ttl: false,
@@ -440,7 +450,7 @@ impl<V> OwnedEntry<V> {
         match self.state {
             State::Unowned => self.cooldown_until,
             State::Exclusive | State::Modified if self.is_wanted => Moment(0),
-            State::Exclusive | State::Modified => self.asked + RENEW,
+            State::Exclusive | State::Modified => self.sent_at + RENEW,
             _ => Moment::MAX,
         }
     }

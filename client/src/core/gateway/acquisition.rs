@@ -204,7 +204,7 @@ impl Acquisition {
             }
             (Stage::Try | Stage::Wait, Err(code)) => self.wait_or_fail(now, code),
 
-            // The renewal has started the lease's TTL anew.
+            // The renewal has restarted the lease's TTL.
             (Stage::Renew(Granted { fence, .. }), Ok(_)) => {
                 Progress::Granted(Granted { fence, held_for: self.guaranteed_hold(last_sent) })
             }

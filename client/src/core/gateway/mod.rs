@@ -87,7 +87,7 @@ impl Behalf {
     ) -> Option<Request<'a>> {
         let call = Call::NONE;
         // This flag tells the shard that `owner` is a lease that exists only for its messages.
-        let leases = u8::from(matches!(self, Behalf::Lease(_)));
+        let is_lease = u8::from(matches!(self, Behalf::Lease(_)));
 
         match request {
             // Make a waiting receive take no message (`most: 0`) and only report that one is ready.
@@ -98,11 +98,11 @@ impl Behalf {
             }
             Request::Queue(QueueRequest::QueueReceive(_)) => {
                 let request = encoded(request, scratch);
-                Some(QueueReceiveAs { call, owner, leases, name, request }.into())
+                Some(QueueReceiveAs { call, owner, leases: is_lease, name, request }.into())
             }
             Request::Queue(QueueRequest::QueueSettle(_)) => {
                 let request = encoded(request, scratch);
-                Some(QueueSettleAs { call, owner, leases, name, request }.into())
+                Some(QueueSettleAs { call, owner, leases: is_lease, name, request }.into())
             }
             _ => None,
         }

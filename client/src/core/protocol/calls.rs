@@ -8,10 +8,11 @@
 //! 3. It is sent once that connection has *credit*, which is the node's allowance of unanswered
 //!    requests.
 //!
-//! A retry puts the call in `Place::Backoff` and later dispatches it again. Each call has one
+//! A retry puts the call in `Stage::Backoff` and later dispatches it again. Each call has one
 //! timer, for its deadline or its next attempt.
 
 use super::links::{Sent, request_id};
+use super::routes::NoRoute;
 use super::session::{CallClass, Opening, ShardSession};
 use crate::core::base::slab::Key;
 use crate::core::base::time::Moment;
@@ -36,10 +37,10 @@ use wire::request::{Facts, Family};
 
 /// The dispatch state of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::core) enum Place {
+pub(in crate::core) enum Stage {
     /// The call is waiting for a free slot in its session's window of outstanding calls to the
     /// shard.
-    Window,
+    AwaitingSlot,
     /// Waiting to be retried at this time. A call without a route is also retried when a topology
     /// arrives.
     Backoff(Moment),
@@ -63,20 +64,12 @@ pub(in crate::core) enum FreedEarly {
     No,
     /// The call is a pop whose wait kept the session's window of sequence numbers from advancing;
     /// see `free_blocking_pops`. If it must be resent, it gets a new sequence number.
-    Moved,
+    BlockedWindow,
     /// The call was cancelled.
     Cancelled,
 }
 
-/// The result of the last attempt to route a call.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::core) enum Routed {
-    Yes,
-    /// There was no route. The call is retried as soon as a topology arrives.
-    No,
-}
-
-/// What an attempt of a call needs to know about its session.
+/// The session state that is needed to send one attempt of a call.
 struct InSession {
     /// The session id and sequence number that the request carries.
     identity: wire::Call,
@@ -97,18 +90,18 @@ impl InSession {
 
 /// An open call: one that was accepted and is still tracked.
 pub(in crate::core) struct Call<A> {
-    pub ask: A,
+    pub request: A,
     pub session: SessionKey,
     pub shard: u32,
     /// For a request that contains no name, such as a cancellation, the hash of the name that it
     /// concerns. If the shard splits, this hash decides whether the call moves to the child.
-    pub anchor: Option<u64>,
+    pub name_hash: Option<u64>,
     pub caller: Caller,
     /// The call's position in the core's submission order.
-    pub number: u64,
+    pub submission_number: u64,
     pub begun: Moment,
     pub deadline: Moment,
-    pub place: Place,
+    pub stage: Stage,
     /// The latest attempt's unanswered frame, or `None` if it was answered or nothing was sent yet.
     pub sent: Option<Sent>,
     /// The time at which the call's timer fires.
@@ -117,32 +110,34 @@ pub(in crate::core) struct Call<A> {
     /// The session id to which the call is bound, if any. See `Submission::bound`.
     pub bound: Option<SessionId>,
     pub freed_early: FreedEarly,
-    pub routed: Routed,
+    /// True if the last attempt found no route. The call is then retried as soon as a topology
+    /// arrives.
+    pub is_parked: bool,
     /// True if an earlier attempt may have been applied, and its result will never be known.
     pub ambiguous: bool,
     pub attempts: u32,
     /// The number of backoffs so far, which determines the length of the next one.
-    pub pauses: u32,
+    pub backoff_count: u32,
     /// The wait time that remains after `cap_wait` shortened the current request, in milliseconds.
     /// When that request times out, the call is sent again to wait for this long.
-    pub rest_ms: u32,
+    pub wait_left_ms: u32,
     pub first_sent: Option<Moment>,
     /// The most recent reason why the call could not complete. Sending the call clears it.
-    pub last: Option<Obstacle>,
+    pub last_obstacle: Option<Obstacle>,
 }
 
 impl<A: ShardRequest> Call<A> {
     /// Resets a pop that has given up its sequence number, so that it is sent as a new call and
     /// waits only for its remaining time. If the earlier attempt took a message, the queue
     /// redelivers it after its visibility timeout.
-    pub fn renew_wait(&mut self, now: Moment) {
+    pub fn restart_as_new_call(&mut self, now: Moment) {
         self.freed_early = FreedEarly::No;
         self.slot = None;
         self.ambiguous = false;
 
         if self.is_pop() {
             let passed = crate::core::millis(now.since(self.begun));
-            self.ask.set_wait_ms(self.ask.wait_ms().saturating_sub(passed));
+            self.request.set_wait_ms(self.request.wait_ms().saturating_sub(passed));
             self.begun = now;
         }
     }
@@ -151,10 +146,10 @@ impl<A: ShardRequest> Call<A> {
     /// refused for long would still be waiting at its deadline, and its outcome would be unknown. A
     /// wait never becomes 0, which has other results.
     pub fn shorten_wait(&mut self, pause: Duration) {
-        let wait_ms = self.ask.wait_ms();
+        let wait_ms = self.request.wait_ms();
         if wait_ms > 0 {
             let left = Duration::from_millis(wait_ms.into()).saturating_sub(pause);
-            self.ask.set_wait_ms(crate::core::millis(left).max(1));
+            self.request.set_wait_ms(crate::core::millis(left).max(1));
         }
     }
 
@@ -163,8 +158,12 @@ impl<A: ShardRequest> Call<A> {
     pub fn gives_up_at_quota(&self, refusal: &Refusal<'_>, waited: Duration) -> bool {
         let is_at_quota =
             [AT_LOCK_QUOTA, AT_WAITER_QUOTA].map(str::as_bytes).contains(&refusal.text);
-        let is_over = self.ask.wait_ms() <= 1 && self.rest_ms == 0 && waited >= QUOTA_PATIENCE_MIN;
-        is_at_quota && is_over && !self.ambiguous && self.ask.facts().kind() == LockAcquireFor::KIND
+        let is_over =
+            self.request.wait_ms() <= 1 && self.wait_left_ms == 0 && waited >= QUOTA_PATIENCE_MIN;
+        is_at_quota
+            && is_over
+            && !self.ambiguous
+            && self.request.facts().kind() == LockAcquireFor::KIND
     }
 
     /// Returns whether the call is bound to a session other than `current`, and got no sequence
@@ -178,14 +177,14 @@ impl<A: ShardRequest> Call<A> {
     /// go to the leader.
     #[inline]
     fn may_go_to_any_replica(&self) -> bool {
-        let is_first = self.attempts == 0 && self.last.is_none();
-        is_first && self.ask.is_for_any_replica()
+        let is_first = self.attempts == 0 && self.last_obstacle.is_none();
+        is_first && self.request.is_for_any_replica()
     }
 
     /// Returns whether the call's caller has abandoned it, and it asks for a lock or a message that
     /// no earlier attempt can have obtained.
     fn is_abandoned_without_grant(&self) -> bool {
-        self.caller == Caller::Nobody && self.ask.facts().grants && !self.ambiguous
+        self.caller == Caller::Nobody && self.request.facts().grants && !self.ambiguous
     }
 
     /// Takes a slot in the session's window, and returns its sequence number. Returns `None` if the
@@ -197,7 +196,7 @@ impl<A: ShardRequest> Call<A> {
         incarnation: u32,
         in_shard: &mut ShardSession,
     ) -> Option<u64> {
-        let class = CallClass::of(&self.ask);
+        let class = CallClass::of(&self.request);
         let sequence = in_shard.try_reserve(id, class)?;
         self.assign_slot(incarnation, sequence, class);
         Some(sequence)
@@ -212,47 +211,47 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// Limits a call's wait to `WAIT_AMONG_OTHERS_MS_MAX`, and saves the remainder in `rest_ms` for
-    /// a later request.
+    /// Limits a call's wait to `WAIT_AMONG_OTHERS_MS_MAX`, and saves the remainder in
+    /// `wait_left_ms` for a later request.
     ///
     /// Long waits normally take their sequence numbers from a separate window. This call found that
     /// window full and took an ordinary number. A window cannot advance past its oldest open call,
     /// so an uncapped wait would block the session's ordinary calls.
     #[cold]
     fn cap_wait(&mut self) {
-        let all_ms = self.ask.wait_ms() + self.rest_ms;
-        self.rest_ms = all_ms.saturating_sub(WAIT_AMONG_OTHERS_MS_MAX);
-        if self.rest_ms > 0 {
-            self.ask.set_wait_ms(WAIT_AMONG_OTHERS_MS_MAX);
+        let all_ms = self.request.wait_ms() + self.wait_left_ms;
+        self.wait_left_ms = all_ms.saturating_sub(WAIT_AMONG_OTHERS_MS_MAX);
+        if self.wait_left_ms > 0 {
+            self.request.set_wait_ms(WAIT_AMONG_OTHERS_MS_MAX);
         }
     }
 
     /// Returns whether the wait was capped by `cap_wait`, and should continue when it times out.
     pub fn has_wait_left(&self) -> bool {
-        self.rest_ms > 0 && self.freed_early == FreedEarly::No
+        self.wait_left_ms > 0 && self.freed_early == FreedEarly::No
     }
 
     /// Returns whether the call may already have been applied.
     pub fn may_be_applied(&self) -> bool {
-        self.slot.is_some() && (self.ambiguous || matches!(self.place, Place::InFlight(..)))
+        self.slot.is_some() && (self.ambiguous || matches!(self.stage, Stage::InFlight(..)))
     }
 
     /// Returns whether the latest attempt is in flight on `link`.
     pub fn is_in_flight_on(&self, link: LinkId) -> bool {
-        self.place == Place::InFlight(link)
+        self.stage == Stage::InFlight(link)
     }
 
     /// Returns the connection on which the call is queued or was sent.
     pub fn link(&self) -> Option<LinkId> {
-        match self.place {
-            Place::Queued(link) | Place::InFlight(link) => Some(link),
-            Place::Window | Place::Backoff(_) => None,
+        match self.stage {
+            Stage::Queued(link) | Stage::InFlight(link) => Some(link),
+            Stage::AwaitingSlot | Stage::Backoff(_) => None,
         }
     }
 
     /// Returns the reason why the call has not completed.
     pub fn obstacle(&self) -> Obstacle {
-        match &self.last {
+        match &self.last_obstacle {
             Some(last) => last.clone(),
             None if self.attempts == 0 => Obstacle::Unsent,
             None => Obstacle::Nothing,
@@ -263,12 +262,12 @@ impl<A: ShardRequest> Call<A> {
     /// than `POLL_URGENT_FOR` ago. A new leader may be delaying writes until it hears from the near
     /// cache, so these calls are retried without increasing their backoff.
     pub fn is_urgent(&self, now: Moment) -> bool {
-        matches!(self.ask.kind(), CacheFollow::KIND | CacheAnnounce::KIND)
+        matches!(self.request.kind(), CacheFollow::KIND | CacheAnnounce::KIND)
             && now < self.begun + POLL_URGENT_FOR
     }
 
     pub fn is_pop(&self) -> bool {
-        self.ask.kind() == QueuePop::KIND
+        self.request.kind() == QueuePop::KIND
     }
 }
 
@@ -288,39 +287,39 @@ impl<A: ShardRequest> Core<A> {
     /// Submits a call. If a caller waits for it, it is reported as finished exactly once, whatever
     /// happens. The topology must be known: see [`crate::core::Event::Ready`].
     #[inline]
-    pub fn submit(&mut self, now: Moment, mut order: Submission<A>) -> CallId {
-        if let Some(failure) = self.reason_to_refuse(&order) {
+    pub fn submit(&mut self, now: Moment, mut submission: Submission<A>) -> CallId {
+        if let Some(failure) = self.reason_to_refuse(&submission) {
             let none = CallId(Key::NONE);
-            self.report(none, order.ask, order.caller, Outcome::Failed(failure));
+            self.report(none, submission.ask, submission.caller, Outcome::Failed(failure));
             return none;
         }
 
         assert!(self.map.is_some(), "calls are made once the topology is known");
 
-        self.end_patience_if_locking(now, &order);
-        let shard = self.shard_of_submission(&order);
-        if self.needs_wait_session(&order) {
-            order.session = self.wait_session(now, shard);
+        self.end_outage_grace_if_locking(now, &submission);
+        let shard = self.shard_of_submission(&submission);
+        if self.needs_wait_session(&submission) {
+            submission.session = self.wait_session(now, shard);
         }
-        self.register(now, shard, order)
+        self.register(now, shard, submission)
     }
 
-    /// Ends the *patience* at the first lock request. The patience is the time by which sessions
+    /// Ends the *outage grace* at the first lock request. The grace is the time by which sessions
     /// may outlast their leases to survive an outage, but a lock must end with its session's lease.
     #[inline(always)]
-    fn end_patience_if_locking(&mut self, now: Moment, order: &Submission<A>) {
-        if !self.patience.is_zero() && asks_for_lock(order.ask.facts()) {
-            self.end_patience(now);
+    fn end_outage_grace_if_locking(&mut self, now: Moment, submission: &Submission<A>) {
+        if !self.outage_grace.is_zero() && asks_for_lock(submission.ask.facts()) {
+            self.end_outage_grace(now);
         }
     }
 
     /// Returns the shard to which a call goes: the caller's choice, corrected for any split since
     /// then, or else the shard of the call's name.
     #[inline(always)]
-    fn shard_of_submission(&self, order: &Submission<A>) -> u32 {
-        let shard = match order.shard {
-            Some(chosen) => self.present_shard(chosen, order.ask.name()),
-            None => self.layout.shard(order.ask.name()),
+    fn shard_of_submission(&self, submission: &Submission<A>) -> u32 {
+        let shard = match submission.shard {
+            Some(chosen) => self.present_shard(chosen, submission.ask.name()),
+            None => self.layout.shard(submission.ask.name()),
         };
         assert!(shard < self.layout.count(), "the shard exists");
         shard
@@ -329,19 +328,19 @@ impl<A: ShardRequest> Core<A> {
     /// True if this client is a gateway and the call may wait. Such a call is made in a *wait
     /// session*, which has a short TTL, so that the wait ends soon if the gateway dies.
     #[inline(always)]
-    fn needs_wait_session(&self, order: &Submission<A>) -> bool {
+    fn needs_wait_session(&self, submission: &Submission<A>) -> bool {
         let is_gateway = self.waits.are_used();
-        is_gateway && order.ask.facts().is_call && order.ask.wait_ms() > 0
+        is_gateway && submission.ask.facts().is_call && submission.ask.wait_ms() > 0
     }
 
     /// Returns a failure if the core cannot accept this call, because it is closing or has too many
     /// open calls.
     #[inline]
-    fn reason_to_refuse(&self, order: &Submission<A>) -> Option<Failure> {
+    fn reason_to_refuse(&self, submission: &Submission<A>) -> Option<Failure> {
         match self.phase {
             Phase::Running => {
-                let excess = self.excess(order)?;
-                if is_exempt_from_limits(order.ask.kind()) { None } else { Some(excess) }
+                let excess = self.excess(submission)?;
+                if is_exempt_from_limits(submission.ask.kind()) { None } else { Some(excess) }
             }
             Phase::Leaving | Phase::Gone => Some(Failure::Closed),
         }
@@ -350,22 +349,24 @@ impl<A: ShardRequest> Core<A> {
     /// Returns a failure if accepting this call would exceed the limit on the number or total size
     /// of open calls.
     #[inline]
-    fn excess(&self, order: &Submission<A>) -> Option<Failure> {
+    fn excess(&self, submission: &Submission<A>) -> Option<Failure> {
         // Two kinds of call are exempt from the limits: a call that no caller waits for, and a
         // release that is bound to the session that holds the lock or message. There is at most one
         // such release per grant. Unbound releases get a higher `calls_max` below, so that they are
         // still accepted when ordinary calls are refused.
-        if order.caller == Caller::Nobody || (order.ask.is_owed() && order.bound.is_some()) {
+        if submission.caller == Caller::Nobody
+            || (submission.ask.is_owed() && submission.bound.is_some())
+        {
             return None;
         }
 
-        let gives_back = order.ask.facts().gives_back;
+        let gives_back = submission.ask.facts().gives_back;
         let calls_max = if gives_back { CALLS_MAX + GIVE_BACKS_MAX } else { CALLS_MAX };
         if self.calls.len() >= calls_max {
             return Some(Failure::TooManyCalls { calls_max });
         }
 
-        let heavy = !gives_back && self.call_bytes + order.ask.bytes() > CALL_BYTES_MAX;
+        let heavy = !gives_back && self.call_bytes + submission.ask.bytes() > CALL_BYTES_MAX;
         heavy.then_some(Failure::TooManyBytes)
     }
 
@@ -375,40 +376,40 @@ impl<A: ShardRequest> Core<A> {
         &mut self,
         now: Moment,
         shard: u32,
-        order: Submission<A>,
+        submission: Submission<A>,
     ) -> CallId {
-        let Submission { ask, session, limit, bound, caller, shard: _ } = order;
+        let Submission { ask: request, session, limit, bound, caller, shard: _ } = submission;
         assert!((session.0 as usize) < self.sessions.len(), "the session is the core's");
         assert!(
-            self.phase == Phase::Running || ask.kind() == SessionClose::KIND,
+            self.phase == Phase::Running || request.kind() == SessionClose::KIND,
             "a shutdown only closes sessions"
         );
 
-        self.call_bytes += ask.bytes();
-        self.accepted += 1;
-        let number = self.accepted;
+        self.call_bytes += request.bytes();
+        self.calls_accepted += 1;
+        let submission_number = self.calls_accepted;
         let key = self.calls.insert_with(|| Call {
-            ask,
+            request,
             session,
             shard,
-            anchor: None,
+            name_hash: None,
             caller,
-            number,
+            submission_number,
             begun: now,
             deadline: now + limit,
-            place: Place::Window,
+            stage: Stage::AwaitingSlot,
             sent: None,
             timer: Moment::MAX,
             slot: None,
             bound,
             freed_early: FreedEarly::No,
-            routed: Routed::Yes,
+            is_parked: false,
             ambiguous: false,
             attempts: 0,
-            pauses: 0,
-            rest_ms: 0,
+            backoff_count: 0,
+            wait_left_ms: 0,
             first_sent: None,
-            last: None,
+            last_obstacle: None,
         });
 
         let id = CallId(key);
@@ -424,11 +425,11 @@ impl<A: ShardRequest> Core<A> {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         let shard = call.shard;
 
-        // Forget an earlier failure to find a route. `park` sets `No` if this attempt fails too.
-        call.routed = Routed::Yes;
+        // `enqueue` parks the call again if there is still no route.
+        call.is_parked = false;
 
         // Step 1: a call that changes state needs its session's id and a sequence number.
-        let in_session = if call.ask.facts().is_call {
+        let in_session = if call.request.facts().is_call {
             let session = &mut self.sessions[call.session.0 as usize];
             let session_id = session.id;
             let incarnation = session.incarnation;
@@ -444,8 +445,8 @@ impl<A: ShardRequest> Core<A> {
                     // A resumed session has no lease until a heartbeat is confirmed, so make sure
                     // that the core wakes up for that heartbeat.
                     if let Opening::Resumed { .. } = in_shard.opening {
-                        self.sessions_due = self.sessions_due.min(in_shard.beat_at);
-                        self.due_at = self.due_at.min(in_shard.beat_at);
+                        self.sessions_due_at = self.sessions_due_at.min(in_shard.heartbeat_at);
+                        self.due_at = self.due_at.min(in_shard.heartbeat_at);
                     }
                     // Gateways that share a session each take numbers from a *run* of their own.
                     // Skip ahead to this gateway's current run.
@@ -466,28 +467,35 @@ impl<A: ShardRequest> Core<A> {
         // Steps 2 and 3, on the fast path: the session is open, and the leader's connection is up
         // and has credit, so send the call at once.
         let InSession { identity, needs_session_open } = in_session;
-        let to_any = call.may_go_to_any_replica();
+        let may_use_any_replica = call.may_go_to_any_replica();
         if !needs_session_open
-            && !to_any
-            && let Some(Some(to)) = self.routes.get(shard as usize).copied()
-            && let Some(link) = self.links.get_mut(to.0)
-            && link.takes_at_once(&call.ask)
+            && !may_use_any_replica
+            && let Some(Some(link_id)) = self.routes.get(shard as usize).copied()
+            && let Some(link) = self.links.get_mut(link_id.0)
+            && link.can_send_at_once(&call.request)
         {
             // A sent call needs its timer only for the deadline.
             call.timer = call.deadline;
             self.timers.set(id.0.index() as u32, call.deadline);
 
-            self.requests += 1;
+            self.requests_sent += 1;
             let epoch = self.map.as_ref().map_or(0, |map| map.epoch);
-            call.send_attempt(now, to, link, request_id(self.requests, id), epoch, identity);
+            call.send_attempt(
+                now,
+                link_id,
+                link,
+                request_id(self.requests_sent, id),
+                epoch,
+                identity,
+            );
             if link.needs_on_sent() {
-                self.on_sent(now, to);
+                self.on_sent(now, link_id);
             }
             return;
         }
 
         // Steps 2 and 3, on the slow path: find a connection, and queue the call for its credit.
-        let replica = if to_any { self.replica_link(now, shard) } else { None };
+        let replica = if may_use_any_replica { self.replica_link(now, shard) } else { None };
         self.enqueue(now, id, shard, replica);
     }
 
@@ -502,20 +510,20 @@ impl<A: ShardRequest> Core<A> {
 
         match route {
             Ok(link) => {
-                let to = self.links.get_mut(link.0).expect("it was just found");
-                to.queue_for(&self.calls[id.0].ask).push_back(id);
-                self.place(id, Place::Queued(link));
-                self.pump(now, link);
+                let connection = self.links.get_mut(link.0).expect("it was just found");
+                connection.queue_for(&self.calls[id.0].request).push_back(id);
+                self.set_stage(id, Stage::Queued(link));
+                self.send_queued(now, link);
             }
-            Err((why, backoff_until)) => {
+            Err(NoRoute { why, backoff_until }) => {
                 let retry_at = match backoff_until {
                     // The leader's address is in backoff, so wait until it may be dialled again.
                     Some(until) => until,
                     // No leader is known, so wait for the call's own retry pause.
-                    None => now + self.pause(id),
+                    None => now + self.next_backoff(id),
                 };
                 self.park(now, id, retry_at, why);
-                self.want_map(now);
+                self.request_topology(now);
             }
         }
     }
@@ -538,30 +546,28 @@ impl<A: ShardRequest> Core<A> {
         // A waiting call may have given up its sequence number, and must not be resent with it.
         match call.freed_early {
             FreedEarly::No => {}
-            // The call gave it up because it was cancelled, so it ends here.
             FreedEarly::Cancelled => {
                 return self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
             }
-            // A `QueuePop` gave it up to let the window advance, and its caller has abandoned it.
-            // Drop it. Any message that it received will be redelivered.
-            FreedEarly::Moved if call.caller == Caller::Nobody => {
+            // Only a `QueuePop` gives up its number to let the window advance. An abandoned one can
+            // be dropped, because any message that it received will be redelivered.
+            FreedEarly::BlockedWindow if call.caller == Caller::Nobody => {
                 return self.fail(now, id, Failure::Closed);
             }
-            // Such a pop whose caller still waits starts over as a new call.
-            FreedEarly::Moved => call.renew_wait(now),
+            FreedEarly::BlockedWindow => call.restart_as_new_call(now),
         }
 
         // Keep the reason, to report it if the call cannot complete.
-        call.last = Some(why);
+        call.last_obstacle = Some(why);
 
         if pause.is_zero() {
             self.dispatch(now, id);
         } else {
             // Each pause lengthens the next one, except for an urgent call.
             if !call.is_urgent(now) {
-                call.pauses += 1;
+                call.backoff_count += 1;
             }
-            self.place(id, Place::Backoff(now + pause));
+            self.set_stage(id, Stage::Backoff(now + pause));
         }
     }
 
@@ -569,14 +575,14 @@ impl<A: ShardRequest> Core<A> {
     /// arrives.
     fn park(&mut self, now: Moment, id: CallId, at: Moment, why: Obstacle) {
         if let Some(call) = self.calls.get_mut(id.0) {
-            call.routed = Routed::No;
+            call.is_parked = true;
         }
         self.retry(now, id, at.since(now).max(BACKOFF_MIN), why);
     }
 
     /// Retries all calls that were parked because they had no route.
     pub(in crate::core) fn unpark(&mut self, now: Moment) {
-        let waits = |c: &Call<A>| c.routed == Routed::No && matches!(c.place, Place::Backoff(_));
+        let waits = |c: &Call<A>| c.is_parked && matches!(c.stage, Stage::Backoff(_));
         for id in self.calls_that(waits) {
             self.dispatch(now, id);
         }
@@ -586,25 +592,25 @@ impl<A: ShardRequest> Core<A> {
     pub(in crate::core) fn calls_that(&self, holds: impl Fn(&Call<A>) -> bool) -> Vec<CallId> {
         let found = self.calls.iter().filter(|(_, call)| holds(call));
         let mut found: Vec<(u64, CallId)> =
-            found.map(|(key, call)| (call.number, CallId(key))).collect();
+            found.map(|(key, call)| (call.submission_number, CallId(key))).collect();
         found.sort_unstable();
         found.into_iter().map(|(_, id)| id).collect()
     }
 
     /// Returns the delay before a call's next attempt: capped exponential backoff with jitter.
-    pub(in crate::core) fn pause(&mut self, id: CallId) -> Duration {
-        let tries = self.calls.get(id.0).map_or(0, |c| c.pauses).min(8);
+    pub(in crate::core) fn next_backoff(&mut self, id: CallId) -> Duration {
+        let tries = self.calls.get(id.0).map_or(0, |c| c.backoff_count).min(8);
         let full = (BACKOFF_MIN * (1 << tries)).min(BACKOFF_MAX);
         self.rng.jitter(full)
     }
 
     /// Sets a call's dispatch state and its timer.
     #[inline]
-    pub(in crate::core) fn place(&mut self, id: CallId, place: Place) {
+    pub(in crate::core) fn set_stage(&mut self, id: CallId, stage: Stage) {
         let call = self.calls.get_mut(id.0).expect("a call is placed while it is open");
-        call.place = place;
-        call.timer = match place {
-            Place::Backoff(at) => at.min(call.deadline),
+        call.stage = stage;
+        call.timer = match stage {
+            Stage::Backoff(at) => at.min(call.deadline),
             _ => call.deadline,
         };
         self.timers.set(id.0.index() as u32, call.timer);
@@ -613,7 +619,7 @@ impl<A: ShardRequest> Core<A> {
     /// Ends a call that got no answer, and reports `failure` to its caller.
     pub(in crate::core) fn fail(&mut self, now: Moment, id: CallId, failure: Failure) {
         let Some(call) = self.remove(id) else { return };
-        self.report(id, call.ask, call.caller, Outcome::Failed(failure));
+        self.report(id, call.request, call.caller, Outcome::Failed(failure));
         if let Some(slot) = call.slot.filter(|_| call.freed_early == FreedEarly::No) {
             self.free_slot(now, call.session, call.shard, slot);
         }
@@ -623,15 +629,15 @@ impl<A: ShardRequest> Core<A> {
     #[inline]
     pub(in crate::core) fn remove(&mut self, id: CallId) -> Option<Call<A>> {
         let call = self.calls.remove(id.0)?;
-        self.retire_attempt(id, call.place, call.sent);
-        self.forget(call.ask.bytes());
+        self.retire_attempt(id, call.stage, call.sent);
+        self.on_call_removed(call.request.bytes());
         Some(call)
     }
 
     /// Subtracts a removed call's size from the total. If the client is shutting down and this was
     /// its last call, completes the shutdown.
     #[inline]
-    pub(in crate::core) fn forget(&mut self, bytes: usize) {
+    pub(in crate::core) fn on_call_removed(&mut self, bytes: usize) {
         self.call_bytes -= bytes;
         if self.phase == Phase::Leaving && self.calls.is_empty() {
             self.event(crate::core::Event::Left);
@@ -651,13 +657,13 @@ impl<A: ShardRequest> Core<A> {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         call.caller = Caller::Nobody;
 
-        if call.ask.is_owed() {
+        if call.request.is_owed() {
             return self.orphan(id);
         }
         if !call.may_be_applied() {
             return self.fail(now, id, Failure::Closed);
         }
-        if call.ask.facts().grants {
+        if call.request.facts().grants {
             self.orphan(id);
             self.cancel_long_wait(now, id);
         }
@@ -677,7 +683,7 @@ impl<A: ShardRequest> Core<A> {
             return self.cancel_long_wait(now, id);
         }
 
-        if call.freed_early != FreedEarly::No || !matches!(call.place, Place::InFlight(..)) {
+        if call.freed_early != FreedEarly::No || !matches!(call.stage, Stage::InFlight(..)) {
             return;
         }
         call.freed_early = FreedEarly::Cancelled;
@@ -710,7 +716,7 @@ impl<A: ShardRequest> Core<A> {
 
     /// Retries a call now if it is pausing, because the reason for its refusal has passed.
     pub fn hasten(&mut self, now: Moment, id: CallId) {
-        if self.calls.get(id.0).is_some_and(|call| matches!(call.place, Place::Backoff(_))) {
+        if self.calls.get(id.0).is_some_and(|call| matches!(call.stage, Stage::Backoff(_))) {
             self.dispatch(now, id);
         }
     }
@@ -719,7 +725,7 @@ impl<A: ShardRequest> Core<A> {
     /// open.
     pub fn is_in_first_attempt(&self, id: CallId) -> bool {
         let call = self.calls.get(id.0);
-        call.is_some_and(|call| call.attempts == 1 && matches!(call.place, Place::InFlight(_)))
+        call.is_some_and(|call| call.attempts == 1 && matches!(call.stage, Stage::InFlight(_)))
     }
 
     /// Ends a call's wait with an explicit cancel request, which needs feature level 6. The call
@@ -728,21 +734,19 @@ impl<A: ShardRequest> Core<A> {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         let Some(WindowSlot { sequence, incarnation }) = call.slot else { return };
         let has_session_ended = incarnation != self.sessions[call.session.0 as usize].incarnation;
-        if call.ask.wait_ms() == 0 || has_session_ended {
+        if call.request.wait_ms() == 0 || has_session_ended {
             return;
         }
 
-        // Set the wait to 0 ms, so that the call does not wait again if it is resent.
-        //
-        // For a gateway's waiting call (`waits.contains`), set it to 1 ms instead. An earlier
-        // attempt of that call, from a session that was lost, may still be waiting in the shard. A
-        // resent request replaces and ends that attempt only if its own wait is nonzero.
-        let wait_ms = if self.waits.contains(call.session) { 1 } else { 0 };
-        call.ask.set_wait_ms(wait_ms);
+        // The call must not wait again if it is resent. But a gateway's call keeps a wait of 1 ms:
+        // an attempt from a lost session may still be waiting in the shard, and only a request with
+        // a nonzero wait replaces and ends that attempt.
+        let is_gateway_wait = self.waits.contains(call.session);
+        call.request.set_wait_ms(if is_gateway_wait { 1 } else { 0 });
 
         let Call { session, shard, .. } = *call;
-        let hash = wire::name::hash(call.ask.name());
-        let order = Submission {
+        let hash = wire::name::hash(call.request.name());
+        let submission = Submission {
             ask: A::cancel_call(sequence),
             session,
             shard: Some(shard),
@@ -750,11 +754,11 @@ impl<A: ShardRequest> Core<A> {
             bound: Some(self.session_id(session)),
             caller: Caller::Nobody,
         };
-        let cancel = self.submit(now, order);
+        let cancel = self.submit(now, submission);
 
         // The cancel request contains no name, so it needs the hash to follow a split.
         if let Some(cancel) = self.calls.get_mut(cancel.0) {
-            cancel.anchor = Some(hash);
+            cancel.name_hash = Some(hash);
         }
     }
 
@@ -762,11 +766,11 @@ impl<A: ShardRequest> Core<A> {
     /// shard must tolerate the duplicate.
     pub fn resend(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
-        if call.freed_early == FreedEarly::No && matches!(call.place, Place::InFlight(..)) {
+        if call.freed_early == FreedEarly::No && matches!(call.stage, Stage::InFlight(..)) {
             call.ambiguous = true;
-            let place = call.place;
+            let stage = call.stage;
             let sent = call.sent.take();
-            self.retire_attempt(id, place, sent);
+            self.retire_attempt(id, stage, sent);
             self.dispatch(now, id);
         }
     }
@@ -778,8 +782,8 @@ impl<A: ShardRequest> Core<A> {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.caller = Caller::Nobody;
         call.deadline = Moment::MAX;
-        let place = call.place;
-        self.place(id, place);
+        let stage = call.stage;
+        self.set_stage(id, stage);
     }
 
     /// Handles the timer for slot `index` of the call table. If the call in that slot is not due
@@ -807,7 +811,7 @@ impl<A: ShardRequest> Core<A> {
 
         let waited = now.since(call.begun);
         let last = call.obstacle();
-        if !call.ask.is_owed() && !call.may_be_applied() {
+        if !call.request.is_owed() && !call.may_be_applied() {
             return self.fail(now, id, Failure::Deadline { waited, last });
         }
         self.leave_in_doubt(now, id, last);
@@ -818,12 +822,12 @@ impl<A: ShardRequest> Core<A> {
     pub(in crate::core) fn leave_in_doubt(&mut self, now: Moment, id: CallId, last: Obstacle) {
         let call = &self.calls[id.0];
         let waited = now.since(call.begun);
-        let is_release = call.ask.is_owed();
+        let is_release = call.request.is_owed();
         let after = if is_release { AfterDeadline::GoesOn } else { AfterDeadline::Nothing };
         let unknown = Failure::Unknown(UnknownReason::NoAnswer { waited, last, after });
 
-        if is_release || call.ask.facts().grants {
-            let ask = call.ask.clone();
+        if is_release || call.request.facts().grants {
+            let ask = call.request.clone();
             let caller = call.caller;
             self.report(id, ask, caller, Outcome::Failed(unknown));
             self.orphan(id);

@@ -11,7 +11,7 @@
 //! - A denial ends no session, and no call that releases a lock or a message.
 
 use super::calls::Call;
-use super::routes::Unready;
+use super::routes::Startup;
 use crate::core::base::time::Moment;
 use crate::core::types::outcome::{ConnectionError, Event, NodeError, Obstacle};
 use crate::core::types::request::ShardRequest;
@@ -83,18 +83,18 @@ impl<A: ShardRequest> Core<A> {
     ///
     /// A client that is still starting then also reports `Event::Unreached`, provided that every
     /// seed address has failed and no connection is open.
-    pub(in crate::core) fn on_denied(&mut self, now: Moment, address: &Arc<str>) {
+    pub(in crate::core) fn fail_calls_if_denied(&mut self, now: Moment, address: &Arc<str>) {
         let denial = self.backoffs.get(address).and_then(|backoff| backoff.denial.as_ref());
         if denial.is_none_or(|denial| now < denial.since + CREDENTIAL_GRACE) {
             return;
         }
 
         // Give up the wait for the first topology, if no seed is left that could supply it.
-        if let Some(Unready { begun, .. }) = self.unready
+        if let Some(Startup { begun, .. }) = self.startup
             && self.settings.addresses.iter().all(|seed| self.backoffs.contains_key(seed))
             && !self.has_open_link()
         {
-            self.unready = None;
+            self.startup = None;
             let tried = self.tried(now, begun);
             self.event(Event::Unreached { tried });
         }
@@ -119,7 +119,7 @@ impl<A: ShardRequest> Core<A> {
         now: Moment,
         call: &Call<A>,
     ) -> Option<(Arc<str>, NodeError<'static>)> {
-        if call.link().is_some_and(|link| self.links.get(link.0).is_some_and(|link| link.up)) {
+        if call.link().is_some_and(|link| self.links.get(link.0).is_some_and(|link| link.is_up)) {
             return None;
         }
 
@@ -129,7 +129,9 @@ impl<A: ShardRequest> Core<A> {
             Some((Arc::clone(address), denial.node_error.clone()))
         };
         match self.route(call.shard) {
-            Ok(key) if self.by_key.get(&key).is_some_and(|link| self.links[link.0].up) => None,
+            Ok(key) if self.link_by_key.get(&key).is_some_and(|link| self.links[link.0].is_up) => {
+                None
+            }
             Ok(key) => denial_at(&key.address),
             Err(_) if self.has_open_link() => None,
             // The client does not know where the shard's leader is, and has no connection on which
@@ -159,7 +161,7 @@ impl<A: ShardRequest> Core<A> {
         node_error: NodeError<'static>,
     ) {
         let call = &self.calls[id.0];
-        if call.ask.is_owed() || call.may_be_applied() {
+        if call.request.is_owed() || call.may_be_applied() {
             return self.leave_in_doubt(now, id, Obstacle::Refused(Arc::new((by, node_error))));
         }
 
@@ -169,6 +171,6 @@ impl<A: ShardRequest> Core<A> {
     }
 
     fn has_open_link(&self) -> bool {
-        self.links.iter().any(|(_, link)| link.up)
+        self.links.iter().any(|(_, link)| link.is_up)
     }
 }

@@ -1,8 +1,9 @@
 //! The lifecycle of sessions: opening them in shards, admitting calls to their windows, heartbeats
 //! and expiry.
 
-use super::calls::{Call, FreedEarly, Place, WindowSlot};
-use super::links::{Beat, Purpose};
+use super::calls::{Call, FreedEarly, Stage, WindowSlot};
+use super::links::{Purpose, SentHeartbeat};
+use super::routes::NoRoute;
 use super::session::{CallClass, Opening, Renewal, Session};
 use crate::core::base::time::{Moment, millis};
 use crate::core::types::outcome::{
@@ -22,23 +23,23 @@ use wire::message::{Heartbeat, SessionOpen};
 const CLOSE_MAX: Duration = Duration::from_secs(10);
 /// A heartbeat that could not be sent or was not confirmed is retried after the lease duration
 /// divided by this number.
-const BEAT_AGAIN_DIVISOR: u32 = 20;
+const HEARTBEAT_RETRY_DIVISOR: u32 = 20;
 /// The minimum delay before a heartbeat that had no route is tried again.
-const BEAT_AGAIN_MIN: Duration = Duration::from_millis(10);
+const HEARTBEAT_RETRY_MIN: Duration = Duration::from_millis(10);
 /// How long a session outlasts its lease, after [`Core::outlast_outages`]. A shard remembers an
 /// ended session for twice as long, so that a late request cannot open it again.
-const PATIENCE: Duration = Duration::from_millis(wire::limits::SESSION_ENDED_MS as u64 / 2);
+const OUTAGE_GRACE: Duration = Duration::from_millis(wire::limits::SESSION_ENDED_MS as u64 / 2);
 
 /// The action to take for an unfinished call when its session ends.
 enum Recovery {
     /// The call may have been applied, so it fails with an unknown outcome.
-    Unknown,
+    FailAsUnknown,
     /// The call is dispatched again in the new session. A call that is bound to the old session
     /// fails instead.
     Restart,
     /// The call is a gateway's waiting call. It is resent in the new session even if it may have
     /// been applied; see `WaitSessions::is_resent_after_session_loss`.
-    Repeated,
+    RepeatWait,
     /// The call is unaffected.
     Unaffected,
 }
@@ -47,12 +48,12 @@ impl<A: ShardRequest> Core<A> {
     /// Queues a call because its session already has the maximum number of calls in flight.
     pub(in crate::core) fn wait_for_slot(&mut self, now: Moment, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
-        call.last = Some(Obstacle::WindowFull);
+        call.last_obstacle = Some(Obstacle::WindowFull);
         let Call { session: key, shard, .. } = *call;
-        let class = CallClass::of(&call.ask);
+        let class = CallClass::of(&call.request);
         let in_shard = self.sessions[key.0 as usize].in_shard_or_insert(shard, now);
         in_shard.queue_for(class).push_back(id);
-        self.place(id, Place::Window);
+        self.set_stage(id, Stage::AwaitingSlot);
 
         self.free_blocking_pops(key, shard);
         self.fill_window(now, key, shard);
@@ -71,12 +72,12 @@ impl<A: ShardRequest> Core<A> {
         while let Some((sequence, index)) = in_shard.window.oldest() {
             let key = self.calls.key_at(index).expect("an open sequence is of an open call");
             let call = self.calls.get_mut(key).expect("it was just found");
-            let waits = call.is_pop() && call.ask.wait_ms() > 0;
-            if !waits || !matches!(call.place, Place::InFlight(..)) {
+            let waits = call.is_pop() && call.request.wait_ms() > 0;
+            if !waits || !matches!(call.stage, Stage::InFlight(..)) {
                 return;
             }
 
-            call.freed_early = FreedEarly::Moved;
+            call.freed_early = FreedEarly::BlockedWindow;
             in_shard.window.free(sequence);
         }
     }
@@ -131,7 +132,7 @@ impl<A: ShardRequest> Core<A> {
 
     /// Sends `SessionOpen` ahead of a call, unless the shard knows the session or the request is
     /// already in flight on this connection.
-    pub(in crate::core) fn open_ahead(
+    pub(in crate::core) fn send_session_open(
         &mut self,
         now: Moment,
         link: LinkId,
@@ -154,8 +155,8 @@ impl<A: ShardRequest> Core<A> {
 
         let header = Header { shard, ..Header::new(SessionOpen::KIND, 0) };
         let ttl_ms = millis(self.ttl_of(key));
-        let purpose = Purpose::Open { session: key, incarnation, shard };
-        self.send_prompt(now, link, header, purpose, |out| {
+        let purpose = Purpose::SessionOpen { session: key, incarnation, shard };
+        self.send_own_request(now, link, header, purpose, |out| {
             SessionOpen { session: id, ttl_ms }.encode(out);
         });
 
@@ -168,17 +169,17 @@ impl<A: ShardRequest> Core<A> {
     /// Normally the call's retry resends the request. But with `outlast_outages`, the call may time
     /// out during an outage that the session survives, and then no retry follows.
     fn schedule_open_retry(&mut self, now: Moment, key: SessionKey, shard: u32) {
-        let outlasts_outages = !self.patience.is_zero();
+        let outlasts_outages = !self.outage_grace.is_zero();
         if outlasts_outages {
             let in_shard = self.sessions[key.0 as usize].in_shard_or_insert(shard, now);
-            in_shard.beat_at = now + self.lease;
+            in_shard.heartbeat_at = now + self.lease;
         }
     }
 
     /// Schedules a check for due heartbeats and expired sessions no later than `at`.
     pub(in crate::core) fn schedule_session_check(&mut self, at: Moment) {
-        self.sessions_due = self.sessions_due.min(at);
-        self.due(at);
+        self.sessions_due_at = self.sessions_due_at.min(at);
+        self.schedule_tick(at);
     }
 
     /// Returns the session under `key`, or `None` if a new session has replaced the one numbered
@@ -205,7 +206,7 @@ impl<A: ShardRequest> Core<A> {
             && on == link
         {
             in_shard.confirm(since, lease);
-            let at = in_shard.beat_at;
+            let at = in_shard.heartbeat_at;
             self.schedule_session_check(at);
             self.report_lease(key, shard);
         }
@@ -225,7 +226,7 @@ impl<A: ShardRequest> Core<A> {
         while let Some(shard) = next {
             let Some(in_shard) = session.in_shard(shard) else { break };
             if in_shard.opening == Opening::Confirmed {
-                let until = session.capped_by_children(in_shard, in_shard.until, lease);
+                let until = session.capped_by_children(in_shard, in_shard.lease_end, lease);
                 let standing = SessionLease { session: session.id, shard, until };
                 self.out.events.push_back(Event::Renewed { session: key, standing });
             }
@@ -234,7 +235,7 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// Handles a refused or lost `SessionOpen`. It is sent again ahead of the next call.
-    pub(in crate::core) fn on_unopened(
+    pub(in crate::core) fn on_session_open_failed(
         &mut self,
         link: LinkId,
         key: SessionKey,
@@ -255,17 +256,17 @@ impl<A: ShardRequest> Core<A> {
         if self.phase != Phase::Running {
             return;
         }
-        if now < self.sessions_due {
-            return self.due(self.sessions_due);
+        if now < self.sessions_due_at {
+            return self.schedule_tick(self.sessions_due_at);
         }
 
         self.close_idle_wait_sessions(now);
         self.end_expired_sessions(now);
         self.send_heartbeats(now);
 
-        self.sessions_due = Moment::MAX;
+        self.sessions_due_at = Moment::MAX;
         let wake_at = |key: SessionKey| {
-            self.sessions[key.0 as usize].wake_at(self.lease_of(key), self.patience)
+            self.sessions[key.0 as usize].wake_at(self.lease_of(key), self.outage_grace)
         };
         let next = self.session_keys().map(wake_at).min();
         self.schedule_session_check(next.unwrap_or(Moment::MAX));
@@ -275,7 +276,7 @@ impl<A: ShardRequest> Core<A> {
         for key in self.session_keys() {
             let lease = self.lease_of(key);
             let session = &self.sessions[key.0 as usize];
-            if let Some(shard) = session.expired_shard(now, lease, self.patience) {
+            if let Some(shard) = session.expired_shard(now, lease, self.outage_grace) {
                 self.end_session(now, key, SessionEnd::Silent { shard, tenure: lease });
             }
         }
@@ -288,15 +289,15 @@ impl<A: ShardRequest> Core<A> {
     /// its messages, and its open calls are still applied exactly once. It ends when a shard
     /// refuses it, or 10 minutes after its lease.
     pub fn outlast_outages(&mut self) {
-        assert!(self.accepted == 0, "no session has a lock");
-        self.patience = PATIENCE;
+        assert!(self.calls_accepted == 0, "no session has a lock");
+        self.outage_grace = OUTAGE_GRACE;
     }
 
     /// Makes the sessions end with their leases from now on, because the guard of a lock must not
     /// become valid again.
     #[cold]
-    pub(in crate::core) fn end_patience(&mut self, now: Moment) {
-        self.patience = Duration::ZERO;
+    pub(in crate::core) fn end_outage_grace(&mut self, now: Moment) {
+        self.outage_grace = Duration::ZERO;
         self.end_expired_sessions(now);
         self.schedule_session_check(now);
     }
@@ -314,49 +315,47 @@ impl<A: ShardRequest> Core<A> {
     /// that the session uses.
     pub fn send_heartbeats(&mut self, now: Moment) {
         for key in self.session_keys() {
-            self.beat_for(now, key);
+            self.send_heartbeats_of(now, key);
         }
     }
 
     /// Sends one session's due heartbeats, one per connection, and schedules the next ones. A shard
     /// that does not know the session yet gets `SessionOpen` instead.
-    fn beat_for(&mut self, now: Moment, key: SessionKey) {
+    fn send_heartbeats_of(&mut self, now: Moment, key: SessionKey) {
         let lease = self.lease_of(key);
         let by_shard = self.sessions[key.0 as usize].by_shard();
         let due_shards: Vec<_> = by_shard
-            .filter(|(_, in_shard)| in_shard.beat_at <= now)
+            .filter(|(_, in_shard)| in_shard.heartbeat_at <= now)
             .map(|(shard, in_shard)| (shard, in_shard.opening.is_known_to_shard()))
             .collect();
 
         // Group the due shards by the connection to their leader.
         let mut by_link = BTreeMap::<LinkId, Vec<u32>>::new();
         for (shard, shard_knows_session) in due_shards {
-            let next_beat_at = match self.leader_link(now, shard) {
-                Ok(link) if self.links[link.0].up => {
-                    if shard_knows_session {
-                        by_link.entry(link).or_default().push(shard);
-                        now + lease / HEARTBEATS_PER_TTL
-                    } else {
-                        // `Session::inherit` (after a split) or `open_ahead` has scheduled this
-                        // heartbeat, because there may be no call to resend `SessionOpen` with.
-                        self.open_ahead(now, link, key, shard);
-                        now + lease / BEAT_AGAIN_DIVISOR
-                    }
+            let retry_at = now + lease / HEARTBEAT_RETRY_DIVISOR;
+            let next_heartbeat_at = match self.leader_link(now, shard) {
+                // Try again later. If the shard knows the session, `on_connected` makes the
+                // heartbeat due as soon as the connection is up.
+                Ok(link) if !self.links[link.0].is_up => retry_at,
+                Ok(link) if shard_knows_session => {
+                    by_link.entry(link).or_default().push(shard);
+                    now + lease / HEARTBEATS_PER_TTL
                 }
-                // The connection is not up yet, so try again later. If the shard knows the session,
-                // `on_connected` makes the heartbeat due as soon as the connection is up.
-                Ok(_) => now + lease / BEAT_AGAIN_DIVISOR,
-                // The leader is unknown, or its address is in backoff.
-                Err((_, backoff_until)) => {
-                    self.want_map(now);
-                    let at = backoff_until.unwrap_or(now + lease / BEAT_AGAIN_DIVISOR);
-                    at.max(now + BEAT_AGAIN_MIN)
+                // `SessionOpen` is normally resent with a call, but after a split or an outage
+                // there may be no further call to this shard.
+                Ok(link) => {
+                    self.send_session_open(now, link, key, shard);
+                    retry_at
+                }
+                Err(NoRoute { backoff_until, .. }) => {
+                    self.request_topology(now);
+                    backoff_until.unwrap_or(retry_at).max(now + HEARTBEAT_RETRY_MIN)
                 }
             };
 
             let in_shard = self.sessions[key.0 as usize].in_shard_mut(shard);
-            in_shard.expect("it is due").beat_at = next_beat_at;
-            self.schedule_session_check(next_beat_at);
+            in_shard.expect("it is due").heartbeat_at = next_heartbeat_at;
+            self.schedule_session_check(next_heartbeat_at);
         }
 
         for (link, shards) in by_link {
@@ -375,8 +374,9 @@ impl<A: ShardRequest> Core<A> {
     ) {
         let Session { id: session, incarnation, .. } = self.sessions[key.0 as usize];
         let header = Header::new(Heartbeat::KIND, 0);
-        let what = Purpose::Beat(Box::new(Beat { session: key, incarnation, shards }));
-        self.send_prompt(now, link, header, what, |out| Heartbeat { session }.encode(out));
+        let what =
+            Purpose::Heartbeat(Box::new(SentHeartbeat { session: key, incarnation, shards }));
+        self.send_own_request(now, link, header, what, |out| Heartbeat { session }.encode(out));
     }
 
     /// Handles the reply to a heartbeat that was sent at `sent`. Renews the leases in the `alive`
@@ -419,14 +419,15 @@ impl<A: ShardRequest> Core<A> {
         let mut expired_shard = None;
         let mut renewed = Vec::with_capacity(alive.len());
         for shard in alive.iter().copied().map(u32::from_le_bytes) {
-            let Some(in_shard) =
-                session.in_shard_mut(shard).filter(|s| s.opening.is_known_to_shard())
-            else {
+            let Some(in_shard) = session.in_shard_mut(shard) else { continue };
+            if !in_shard.opening.is_known_to_shard() {
                 continue;
-            };
-            match in_shard.renew(now, sent, lease, self.patience) {
+            }
+
+            match in_shard.renew(now, sent, lease, self.outage_grace) {
                 Renewal::Renewed => {
-                    in_shard.beat_at = in_shard.beat_at.max(sent + lease / HEARTBEATS_PER_TTL);
+                    let next_heartbeat_at = sent + lease / HEARTBEATS_PER_TTL;
+                    in_shard.heartbeat_at = in_shard.heartbeat_at.max(next_heartbeat_at);
                     renewed.push(shard);
                 }
                 Renewal::TooLate => expired_shard = Some(shard),
@@ -457,13 +458,14 @@ impl<A: ShardRequest> Core<A> {
         for shard in expected.iter().filter(|s| !alive.contains(&s.to_le_bytes())) {
             is_any_missing = true;
             if let Some(in_shard) = session.in_shard_mut(*shard) {
-                in_shard.beat_at = in_shard.beat_at.min(now + lease / BEAT_AGAIN_DIVISOR);
+                in_shard.heartbeat_at =
+                    in_shard.heartbeat_at.min(now + lease / HEARTBEAT_RETRY_DIVISOR);
             }
         }
 
-        let wake_at = session.wake_at(lease, self.patience);
+        let wake_at = session.wake_at(lease, self.outage_grace);
         if is_any_missing {
-            self.want_map(now);
+            self.request_topology(now);
         }
         self.schedule_session_check(wake_at);
     }
@@ -473,7 +475,7 @@ impl<A: ShardRequest> Core<A> {
     pub fn is_confirmed_since(&self, since: Moment) -> bool {
         let until = since + self.lease;
         let mut by_shard = self.own_sessions().iter().flat_map(|session| session.by_shard());
-        by_shard.all(|(_, in_shard)| in_shard.until >= until)
+        by_shard.all(|(_, in_shard)| in_shard.lease_end >= until)
     }
 
     /// Makes all heartbeats due no later than `at`.
@@ -481,7 +483,7 @@ impl<A: ShardRequest> Core<A> {
         for session in &mut self.sessions[..self.settings.sessions as usize] {
             for (_, in_shard) in session.by_shard_mut() {
                 if in_shard.opening.is_known_to_shard() {
-                    in_shard.beat_at = in_shard.beat_at.min(at);
+                    in_shard.heartbeat_at = in_shard.heartbeat_at.min(at);
                 }
             }
         }
@@ -496,9 +498,9 @@ impl<A: ShardRequest> Core<A> {
     /// Ends a session in all shards and starts a new one. A session that is lost in one shard is
     /// ended in all.
     pub(in crate::core) fn end_session(&mut self, now: Moment, key: SessionKey, why: SessionEnd) {
-        let Session { id, incarnation, .. } = self.sessions[key.0 as usize];
+        let Session { id: ended_id, incarnation, .. } = self.sessions[key.0 as usize];
         let shards = self.sessions[key.0 as usize].open_shards();
-        self.event(Event::Ended { session: key, id, why: why.clone() });
+        self.event(Event::Ended { session: key, id: ended_id, why: why.clone() });
         let replacement = Session::new(self.rng.session_id(), incarnation.wrapping_add(1));
         self.sessions[key.0 as usize] = replacement;
 
@@ -507,28 +509,29 @@ impl<A: ShardRequest> Core<A> {
         let mut grant_lookups = Vec::new();
         for call_id in self.calls_that(|call| call.session == key) {
             match self.recovery(call_id) {
-                Recovery::Unknown => {
-                    grant_lookups.extend(self.calls[call_id.0].ask.grant_lookup());
-                    let doubt = UnknownReason::SessionEnded(why.clone());
-                    self.fail(now, call_id, Failure::Unknown(doubt));
+                Recovery::FailAsUnknown => {
+                    grant_lookups.extend(self.calls[call_id.0].request.grant_lookup());
+                    let reason = UnknownReason::SessionEnded(why.clone());
+                    self.fail(now, call_id, Failure::Unknown(reason));
                 }
                 Recovery::Restart => {
                     let call = self.calls.get_mut(call_id.0).expect("the call is open");
                     call.slot = None;
                     self.dispatch(now, call_id);
                 }
-                Recovery::Repeated => self.repeat_wait(now, call_id),
+                Recovery::RepeatWait => self.repeat_wait(now, call_id),
                 Recovery::Unaffected => {}
             }
         }
 
-        // Close the old session in its shards. After silence, keep trying for longer: a shard that
-        // is paused extends the session, so its locks would stay held after the pause.
+        // Close the old session in its shards. If it ended because a shard stopped answering, keep
+        // trying for longer: a paused shard extends the session, so its locks would stay held after
+        // the pause.
         let close_limit =
-            if matches!(why, SessionEnd::Silent { .. }) { PATIENCE } else { CLOSE_MAX };
+            if matches!(why, SessionEnd::Silent { .. }) { OUTAGE_GRACE } else { CLOSE_MAX };
         for shard in shards {
-            let ask = A::close_session(id);
-            self.register(now, shard, background(ask, key, close_limit));
+            let close = A::close_session(ended_id);
+            self.register(now, shard, background(close, key, close_limit));
         }
 
         // A gateway's grants outlive its session, so those of the failed acquires must be released.
@@ -555,16 +558,16 @@ impl<A: ShardRequest> Core<A> {
         let incarnation = self.sessions[call.session.0 as usize].incarnation;
         let begun = call.slot.is_some_and(|slot| slot.incarnation != incarnation);
         if begun && self.waits.is_resent_after_session_loss(call) {
-            return Recovery::Repeated;
+            return Recovery::RepeatWait;
         }
         if begun && call.may_be_applied() {
-            return Recovery::Unknown;
+            return Recovery::FailAsUnknown;
         }
 
         // Restart a call that was waiting for a window slot, or that has a sequence number but was
         // not applied.
-        let waits = call.place == Place::Window && call.slot.is_none();
-        if call.ask.facts().is_call && (begun || waits) {
+        let waits = call.stage == Stage::AwaitingSlot && call.slot.is_none();
+        if call.request.facts().is_call && (begun || waits) {
             Recovery::Restart
         } else {
             Recovery::Unaffected

@@ -1,7 +1,7 @@
 //! The core's view of connections: flow-control credit, unanswered requests and the detection of
 //! silence.
 
-use super::calls::{Call, Place, WindowSlot};
+use super::calls::{Call, Stage, WindowSlot};
 use super::denials::Denial;
 use super::session::CallClass;
 use crate::core::base::slab::Slab;
@@ -66,27 +66,27 @@ pub(in crate::core) struct Sent {
     long_wait: bool,
 }
 
-/// The purpose of an unanswered request in `Link::others`, which determines how its reply is
-/// handled.
+/// The purpose of an unanswered request in `Link::other_requests`, which determines how its reply
+/// is handled.
 pub(in crate::core) enum Purpose {
     /// A superseded attempt, or an attempt of a call that has finished.
-    Call(CallId),
-    Open {
+    Attempt(CallId),
+    SessionOpen {
         session: SessionKey,
         incarnation: u32,
         shard: u32,
     },
-    Beat(Box<Beat>),
-    Map,
+    Heartbeat(Box<SentHeartbeat>),
+    Topology,
     Layout,
     Zone,
     RoundTrip,
     Subscription(SubscriptionId),
-    PushesRead,
+    NotificationAck,
 }
 
 /// A session heartbeat, and the shards on which it should confirm that the session is alive.
-pub(in crate::core) struct Beat {
+pub(in crate::core) struct SentHeartbeat {
     pub session: SessionKey,
     pub incarnation: u32,
     pub shards: Vec<u32>,
@@ -96,7 +96,7 @@ pub(in crate::core) struct Beat {
 pub(in crate::core) struct Link {
     pub key: LinkKey,
     /// True once the node's welcome has completed the handshake.
-    pub up: bool,
+    pub is_up: bool,
     /// The id of the node that sent the welcome.
     pub node: u32,
     /// True if the connection carries a subscription, so that it is probed even when idle.
@@ -105,10 +105,10 @@ pub(in crate::core) struct Link {
     pub queue: VecDeque<CallId>,
     /// Long-waiting calls, such as acquires, that are queued until the connection has flow-control
     /// credit.
-    pub queue_long: VecDeque<CallId>,
+    pub long_wait_queue: VecDeque<CallId>,
     /// Queued calls that renew a near cache's leases. They have extra credit, and overtake the
-    /// calls in `queue_long`.
-    pub queue_near: VecDeque<CallId>,
+    /// calls in `long_wait_queue`.
+    pub lease_renewal_queue: VecDeque<CallId>,
     /// Queued calls that release a resource, such as a lock. They are sent first, and may exceed
     /// the connection's ordinary flow control credit.
     pub releases: VecDeque<CallId>,
@@ -117,15 +117,15 @@ pub(in crate::core) struct Link {
     pub unanswered: usize,
     /// Unanswered frames, keyed by request id and therefore in sending order. The latest attempt of
     /// an open call is stored in `Call::sent` instead.
-    pub others: BTreeMap<u64, (Purpose, Sent)>,
-    /// The number of unanswered frames that expect an immediate reply. `beats` counts the
-    /// unanswered heartbeats.
-    prompts: u32,
-    beats: u32,
+    pub other_requests: BTreeMap<u64, (Purpose, Sent)>,
+    /// The number of unanswered frames that expect an immediate reply. `heartbeats_in_flight`
+    /// counts the unanswered heartbeats.
+    replies_due: u32,
+    heartbeats_in_flight: u32,
     /// The time at which the last frame was received.
-    pub heard: Moment,
+    pub heard_at: Moment,
     /// The shortest round-trip time measured on this connection. Only the requests in
-    /// `Link::others`, such as heartbeats, are measured.
+    /// `Link::other_requests`, such as heartbeats, are measured.
     pub round_trip: Option<Duration>,
     /// The last error from a topology request or a subscription on this connection. If the
     /// connection closes, this error is reported as the cause. Only a refused credential takes
@@ -148,18 +148,18 @@ impl Link {
     fn new(key: LinkKey, now: Moment) -> Link {
         Link {
             key,
-            up: false,
+            is_up: false,
             node: 0,
             has_subscription: false,
             queue: VecDeque::new(),
-            queue_long: VecDeque::new(),
-            queue_near: VecDeque::new(),
+            long_wait_queue: VecDeque::new(),
+            lease_renewal_queue: VecDeque::new(),
             releases: VecDeque::new(),
             unanswered: 0,
-            others: BTreeMap::new(),
-            prompts: 0,
-            beats: 0,
-            heard: now,
+            other_requests: BTreeMap::new(),
+            replies_due: 0,
+            heartbeats_in_flight: 0,
+            heard_at: now,
             round_trip: None,
             last_error: None,
             out: Vec::new(),
@@ -172,22 +172,22 @@ impl Link {
         }
     }
 
-    /// Returns whether the connection's flow-control credit allows sending `ask` now. Releases,
+    /// Returns whether the connection's flow-control credit allows sending `request` now. Releases,
     /// long waits and ordinary requests each have their own limit.
     #[inline]
-    fn has_credit(&self, ask: &impl ShardRequest) -> bool {
+    fn has_credit(&self, request: &impl ShardRequest) -> bool {
         // A release may exceed the connection's flow-control credit by `CREDIT_GIVE_BACK` frames.
         // The check below counts only frames, but the server also limits their total size. So a
         // large batch of acks or nacks must fit in the ordinary credit instead.
-        let is_large = || ask.kind() == QueueSettle::KIND && ask.bytes() > NAME_BYTES_MAX;
-        if ask.facts().gives_back && !is_large() {
+        let is_large = || request.kind() == QueueSettle::KIND && request.bytes() > NAME_BYTES_MAX;
+        if request.facts().gives_back && !is_large() {
             return self.unanswered < self.credit_frames + CREDIT_GIVE_BACK;
         }
 
-        let frame_bytes = ask.bytes() + CALL_FRAME_BYTES_MAX;
-        let is_long_wait = ask.facts().apart;
+        let frame_bytes = request.bytes() + CALL_FRAME_BYTES_MAX;
+        let is_long_wait = request.facts().apart;
         if is_long_wait {
-            return self.has_long_wait_credit(ask, frame_bytes);
+            return self.has_long_wait_credit(request, frame_bytes);
         }
 
         // A single ordinary request is always allowed, even if it is larger than the credit.
@@ -195,13 +195,13 @@ impl Link {
         self.unanswered == 0 || (self.unanswered < self.credit_frames && bytes <= self.credit_bytes)
     }
 
-    /// Returns whether the separate credit for long waits has room for `ask`, whose frame has at
-    /// most `frame_bytes`. A near cache's lease renewals get extra room.
+    /// Returns whether the separate credit for long waits has room for `request`, whose frame has
+    /// at most `frame_bytes`. A near cache's lease renewals get extra room.
     #[inline]
-    fn has_long_wait_credit(&self, ask: &impl ShardRequest, frame_bytes: usize) -> bool {
+    fn has_long_wait_credit(&self, request: &impl ShardRequest, frame_bytes: usize) -> bool {
         let mut frames_max = WINDOW_WAITS_MAX as usize;
         let mut extra_bytes = 0;
-        if renews_lease(ask.kind()) {
+        if renews_lease(request.kind()) {
             frames_max += CREDIT_NEAR_FRAMES as usize;
             extra_bytes = CREDIT_NEAR_BYTES as usize;
         }
@@ -212,8 +212,8 @@ impl Link {
 
     /// Returns whether a call can be sent now: the connection is up, has credit and has no queue.
     #[inline]
-    pub fn takes_at_once(&self, ask: &impl ShardRequest) -> bool {
-        self.up && !self.has_queued() && self.has_credit(ask)
+    pub fn can_send_at_once(&self, request: &impl ShardRequest) -> bool {
+        self.is_up && !self.has_queued() && self.has_credit(request)
     }
 
     /// Returns whether any call waits for credit.
@@ -221,17 +221,17 @@ impl Link {
     pub fn has_queued(&self) -> bool {
         !(self.releases.is_empty()
             && self.queue.is_empty()
-            && self.queue_long.is_empty()
-            && self.queue_near.is_empty())
+            && self.long_wait_queue.is_empty()
+            && self.lease_renewal_queue.is_empty())
     }
 
     /// Returns the queue in which a request waits for credit.
-    pub fn queue_for(&mut self, ask: &impl ShardRequest) -> &mut VecDeque<CallId> {
-        match CallClass::of(ask) {
+    pub fn queue_for(&mut self, request: &impl ShardRequest) -> &mut VecDeque<CallId> {
+        match CallClass::of(request) {
             CallClass::Call => &mut self.queue,
             CallClass::GiveBack => &mut self.releases,
-            CallClass::LongWait if renews_lease(ask.kind()) => &mut self.queue_near,
-            CallClass::LongWait => &mut self.queue_long,
+            CallClass::LongWait if renews_lease(request.kind()) => &mut self.lease_renewal_queue,
+            CallClass::LongWait => &mut self.long_wait_queue,
         }
     }
 
@@ -254,7 +254,7 @@ impl Link {
         let (frames, all_bytes) = self.taken_by(long_wait);
         *frames += 1;
         *all_bytes += bytes;
-        self.prompts += u32::from(prompt);
+        self.replies_due += u32::from(prompt);
 
         let bytes = u32::try_from(bytes).expect("limits keep a frame under 4 GiB");
         Sent { request: header.request, at, bytes, prompt, long_wait }
@@ -275,7 +275,7 @@ impl Link {
     /// may have to start.
     #[inline]
     pub fn needs_on_sent(&self) -> bool {
-        !self.is_dirty || self.prompts == 1
+        !self.is_dirty || self.replies_due == 1
     }
 
     /// Frees the flow-control credit of a request frame that has been answered.
@@ -284,12 +284,12 @@ impl Link {
         let (frames, bytes) = self.taken_by(sent.long_wait);
         *frames -= 1;
         *bytes -= sent.bytes as usize;
-        self.prompts -= u32::from(sent.prompt);
+        self.replies_due -= u32::from(sent.prompt);
     }
 
     /// If `request` is the latest attempt of an open call, frees its credit and returns the call.
     #[inline]
-    pub fn answers<A: ShardRequest>(
+    pub fn take_answered_call<A: ShardRequest>(
         &mut self,
         id: LinkId,
         calls: &mut Slab<Call<A>>,
@@ -312,19 +312,26 @@ impl Link {
     /// `answered`. They will get no reply, because a shard answers only the latest attempt of a
     /// waiting call.
     fn end_tries(&mut self, of: CallId, answered: u64) {
-        let is_of = |purpose: &Purpose| matches!(purpose, Purpose::Call(call) if *call == of);
-        let before = self.others.range(..answered).filter(|(_, (purpose, _))| is_of(purpose));
+        let is_of = |purpose: &Purpose| matches!(purpose, Purpose::Attempt(call) if *call == of);
+        let before =
+            self.other_requests.range(..answered).filter(|(_, (purpose, _))| is_of(purpose));
         let before: Vec<u64> = before.map(|(request, _)| *request).collect();
         for request in before {
-            self.other_answered(request);
+            self.take_other_request(request);
         }
     }
 
-    /// Removes `request` from `others` and frees its credit. Returns its purpose and sending time.
-    pub fn other_answered(&mut self, request: u64) -> Option<(Purpose, Moment)> {
-        let (purpose, sent) = self.others.remove(&request)?;
+    /// Keeps `measured` if it is the shortest round-trip time so far.
+    pub fn record_round_trip(&mut self, measured: Duration) {
+        self.round_trip = Some(self.round_trip.map_or(measured, |least| least.min(measured)));
+    }
+
+    /// Removes `request` from `other_requests` and frees its credit. Returns its purpose and
+    /// sending time.
+    pub fn take_other_request(&mut self, request: u64) -> Option<(Purpose, Moment)> {
+        let (purpose, sent) = self.other_requests.remove(&request)?;
         self.answered(sent);
-        self.beats -= u32::from(matches!(purpose, Purpose::Beat(_)));
+        self.heartbeats_in_flight -= u32::from(matches!(purpose, Purpose::Heartbeat(_)));
         Some((purpose, sent.at))
     }
 }
@@ -355,7 +362,7 @@ impl<A: ShardRequest> Core<A> {
         now: Moment,
         key: &LinkKey,
     ) -> Result<LinkId, Moment> {
-        if let Some(id) = self.by_key.get(key) {
+        if let Some(id) = self.link_by_key.get(key) {
             return Ok(*id);
         }
         if let Some(backoff) = self.backoffs.get(&key.address)
@@ -365,7 +372,7 @@ impl<A: ShardRequest> Core<A> {
         }
 
         let id = LinkId(self.links.insert(Link::new(key.clone(), now)));
-        self.by_key.insert(key.clone(), id);
+        self.link_by_key.insert(key.clone(), id);
         let address = Arc::clone(&key.address);
         self.event(Event::Connect { link: id, address, engine: key.engine });
         Ok(id)
@@ -374,7 +381,7 @@ impl<A: ShardRequest> Core<A> {
     /// Returns the number of requests on a connection whose reply is due at once. Requests that
     /// wait for a lock, a message or an event are not counted.
     pub fn replies_due(&self, link: LinkId) -> u32 {
-        self.links.get(link.0).map_or(0, |link| link.prompts)
+        self.links.get(link.0).map_or(0, |link| link.replies_due)
     }
 
     /// Handles a node's welcome, which completes a connection's handshake.
@@ -389,9 +396,9 @@ impl<A: ShardRequest> Core<A> {
             return self.disconnect(now, id, why);
         }
 
-        link.up = true;
+        link.is_up = true;
         link.node = welcome.node;
-        link.heard = now;
+        link.heard_at = now;
 
         // Calls get the node's credit without the reserve for heartbeats and `SessionOpen`.
         let frames = usize::try_from(welcome.credit_frames).unwrap_or(usize::MAX);
@@ -411,9 +418,9 @@ impl<A: ShardRequest> Core<A> {
         // Send everything that was waiting for this connection. The layout request must be first.
         // During the seed check, `end_seed_check` sends it later.
         if self.seeds.is_none() {
-            self.follow_layout(now, id);
+            self.request_layout_updates(now, id);
         }
-        self.pump(now, id);
+        self.send_queued(now, id);
         if self.fetch.is_from(id) {
             self.send_fetch(now, id);
         }
@@ -425,7 +432,7 @@ impl<A: ShardRequest> Core<A> {
     /// Handles a connection that has closed or could not be established, and retries its calls.
     pub fn on_closed(&mut self, now: Moment, id: LinkId, why: ConnectionError) {
         let Some(mut link) = self.links.remove(id.0) else { return };
-        self.by_key.remove(&link.key);
+        self.link_by_key.remove(&link.key);
         for route in self.routes.iter_mut().filter(|route| **route == Some(id)) {
             *route = None;
         }
@@ -438,24 +445,24 @@ impl<A: ShardRequest> Core<A> {
 
         // Retry the requests that were sent on this connection, and then those that were queued.
         let address = link.key.address;
-        let lost = match link.up {
+        let obstacle = match link.is_up {
             true => Obstacle::Lost(Arc::new((Arc::clone(&address), cause))),
             false => self.unreachable(Arc::clone(&address)),
         };
-        self.on_requests_lost(now, id, link.others, &lost);
-        let queues = [link.releases, link.queue, link.queue_near, link.queue_long];
+        self.on_requests_lost(now, id, link.other_requests, &obstacle);
+        let queues = [link.releases, link.queue, link.lease_renewal_queue, link.long_wait_queue];
         for call in queues.into_iter().flatten() {
-            self.retry_if_queued_on(now, id, call, &lost);
+            self.retry_if_queued_on(now, id, call, &obstacle);
         }
 
-        // Fail the calls to this address if it keeps refusing the credential.
-        self.on_denied(now, &address);
+        // The node may have closed the connection because it refuses the credential.
+        self.fail_calls_if_denied(now, &address);
 
         // Restart the background work that may have used the connection.
         self.schedule_heartbeats(now);
         self.on_fetch_lost(now, id);
         self.on_subscription_link_lost(now, id);
-        self.want_map(now);
+        self.request_topology(now);
     }
 
     /// Forgets the engine count of the node at `address`, unless a connection to it is still up.
@@ -463,7 +470,7 @@ impl<A: ShardRequest> Core<A> {
     /// topology.
     fn forget_engine_count_if_disconnected(&mut self, address: &Arc<str>) {
         let is_connected =
-            self.links.iter().any(|(_, link)| link.up && link.key.address == *address);
+            self.links.iter().any(|(_, link)| link.is_up && link.key.address == *address);
         if !is_connected {
             self.engine_counts.remove(address);
         }
@@ -480,7 +487,7 @@ impl<A: ShardRequest> Core<A> {
         let previous = self.backoffs.get(&link.key.address);
 
         // Only a failed attempt to connect lengthens the backoff.
-        let failures = previous.map_or(0, |backoff| backoff.failures) + u32::from(!link.up);
+        let failures = previous.map_or(0, |backoff| backoff.failures) + u32::from(!link.is_up);
         let backoff_end = now + self.rng.jitter(reconnect_delay(failures));
 
         let denial = Denial::after(previous.and_then(|it| it.denial.as_ref()), now, &why);
@@ -500,43 +507,43 @@ impl<A: ShardRequest> Core<A> {
     /// Retries `call` if it is still queued on the closed connection `id`. It was not sent there,
     /// so it does not become ambiguous.
     fn retry_if_queued_on(&mut self, now: Moment, id: LinkId, call: CallId, lost: &Obstacle) {
-        if self.calls.get(call.0).is_some_and(|it| it.place == Place::Queued(id)) {
-            let pause = self.pause(call);
+        if self.calls.get(call.0).is_some_and(|it| it.stage == Stage::Queued(id)) {
+            let pause = self.next_backoff(call);
             self.retry(now, call, pause, lost.clone());
         }
     }
 
     /// Handles the unanswered requests of the closed connection `id`, in sending order.
-    /// `unanswered` is the connection's `Link::others`.
+    /// `unanswered` is the connection's `Link::other_requests`.
     fn on_requests_lost(
         &mut self,
         now: Moment,
         id: LinkId,
         mut unanswered: BTreeMap<u64, (Purpose, Sent)>,
-        lost: &Obstacle,
+        obstacle: &Obstacle,
     ) {
-        // Add the latest attempts of the open calls, which `Link::others` does not contain.
+        // Add the latest attempts of the open calls, which `Link::other_requests` does not contain.
         for (key, call) in self.calls.iter().filter(|(_, call)| call.is_in_flight_on(id)) {
             if let Some(sent) = call.sent {
-                unanswered.insert(sent.request, (Purpose::Call(CallId(key)), sent));
+                unanswered.insert(sent.request, (Purpose::Attempt(CallId(key)), sent));
             }
         }
 
         for (purpose, _) in unanswered.into_values() {
             match purpose {
-                Purpose::Call(call) => self.on_call_lost(now, id, call, lost),
-                Purpose::Open { session, incarnation, shard } => {
-                    self.on_unopened(id, session, incarnation, shard)
+                Purpose::Attempt(call) => self.on_call_lost(now, id, call, obstacle),
+                Purpose::SessionOpen { session, incarnation, shard } => {
+                    self.on_session_open_failed(id, session, incarnation, shard)
                 }
                 // `on_closed` restarts heartbeats, topology fetches and subscriptions. The other
                 // requests are not retried.
-                Purpose::Beat(_)
-                | Purpose::Map
+                Purpose::Heartbeat(_)
+                | Purpose::Topology
                 | Purpose::Layout
                 | Purpose::Zone
                 | Purpose::RoundTrip
                 | Purpose::Subscription(_)
-                | Purpose::PushesRead => {}
+                | Purpose::NotificationAck => {}
             }
         }
     }
@@ -560,31 +567,31 @@ impl<A: ShardRequest> Core<A> {
         }
 
         call.ambiguous = true;
-        let pause = self.pause(id);
+        let pause = self.next_backoff(id);
         self.retry(now, id, pause, why.clone());
     }
 
     /// Sends a connection's queued calls while its credit lasts.
-    pub(in crate::core) fn pump(&mut self, now: Moment, id: LinkId) {
-        self.pump_queue(now, id, |link| &mut link.releases);
-        self.pump_queue(now, id, |link| &mut link.queue);
-        self.pump_queue(now, id, |link| &mut link.queue_near);
-        self.pump_queue(now, id, |link| &mut link.queue_long);
+    pub(in crate::core) fn send_queued(&mut self, now: Moment, id: LinkId) {
+        self.send_from_queue(now, id, |link| &mut link.releases);
+        self.send_from_queue(now, id, |link| &mut link.queue);
+        self.send_from_queue(now, id, |link| &mut link.lease_renewal_queue);
+        self.send_from_queue(now, id, |link| &mut link.long_wait_queue);
     }
 
-    fn pump_queue(
+    fn send_from_queue(
         &mut self,
         now: Moment,
         id: LinkId,
         queue_for: fn(&mut Link) -> &mut VecDeque<CallId>,
     ) {
         loop {
-            let Some(link) = self.links.get_mut(id.0).filter(|l| l.up) else { return };
+            let Some(link) = self.links.get_mut(id.0).filter(|l| l.is_up) else { return };
             let Some(next) = queue_for(link).front().copied() else { return };
 
             // A call that has ended, or is no longer queued here, is removed without being sent.
-            let call = self.calls.get(next.0).filter(|c| c.place == Place::Queued(id));
-            if call.is_some_and(|call| !link.has_credit(&call.ask)) {
+            let call = self.calls.get(next.0).filter(|c| c.stage == Stage::Queued(id));
+            if call.is_some_and(|call| !link.has_credit(&call.request)) {
                 return;
             }
 
@@ -606,15 +613,15 @@ impl<A: ShardRequest> Core<A> {
             let in_shard = session.in_shard_mut(shard).expect("a numbered call has a window");
             identity = in_shard.identity(session_id, sequence);
             if !in_shard.opening.is_known_to_shard() {
-                self.open_ahead(now, to, key, shard);
+                self.send_session_open(now, to, key, shard);
             }
         }
 
-        self.requests += 1;
+        self.requests_sent += 1;
         let epoch = self.map.as_ref().map_or(0, |map| map.epoch);
         let call = self.calls.get_mut(id.0).expect("an opening ends no call");
         let link = self.links.get_mut(to.0).expect("the caller found it");
-        call.send_attempt(now, to, link, request_id(self.requests, id), epoch, identity);
+        call.send_attempt(now, to, link, request_id(self.requests_sent, id), epoch, identity);
         self.on_sent(now, to);
     }
 
@@ -627,28 +634,29 @@ impl<A: ShardRequest> Core<A> {
             self.out.dirty.push(id);
         }
 
-        if link.prompts == 1 {
+        if link.replies_due == 1 {
             // Exactly one request awaits an immediate reply, so schedule a check that the
             // connection still responds. With more such requests, a check is already scheduled:
             // `tick_links` repeats it while any reply is due.
-            self.due(now + self.half_silence);
+            self.schedule_tick(now + self.half_silence_max);
         }
     }
 
-    /// Moves a call's unanswered request to `Link::others` when the call is resent or ends. The
-    /// request counts against the connection's flow-control credit until it is answered, so it must
-    /// still be tracked.
-    pub(in crate::core) fn retire_attempt(&mut self, id: CallId, place: Place, sent: Option<Sent>) {
-        if let Place::InFlight(link) = place
+    /// Moves a call's unanswered request to `Link::other_requests` when the call is resent or ends.
+    /// The request counts against the connection's flow-control credit until it is answered, so it
+    /// must still be tracked.
+    pub(in crate::core) fn retire_attempt(&mut self, id: CallId, stage: Stage, sent: Option<Sent>) {
+        if let Stage::InFlight(link) = stage
             && let Some(sent) = sent
             && let Some(link) = self.links.get_mut(link.0)
         {
-            link.others.insert(sent.request, (Purpose::Call(id), sent));
+            link.other_requests.insert(sent.request, (Purpose::Attempt(id), sent));
         }
     }
 
-    /// Sends a frame that expects an immediate reply.
-    pub(in crate::core) fn send_prompt(
+    /// Sends one of the core's own requests, which belongs to no call and expects an immediate
+    /// reply. Returns its request id.
+    pub(in crate::core) fn send_own_request(
         &mut self,
         now: Moment,
         id: LinkId,
@@ -656,13 +664,15 @@ impl<A: ShardRequest> Core<A> {
         purpose: Purpose,
         body: impl FnOnce(&mut Vec<u8>),
     ) -> u64 {
-        self.requests += 1;
-        header.request = self.requests << INDEX_BITS | NO_INDEX;
+        self.requests_sent += 1;
+        header.request = self.requests_sent << INDEX_BITS | NO_INDEX;
 
         let link = self.links.get_mut(id.0).expect("the caller found it");
-        link.beats += u32::from(matches!(purpose, Purpose::Beat(_)));
-        let sent = link.send(&header, now, true, false, body);
-        link.others.insert(sent.request, (purpose, sent));
+        link.heartbeats_in_flight += u32::from(matches!(purpose, Purpose::Heartbeat(_)));
+        let is_reply_due_at_once = true;
+        let uses_long_wait_limit = false;
+        let sent = link.send(&header, now, is_reply_due_at_once, uses_long_wait_limit, body);
+        link.other_requests.insert(sent.request, (purpose, sent));
         self.on_sent(now, id);
         header.request
     }
@@ -671,7 +681,9 @@ impl<A: ShardRequest> Core<A> {
     pub(in crate::core) fn send_fetch(&mut self, now: Moment, id: LinkId) {
         let known = self.map.as_ref().map_or(0, |m| m.epoch);
         let header = Header::new(Topology::KIND, 0);
-        self.send_prompt(now, id, header, Purpose::Map, |out| Topology { known }.encode(out));
+        self.send_own_request(now, id, header, Purpose::Topology, |out| {
+            Topology { known }.encode(out)
+        });
     }
 
     /// Returns the time since which a connection has been silent while a reply was due.
@@ -679,14 +691,15 @@ impl<A: ShardRequest> Core<A> {
         let link = self.links.get(id.0)?;
         let tries = self.calls.iter().filter(|(_, call)| call.is_in_flight_on(id));
         let tries = tries.filter_map(|(_, call)| call.sent.as_ref());
-        let all = link.others.values().map(|(_, sent)| sent).chain(tries);
+        let all = link.other_requests.values().map(|(_, sent)| sent).chain(tries);
         let oldest = all.filter(|sent| sent.prompt).map(|sent| sent.at).min()?;
-        Some(oldest.max(link.heard))
+        Some(oldest.max(link.heard_at))
     }
 
     /// Probes silent connections with a heartbeat, and closes those that stay silent.
     pub(in crate::core) fn tick_links(&mut self, now: Moment) {
-        let expects_frames = |link: &Link| link.up && (link.prompts > 0 || link.has_subscription);
+        let expects_frames =
+            |link: &Link| link.is_up && (link.replies_due > 0 || link.has_subscription);
         let watched = self.links.iter().filter(|(_, link)| expects_frames(link));
         let watched: Vec<LinkId> = watched.map(|(key, _)| LinkId(key)).collect();
 
@@ -699,22 +712,22 @@ impl<A: ShardRequest> Core<A> {
     /// due for all of it.
     fn check_silence(&mut self, now: Moment, id: LinkId) {
         let Some(link) = self.links.get(id.0) else { return };
-        if now.since(link.heard) < self.half_silence {
-            return self.due(link.heard + self.half_silence);
+        if now.since(link.heard_at) < self.half_silence_max {
+            return self.schedule_tick(link.heard_at + self.half_silence_max);
         }
 
         // If no reply is due, the connection only carries an idle subscription.
         let Some(since) = self.waits_since(id) else { return self.send_probe(now, id) };
 
         let silent_for = now.since(since);
-        if silent_for < self.half_silence {
-            self.due(since + self.half_silence);
-        } else if silent_for < self.silence {
+        if silent_for < self.half_silence_max {
+            self.schedule_tick(since + self.half_silence_max);
+        } else if silent_for < self.silence_max {
             // A heartbeat that is already in flight serves as the probe.
-            if link.beats == 0 {
+            if link.heartbeats_in_flight == 0 {
                 self.send_probe(now, id);
             }
-            self.due(since + self.silence);
+            self.schedule_tick(since + self.silence_max);
         } else {
             self.disconnect(now, id, ConnectionError::Silent(silent_for));
         }
@@ -733,9 +746,9 @@ impl<A: ShardRequest> Call<A> {
     pub(in crate::core) fn send_attempt(
         &mut self,
         now: Moment,
-        to: LinkId,
+        link_id: LinkId,
         link: &mut Link,
-        request: u64,
+        request_id: u64,
         epoch: u64,
         identity: wire::Call,
     ) {
@@ -744,33 +757,30 @@ impl<A: ShardRequest> Call<A> {
             Moment::MAX => 0,
             at => at.millis_since(now),
         };
-        let ask = &self.ask;
+        let request = &self.request;
         let header = Header {
-            kind: ask.kind(),
-            request,
+            kind: request.kind(),
+            request: request_id,
             shard: self.shard,
             deadline_ms,
             epoch,
-            trace: ask.trace(),
+            trace: request.trace(),
         };
 
-        // The kinds of request that may wait for long have a flow-control limit `apart` from the
-        // others. They use it even for an attempt that does not wait.
-        let is_reply_due_at_once = ask.wait_ms() == 0;
-        let uses_long_wait_limit = ask.facts().apart;
-        let body = |out: &mut Vec<u8>| ask.encode(identity, out);
+        let is_reply_due_at_once = request.wait_ms() == 0;
+        // Each kind of request that can wait for long counts against a separate flow-control limit,
+        // even if this attempt does not wait.
+        let uses_long_wait_limit = request.facts().apart;
+        let body = |out: &mut Vec<u8>| request.encode(identity, out);
         let sent = link.send(&header, now, is_reply_due_at_once, uses_long_wait_limit, body);
 
-        // The timer of a call in flight must be at its deadline. This assignment bypasses
-        // `Core::place`, which would set the timer, so it must be correct already.
+        // Unlike `Core::set_stage`, this does not set the timer, which is already at the deadline.
         debug_assert!(self.timer == self.deadline);
-        self.place = Place::InFlight(to);
+        self.stage = Stage::InFlight(link_id);
 
         self.sent = Some(sent);
         self.attempts += 1;
         self.first_sent.get_or_insert(now);
-
-        // Forget the last obstacle that held the call up.
-        self.last = None;
+        self.last_obstacle = None;
     }
 }

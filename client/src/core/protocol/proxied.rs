@@ -227,10 +227,10 @@ impl<A: ShardRequest> Core<A> {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let Call { session: key, shard, .. } = *call;
         let slot = call.slot.take().expect("it was superseded");
-        if call.ask.wait_ms() > 0 {
+        if call.request.wait_ms() > 0 {
             let waited = millis(now.since(call.begun));
             call.begun = now;
-            call.ask.set_wait_ms(call.ask.wait_ms().saturating_sub(waited));
+            call.request.set_wait_ms(call.request.wait_ms().saturating_sub(waited));
         }
 
         let in_shard = self.sessions[key.0 as usize]
@@ -239,7 +239,7 @@ impl<A: ShardRequest> Core<A> {
         in_shard.on_superseded(slot.sequence);
         in_shard.catch_up(self.proxied.run(now, key).expect("it was superseded"));
 
-        let pause = self.pause(id);
+        let pause = self.next_backoff(id);
         self.retry(now, id, pause, why);
         self.free_slot(now, key, shard, slot);
     }

@@ -37,7 +37,7 @@ impl<A: ShardRequest> Core<A> {
         let Some(name) = self.zone.as_ref().map(|zone| zone.name.clone()) else { return };
         let header = Header::new(ZoneNodes::KIND, 0);
         let request = ZoneNodes { zone: name.as_bytes() };
-        self.send_prompt(now, link, header, Purpose::Zone, |out| request.encode(out));
+        self.send_own_request(now, link, header, Purpose::Zone, |out| request.encode(out));
     }
 
     pub(in crate::core) fn on_zone(&mut self, body: &[u8]) -> Result<(), WireError> {
@@ -64,7 +64,7 @@ impl<A: ShardRequest> Core<A> {
         let node = *eligible.nth(usize::try_from(drawn).ok()?)?;
         let key = self.route_at(node, shard)?;
         let link = self.link_to(now, &key).ok()?;
-        if !self.links[link.0].up {
+        if !self.links[link.0].is_up {
             return None;
         }
 
@@ -79,10 +79,10 @@ impl<A: ShardRequest> Core<A> {
     /// replica for ever.
     fn measure_again(&mut self, now: Moment, id: LinkId) {
         let link = &self.links[id.0];
-        if link.others.is_empty() && now.since(link.heard) >= MEASURE_EVERY {
+        if link.other_requests.is_empty() && now.since(link.heard_at) >= MEASURE_EVERY {
             let header = Header::new(Heartbeat::KIND, 0);
             let probe = Heartbeat { session: [0; 16] };
-            self.send_prompt(now, id, header, Purpose::RoundTrip, |out| probe.encode(out));
+            self.send_own_request(now, id, header, Purpose::RoundTrip, |out| probe.encode(out));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::calls::{Call, FreedEarly, WindowSlot};
 use super::denials::is_denial;
-use super::links::{Beat, Purpose};
+use super::links::{Purpose, SentHeartbeat};
 use super::session::Opening;
 use crate::core::base::time::Moment;
 use crate::core::types::outcome::{
@@ -29,6 +29,11 @@ fn decode_refusal<'f>(header: &Header, body: &'f [u8]) -> Result<Option<Refusal<
     }
 }
 
+/// Converts a node's error reply into the error of the connection on which it arrived.
+fn connection_error(refusal: &Refusal<'_>) -> ConnectionError {
+    ConnectionError::Said(NodeError::of(refusal).into_owned())
+}
+
 impl<A: ShardRequest> Core<A> {
     /// Handles a received frame. If the frame completes a call that a caller is waiting for,
     /// returns that call.
@@ -41,7 +46,7 @@ impl<A: ShardRequest> Core<A> {
         body: &'f [u8],
     ) -> Option<Finished<'f, A>> {
         let link = self.links.get_mut(link_id.0)?;
-        link.heard = now;
+        link.heard_at = now;
 
         let refusal = match decode_refusal(header, body) {
             Ok(refusal) => refusal,
@@ -53,7 +58,7 @@ impl<A: ShardRequest> Core<A> {
 
         // Most frames answer the latest attempt of an open call.
         let has_queued = link.has_queued();
-        let answered = link.answers(link_id, &mut self.calls, header.request);
+        let answered = link.take_answered_call(link_id, &mut self.calls, header.request);
         let finished = match answered {
             Some(id) => match refusal {
                 None => self.on_answer(now, link_id, id, header, body),
@@ -67,7 +72,7 @@ impl<A: ShardRequest> Core<A> {
 
         // The frame may have freed credit for the queued calls.
         if has_queued {
-            self.pump(now, link_id);
+            self.send_queued(now, link_id);
         }
         finished
     }
@@ -82,12 +87,11 @@ impl<A: ShardRequest> Core<A> {
         body: &[u8],
     ) {
         let link = self.links.get_mut(link_id.0).expect("the caller found it");
-        let answered = link.other_answered(header.request);
+        let answered = link.take_other_request(header.request);
 
         match (answered, refusal) {
             (Some((purpose, sent_at)), refusal) => {
-                let took = now.since(sent_at);
-                link.round_trip = Some(link.round_trip.map_or(took, |least| least.min(took)));
+                link.record_round_trip(now.since(sent_at));
 
                 let handled = self.on_other_answer(now, link_id, purpose, sent_at, refusal, body);
                 if let Err(error) = handled {
@@ -96,8 +100,7 @@ impl<A: ShardRequest> Core<A> {
             }
             (None, Some(refusal)) if header.request == 0 => {
                 // An error with request id 0 concerns the connection itself.
-                let said = NodeError::of(&refusal).into_owned();
-                self.disconnect(now, link_id, ConnectionError::Said(said));
+                self.disconnect(now, link_id, connection_error(&refusal));
             }
             // The node announces a shard split.
             (None, None) if header.kind == ShardLayout::KIND => {
@@ -122,19 +125,16 @@ impl<A: ShardRequest> Core<A> {
     ) -> Result<(), WireError> {
         match (purpose, refusal) {
             // Ignore the reply: the call has finished, or was resent since.
-            (Purpose::Call(_), _) => {}
-            (Purpose::Open { session, incarnation, shard }, Some(refusal)) => {
+            (Purpose::Attempt(_), _) => {}
+            (Purpose::SessionOpen { session, incarnation, shard }, Some(refusal)) => {
                 self.on_open_refused(now, link_id, session, incarnation, shard, &refusal);
             }
-            (Purpose::Open { session, incarnation, shard }, None) => {
+            (Purpose::SessionOpen { session, incarnation, shard }, None) => {
                 Done::decode(body)?;
                 self.on_opened(now, link_id, session, incarnation, shard);
             }
-            // These replies need no action. The next heartbeat is already scheduled, and the caller
-            // has measured the round trip.
-            (Purpose::Beat(_) | Purpose::PushesRead | Purpose::Zone, Some(_))
-            | (Purpose::PushesRead, None)
-            | (Purpose::RoundTrip, _) => {}
+            // The caller has already measured the round trip, and an ack has no result.
+            (Purpose::RoundTrip | Purpose::NotificationAck, _) => {}
             (Purpose::Subscription(id), Some(refusal)) => {
                 self.on_subscription_refused(now, link_id, id, &refusal)
             }
@@ -142,25 +142,26 @@ impl<A: ShardRequest> Core<A> {
                 Watching::decode(body)?;
                 self.on_subscribed(link_id, id);
             }
-            (Purpose::Beat(beat), None) => {
-                let Beat { session, incarnation, shards } = *beat;
+            // Ignore the refusal, because the next heartbeat is already scheduled.
+            (Purpose::Heartbeat(_), Some(_)) => {}
+            (Purpose::Heartbeat(heartbeat), None) => {
+                let SentHeartbeat { session, incarnation, shards } = *heartbeat;
                 let (alive, _) = Alive::decode(body)?.shards.as_chunks::<4>();
                 self.on_alive(now, sent_at, session, incarnation, &shards, alive);
             }
+            (Purpose::Zone, Some(_)) => {}
             (Purpose::Zone, None) => self.on_zone(body)?,
             (Purpose::Layout, None) => self.on_layout(now, link_id, body)?,
             // Ignore the refusal. The node is too old to know `LayoutFollow`, and no shard can
             // split while the cluster has such a node.
             (Purpose::Layout, Some(refusal)) if refusal.code == Code::UnknownKind.number() => {}
             (Purpose::Layout, Some(refusal)) => {
-                let said = NodeError::of(&refusal).into_owned();
-                self.disconnect(now, link_id, ConnectionError::Said(said));
+                self.disconnect(now, link_id, connection_error(&refusal));
             }
-            (Purpose::Map, Some(refusal)) => {
-                let said = NodeError::of(&refusal).into_owned();
-                self.on_fetch_refused(now, link_id, ConnectionError::Said(said));
+            (Purpose::Topology, Some(refusal)) => {
+                self.on_fetch_refused(now, link_id, connection_error(&refusal));
             }
-            (Purpose::Map, None) => {
+            (Purpose::Topology, None) => {
                 let reply = TopologyReply::decode(body)?;
                 self.on_map(now, link_id, &reply);
             }
@@ -179,7 +180,7 @@ impl<A: ShardRequest> Core<A> {
         body: &'f [u8],
     ) -> Option<Finished<'f, A>> {
         let call = &self.calls[id.0];
-        let Some(reply) = call.ask.answer(header.kind, body) else {
+        let Some(reply) = call.request.answer(header.kind, body) else {
             // The reply is not valid for this request, so close the connection. The call may still
             // have been applied, so retry it as after any broken connection.
             let why = ConnectionError::NoSuchAnswer(header.kind);
@@ -195,26 +196,26 @@ impl<A: ShardRequest> Core<A> {
         // call's first send. Using `now` would overestimate the grant's remaining time if the reply
         // was delayed or the client stalled.
         let granted_at = call.first_sent.unwrap_or(call.begun);
-        let ask = self.calls.remove_with(id.0, |call| call.ask).expect("it was just found");
-        self.forget(ask.bytes());
+        let request = self.calls.remove_with(id.0, |call| call.request).expect("it was just found");
+        self.on_call_removed(request.bytes());
 
         // Only a call with a sequence number has a window slot, and reports its session's lease.
-        let standing = match slot {
-            Some(slot) => self.on_slot_answered(now, key, shard, slot, freed_early),
+        let session_lease = match slot {
+            Some(slot) => self.free_slot_and_read_lease(now, key, shard, slot, freed_early),
             None => None,
         };
 
         match caller {
             Caller::Waits => {
-                let outcome = Outcome::Done { reply, standing, granted_at };
-                Some(Finished { call: id, ask, outcome })
+                let outcome = Outcome::Done { reply, standing: session_lease, granted_at };
+                Some(Finished { call: id, ask: request, outcome })
             }
             // No caller receives the reply, so release any lock or messages that it grants.
             Caller::Nobody => {
-                if let Some(undo) = ask.undo(&reply)
-                    && let Some(standing) = standing
+                if let Some(release) = request.undo(&reply)
+                    && let Some(session_lease) = session_lease
                 {
-                    self.give_back(now, key, undo, standing);
+                    self.give_back(now, key, release, session_lease);
                 }
                 None
             }
@@ -224,7 +225,7 @@ impl<A: ShardRequest> Core<A> {
     /// Frees the window slot of an answered call, unless it was freed early, and returns the
     /// session's lease in `shard`. Returns `None` if the slot's session has ended.
     #[inline]
-    fn on_slot_answered(
+    fn free_slot_and_read_lease(
         &mut self,
         now: Moment,
         key: SessionKey,
@@ -239,8 +240,9 @@ impl<A: ShardRequest> Core<A> {
         }
 
         let in_shard = session.in_shard(shard).expect("a numbered call has a window");
-        let until = session.capped_by_children(in_shard, in_shard.holds_until(lease), lease);
-        let standing = SessionLease { session: session.id, shard, until };
+        // A split may have moved the grant to a child shard, whose lease may end earlier.
+        let until = session.capped_by_children(in_shard, in_shard.grant_valid_until(lease), lease);
+        let session_lease = SessionLease { session: session.id, shard, until };
 
         if freed_early == FreedEarly::No {
             let in_shard = session.in_shard_mut(shard).expect("it was just found");
@@ -249,7 +251,7 @@ impl<A: ShardRequest> Core<A> {
                 self.fill_window(now, key, shard);
             }
         }
-        Some(standing)
+        Some(session_lease)
     }
 
     /// Submits `ask` to release a lock or a message that no caller received, unless the session
@@ -290,49 +292,49 @@ impl<A: ShardRequest> Core<A> {
         let Some(code) = Code::from_number(refusal.code) else {
             // An unknown error code comes from a newer server, so the call is not retried
             // automatically.
-            let said = NodeError::of(&refusal);
-            return self.on_final_refusal(now, id, Code::UnknownKind, address, said);
+            let node_error = NodeError::of(&refusal);
+            return self.on_final_refusal(now, id, Code::UnknownKind, address, node_error);
         };
 
         let why = || Obstacle::refused(&address, &refusal);
-        let asked_pause = Duration::from_millis(u64::from(refusal.retry_ms));
-        // Only an arm for `SequenceStale` needs this, but it must precede the borrow of `call`.
+        let requested_pause = Duration::from_millis(u64::from(refusal.retry_ms));
         let is_sequence_superseded = code == Code::SequenceStale && self.was_superseded(now, id);
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let Call { shard, attempts, .. } = *call;
         let waited = now.since(call.begun);
 
         match code {
-            // Follow the first few redirects without a pause. Node 0 means that no leader is known.
+            // Follow the first few redirects without a pause.
             Code::NotLeader => {
                 self.set_leader(now, shard, refusal.node);
-                let at_once = refusal.node != 0 && attempts <= REDIRECTS_AT_ONCE;
-                let pause = if at_once { Duration::ZERO } else { self.pause(id) };
+                let names_leader = refusal.node != 0;
+                let at_once = names_leader && attempts <= REDIRECTS_AT_ONCE;
+                let pause = if at_once { Duration::ZERO } else { self.next_backoff(id) };
                 self.retry(now, id, pause, why());
             }
             Code::WrongShard | Code::Unavailable | Code::NotReady | Code::Stopping => {
                 // The call may still be applied: a deposed leader returns `Unavailable` for calls
                 // that it had begun.
                 call.ambiguous |= code == Code::Unavailable;
-                self.back_off(now, id, asked_pause, why());
-                self.want_map(now);
+                self.back_off(now, id, requested_pause, why());
+                self.request_topology(now);
             }
             Code::Busy => return self.on_busy(now, id, address, &refusal),
             // Retry for a while: the feature level rises shortly after bootstrap, or after the last
             // node's upgrade.
-            Code::LevelTooLow if call.ask.awaits_level() && waited < LEVEL_RISES_WITHIN => {
+            Code::LevelTooLow if call.request.awaits_level() && waited < LEVEL_RISES_WITHIN => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
             // If the shard has denied the preceding `SessionOpen`, that denial is the real cause.
             Code::SessionUnknown if call.slot.is_some() => match self.denied_opening(id) {
-                Some(said) => return self.on_call_denied(now, id, address, said),
+                Some(node_error) => return self.on_call_denied(now, id, address, node_error),
                 None => self.on_session_unknown(now, id, why()),
             },
             _ if is_denial(code) => {
                 return self.on_call_denied(now, id, address, NodeError::of(&refusal));
             }
             // Retry a release, an ack or a cancellation, whether or not this attempt was applied.
-            Code::DeadlineExceeded | Code::OutcomeUnknown if call.ask.is_owed() => {
+            Code::DeadlineExceeded | Code::OutcomeUnknown if call.request.is_owed() => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
             // Neither this attempt nor an earlier one was applied.
@@ -368,7 +370,7 @@ impl<A: ShardRequest> Core<A> {
 
     /// Retries a call after its backoff, but no sooner than `at_least`.
     fn back_off(&mut self, now: Moment, id: CallId, at_least: Duration, why: Obstacle) {
-        let pause = self.pause(id).max(at_least);
+        let pause = self.next_backoff(id).max(at_least);
         self.retry(now, id, pause, why);
     }
 
@@ -383,11 +385,11 @@ impl<A: ShardRequest> Core<A> {
     ) -> Option<Finished<'f, A>> {
         let call = &self.calls[id.0];
         if call.gives_up_at_quota(refusal, now.since(call.begun)) {
-            let code = if call.ask.wait_ms() > 0 { Code::LockTimeout } else { Code::Busy };
+            let code = if call.request.wait_ms() > 0 { Code::LockTimeout } else { Code::Busy };
             return self.on_final_refusal(now, id, code, by, NodeError::of(refusal));
         }
 
-        let pause = self.pause(id).max(Duration::from_millis(refusal.retry_ms.into()));
+        let pause = self.next_backoff(id).max(Duration::from_millis(refusal.retry_ms.into()));
         self.calls.get_mut(id.0).expect("the caller found it").shorten_wait(pause);
         self.retry(now, id, pause, Obstacle::refused(&by, refusal));
         None
@@ -430,7 +432,7 @@ impl<A: ShardRequest> Core<A> {
 
         let outcome = Outcome::Refused { code, by, said };
         let waits = call.caller == Caller::Waits;
-        waits.then_some(Finished { call: id, ask: call.ask, outcome })
+        waits.then_some(Finished { call: id, ask: call.request, outcome })
     }
 
     /// Repeats a pop as a new call after a `MessageUnknown` reply. The pop had taken a message, but
@@ -443,9 +445,9 @@ impl<A: ShardRequest> Core<A> {
 
         let Call { session, shard, .. } = *call;
         let slot = call.slot.filter(|_| call.freed_early == FreedEarly::No);
-        call.renew_wait(now);
+        call.restart_as_new_call(now);
 
-        let pause = self.pause(id);
+        let pause = self.next_backoff(id);
         self.retry(now, id, pause, why);
         if let Some(slot) = slot {
             self.free_slot(now, session, shard, slot);
@@ -458,7 +460,7 @@ impl<A: ShardRequest> Core<A> {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let Call { session, shard, .. } = *call;
         let slot = call.slot.take();
-        call.ask.set_wait_ms(core::mem::take(&mut call.rest_ms));
+        call.request.set_wait_ms(core::mem::take(&mut call.wait_left_ms));
         call.ambiguous = false;
 
         self.retry(now, id, Duration::ZERO, why);
@@ -480,9 +482,11 @@ impl<A: ShardRequest> Core<A> {
             }
 
             // If the shard has refused the opening, that explains the retry better than `why`.
-            let opening_error =
-                in_shard.last_error.as_ref().map(|said| Obstacle::Unopened(said.clone()));
-            let pause = self.pause(id);
+            let opening_error = in_shard
+                .last_error
+                .as_ref()
+                .map(|node_error| Obstacle::Unopened(node_error.clone()));
+            let pause = self.next_backoff(id);
             return self.retry(now, id, pause, opening_error.unwrap_or(why));
         }
 
@@ -493,7 +497,7 @@ impl<A: ShardRequest> Core<A> {
             return self.end_session(now, session, SessionEnd::Told(why));
         }
 
-        // If an earlier attempt may have been applied (`ambiguous`), the outcome is unknown. The
+        // If an earlier attempt may have been applied, the outcome is unknown. The
         // exception is a proxied session whose calls affect only its own locks and messages,
         // because these ended with the session.
         let may_have_lasting_effect =
@@ -520,11 +524,13 @@ impl<A: ShardRequest> Core<A> {
         shard: u32,
         refusal: &Refusal<'_>,
     ) {
-        self.on_unopened(link, session, incarnation, shard);
+        self.on_session_open_failed(link, session, incarnation, shard);
 
+        // Keep the error for the calls that fail because the session is not open. The reply may be
+        // for a session that has since been replaced.
         let state = &mut self.sessions[session.0 as usize];
         let is_current = state.incarnation == incarnation;
-        if let Some(in_shard) = state.in_shard_mut(shard).filter(|_| is_current) {
+        if is_current && let Some(in_shard) = state.in_shard_mut(shard) {
             in_shard.last_error = Some(Arc::new(NodeError::of(refusal).into_owned()));
         }
 

@@ -1,6 +1,6 @@
 //! Routing: fetching the topology, tracking each shard's leader and choosing its connection.
 
-use super::calls::{Call, Place};
+use super::calls::{Call, Stage};
 use super::links::{Link, LinkKey};
 use super::splits;
 use crate::core::base::time::Moment;
@@ -21,7 +21,7 @@ use wire::topology::{Node, engine_of_group};
 pub(in crate::core) struct Fetch {
     wanted: bool,
     /// The connection and the start time of the topology fetch in progress.
-    asked: Option<Asked>,
+    in_flight: Option<FetchInFlight>,
     not_before: Option<Moment>,
     /// The number of consecutive fetches that returned nothing new.
     unchanged: u32,
@@ -30,16 +30,16 @@ pub(in crate::core) struct Fetch {
 
 /// A request for the topology that has not been answered.
 #[derive(Clone, Copy)]
-struct Asked {
+struct FetchInFlight {
     link: LinkId,
-    at: Moment,
+    begun: Moment,
 }
 
 /// The wait for the first cluster map.
 #[derive(Clone, Copy)]
-pub(in crate::core) struct Unready {
+pub(in crate::core) struct Startup {
     pub begun: Moment,
-    pub until: Moment,
+    pub deadline: Moment,
 }
 
 /// The number of engines that a node reported in its welcome.
@@ -64,12 +64,16 @@ enum FetchResult {
 impl Fetch {
     /// Returns whether the topology fetch in progress uses `link`.
     pub fn is_from(&self, link: LinkId) -> bool {
-        self.asked.is_some_and(|asked| asked.link == link)
+        self.in_flight.is_some_and(|in_flight| in_flight.link == link)
     }
 }
 
-/// The reason why a shard has no route, and the earliest time to retry, if that is known.
-pub(in crate::core) type NoRoute = (Obstacle, Option<Moment>);
+/// The reason why there is no connection to a shard's leader.
+pub(in crate::core) struct NoRoute {
+    pub why: Obstacle,
+    /// The end of the backoff of the leader's address, or `None` if no leader is known.
+    pub backoff_until: Option<Moment>,
+}
 
 impl<A: ShardRequest> Core<A> {
     /// Returns the connection to a shard's leader, and opens one if necessary.
@@ -86,9 +90,12 @@ impl<A: ShardRequest> Core<A> {
     }
 
     fn find_leader_link(&mut self, now: Moment, shard: u32) -> Result<LinkId, NoRoute> {
-        let key = self.route(shard).map_err(|why| (why, None))?;
+        let key = self.route(shard).map_err(|why| NoRoute { why, backoff_until: None })?;
         let link = self.link_to(now, &key);
-        let link = link.map_err(|until| (self.unreachable(key.address), Some(until)))?;
+        let link = link.map_err(|until| NoRoute {
+            why: self.unreachable(key.address),
+            backoff_until: Some(until),
+        })?;
         self.routes[shard as usize] = Some(link);
         Ok(link)
     }
@@ -150,7 +157,8 @@ impl<A: ShardRequest> Core<A> {
             self.lone_node.as_ref().is_some_and(|lone| lone.address == link.key.address)
         };
         let in_use = self.links.iter().map(|(_, link)| link).filter(is_in_use);
-        let link = in_use.chain(self.links.get(from.0)).find(|link| link.up && link.node == id)?;
+        let link =
+            in_use.chain(self.links.get(from.0)).find(|link| link.is_up && link.node == id)?;
         Some(LoneNode { id, address: Arc::clone(&link.key.address) })
     }
 
@@ -177,7 +185,7 @@ impl<A: ShardRequest> Core<A> {
         }
 
         if !known {
-            self.want_map(now);
+            self.request_topology(now);
         }
     }
 
@@ -195,7 +203,7 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// Schedules a topology fetch, unless one is in progress.
-    pub(in crate::core) fn want_map(&mut self, now: Moment) {
+    pub(in crate::core) fn request_topology(&mut self, now: Moment) {
         self.fetch.wanted = true;
         self.tick_fetch(now);
     }
@@ -208,46 +216,46 @@ impl<A: ShardRequest> Core<A> {
         }
 
         // Wait for the fetch in progress, unless it has timed out or its connection is closed.
-        if let Some(Asked { link, at }) = self.fetch.asked {
-            if now < at + TOPOLOGY_MAX && self.links.contains(link.0) {
-                return self.due(at + TOPOLOGY_MAX);
+        if let Some(FetchInFlight { link, begun }) = self.fetch.in_flight {
+            if now < begun + TOPOLOGY_MAX && self.links.contains(link.0) {
+                return self.schedule_tick(begun + TOPOLOGY_MAX);
             }
-            self.fetch.asked = None;
+            self.fetch.in_flight = None;
         }
 
         if !self.fetch.wanted {
             return;
         }
         match self.fetch.not_before {
-            Some(at) if at > now => self.due(at),
-            _ => self.fetch(now),
+            Some(at) if at > now => self.schedule_tick(at),
+            _ => self.begin_fetch(now),
         }
     }
 
     /// Fetches the topology from the next node, alternating between open connections and all known
     /// addresses.
-    fn fetch(&mut self, now: Moment) {
-        let up = self.links.iter().filter(|(_, link)| link.up);
-        let up: Vec<LinkId> = up.map(|(key, _)| LinkId(key)).collect();
+    fn begin_fetch(&mut self, now: Moment) {
+        let open_links = self.links.iter().filter(|(_, link)| link.is_up);
+        let open_links: Vec<LinkId> = open_links.map(|(key, _)| LinkId(key)).collect();
         let rotation = self.fetch.cursor;
         self.fetch.cursor += 1;
 
-        // Even turns use an open connection, and odd turns any address. Both are round-robin.
+        // Even fetches use an open connection, and odd ones any address. Both are round-robin.
         let prefers_open = rotation.is_multiple_of(2);
         let position = rotation / 2;
         let engine = 0;
-        let chosen = if prefers_open && !up.is_empty() {
-            Some(up[position % up.len()])
+        let chosen = if prefers_open && !open_links.is_empty() {
+            Some(open_links[position % open_links.len()])
         } else {
             self.any_link(now, engine, position)
         };
 
         match chosen {
             Some(link) => {
-                self.fetch.asked = Some(Asked { link, at: now });
-                self.due(now + TOPOLOGY_MAX);
+                self.fetch.in_flight = Some(FetchInFlight { link, begun: now });
+                self.schedule_tick(now + TOPOLOGY_MAX);
                 // On a new connection, `on_connected` sends the request.
-                if self.links[link.0].up {
+                if self.links[link.0].is_up {
                     self.send_fetch(now, link);
                 }
             }
@@ -295,7 +303,7 @@ impl<A: ShardRequest> Core<A> {
         // Restart the backoff if the previous delay ended more than `FETCH_PAUSE_MAX` ago.
         let calm = self.fetch.not_before.is_none_or(|at| now > at + FETCH_PAUSE_MAX);
         let is_urgent =
-            |call: &Call<A>| matches!(call.place, Place::Backoff(_)) && call.is_urgent(now);
+            |call: &Call<A>| matches!(call.stage, Stage::Backoff(_)) && call.is_urgent(now);
         self.fetch.unchanged = match result {
             FetchResult::Changed => 0,
             FetchResult::Unchanged if self.calls.iter().any(|(_, call)| is_urgent(call)) => 0,
@@ -306,13 +314,13 @@ impl<A: ShardRequest> Core<A> {
         let full = (FETCH_PAUSE_MIN * (1 << self.fetch.unchanged.min(8))).min(FETCH_PAUSE_MAX);
         let at = now + self.rng.jitter(full);
         self.fetch.not_before = Some(at);
-        self.due(at);
+        self.schedule_tick(at);
     }
 
     /// Restarts the topology fetch in progress if it was using the lost connection.
     pub(in crate::core) fn on_fetch_lost(&mut self, now: Moment, link: LinkId) {
         if self.fetch.is_from(link) {
-            self.fetch.asked = None;
+            self.fetch.in_flight = None;
             self.tick_fetch(now);
         }
     }
@@ -328,7 +336,7 @@ impl<A: ShardRequest> Core<A> {
             link.last_error = Some(why);
         }
         if self.fetch.is_from(link) {
-            self.fetch.asked = None;
+            self.fetch.in_flight = None;
             self.delay_fetch(now, FetchResult::Unchanged);
         }
     }
@@ -361,7 +369,7 @@ impl<A: ShardRequest> Core<A> {
         }
 
         // End this fetch, and set the pause before the next one.
-        self.fetch.asked = None;
+        self.fetch.in_flight = None;
         self.fetch.wanted = false;
         let is_same = self.map.as_ref().is_some_and(|old| *old == map);
         self.delay_fetch(now, if is_same { FetchResult::Unchanged } else { FetchResult::Changed });
@@ -373,8 +381,8 @@ impl<A: ShardRequest> Core<A> {
         }
 
         // The first topology completes the startup.
-        if self.unready.is_some() {
-            self.unready = None;
+        if self.startup.is_some() {
+            self.startup = None;
             self.event(Event::Ready);
         }
         self.unpark(now);
@@ -407,12 +415,12 @@ impl<A: ShardRequest> Core<A> {
 
     /// Emits `Event::Unreached` if no topology has arrived by the startup deadline.
     pub(in crate::core) fn tick_ready(&mut self, now: Moment) {
-        let Some(Unready { begun, until }) = self.unready else { return };
-        if now < until {
-            return self.due(until);
+        let Some(Startup { begun, deadline }) = self.startup else { return };
+        if now < deadline {
+            return self.schedule_tick(deadline);
         }
 
-        self.unready = None;
+        self.startup = None;
         let tried = self.tried(now, begun);
         self.event(Event::Unreached { tried });
     }

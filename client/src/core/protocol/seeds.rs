@@ -79,7 +79,7 @@ impl<A: ShardRequest> Core<A> {
         let Some(first_answer_at) = check.first_answer_at else {
             for key in self.seed_keys() {
                 if let Err(backoff_until) = self.link_to(now, &key) {
-                    self.due(backoff_until);
+                    self.schedule_tick(backoff_until);
                 }
             }
             return;
@@ -90,8 +90,8 @@ impl<A: ShardRequest> Core<A> {
         let has_majority = check.answers().count() > check.seeds.len() / 2;
         let wait = if has_majority { WAIT_AFTER_MAJORITY } else { WAIT };
         let until = first_answer_at + wait.min(self.settings.ready_within / 4);
-        if now < until && self.seed_links().iter().any(|link| !self.links[link.0].up) {
-            return self.due(until);
+        if now < until && self.seed_links().iter().any(|link| !self.links[link.0].is_up) {
+            return self.schedule_tick(until);
         }
         self.end_seed_check(now);
     }
@@ -110,22 +110,22 @@ impl<A: ShardRequest> Core<A> {
 
             // Cancel the startup deadline, so that the failure is not reported a second time.
             // `self.seeds` stays set, which prevents any topology fetch.
-            self.unready = None;
+            self.startup = None;
             return self.event(Event::Unreached { tried: tried.into() });
         }
 
         // Keep one seed connection to fetch the topology, and close the rest. If left open, they
         // would count towards the connection limits of nodes that the client may never use.
-        let kept = self.seed_links().into_iter().find(|link| self.links[link.0].up);
+        let kept = self.seed_links().into_iter().find(|link| self.links[link.0].is_up);
         self.close_seed_links(now, kept);
         self.seeds = None;
 
         // Send the layout requests, which `on_connected` omits while the check is in progress.
-        let up = self.links.iter().filter(|(_, link)| link.up).map(|(key, _)| LinkId(key));
+        let up = self.links.iter().filter(|(_, link)| link.is_up).map(|(key, _)| LinkId(key));
         for link in up.collect::<Vec<_>>() {
-            self.follow_layout(now, link);
+            self.request_layout_updates(now, link);
         }
-        self.want_map(now);
+        self.request_topology(now);
     }
 
     /// Closes all connections to the seed addresses, except `kept`.
@@ -152,7 +152,7 @@ impl<A: ShardRequest> Core<A> {
     fn seed_links(&self) -> Vec<LinkId> {
         let mut links = Vec::new();
         for key in self.seed_keys() {
-            if let Some(link) = self.by_key.get(&key)
+            if let Some(link) = self.link_by_key.get(&key)
                 && !links.contains(link)
             {
                 links.push(*link);

@@ -9,7 +9,7 @@
 //!   lower numbers are answered, never passes an open call.
 //! - A lease is extended only by a heartbeat that the shard's confirmed leader answered. It counts
 //!   from when that heartbeat was sent. Once it has expired, it is extended only within the
-//!   client's *patience*, which is zero if the client has ever asked for a lock.
+//!   client's *outage grace*, which is zero if the client has ever asked for a lock.
 
 use super::window::Window;
 use crate::core::base::time::Moment;
@@ -96,20 +96,20 @@ pub(in crate::core) enum Renewal {
 pub(in crate::core) struct ShardSession {
     pub opening: Opening,
     /// The end of the lease, until which the session is guaranteed to be alive in the shard.
-    pub until: Moment,
+    pub lease_end: Moment,
     /// The error with which the shard last refused to open the session.
     pub last_error: Option<Arc<NodeError<'static>>>,
     /// The time at which the next heartbeat is due.
-    pub beat_at: Moment,
+    pub heartbeat_at: Moment,
     pub window: Window,
     /// The separate window for long-waiting calls. It is created for the first such call.
     wait_window: Option<Window>,
     /// The sequence number from which a new window counts. It is 1 by default, `Resume::sequence`
-    /// in a resumed session, and `run` in a session that gateways share.
-    first: u64,
+    /// in a resumed session, and `next_run_start` in a session that gateways share.
+    first_sequence: u64,
     /// The number at which this gateway's next run (block of sequence numbers) would start, as of
     /// the last `catch_up`. `None` unless gateways share the session; see `proxied.rs`.
-    run: Option<u64>,
+    next_run_start: Option<u64>,
     /// Ordinary calls that are queued for a window slot, oldest first.
     pub waiting: VecDeque<CallId>,
     /// Long-waiting calls that are queued for a window slot.
@@ -126,10 +126,10 @@ pub(in crate::core) struct ShardSession {
 impl ShardSession {
     /// Creates a session's state in a shard that it uses for the first time.
     fn new(origin: Origin, now: Moment) -> ShardSession {
-        let (opening, until, beat_at) = match origin {
-            // The lease end, `until`, starts at `Moment::MAX`. A lock or message can be granted
+        let (opening, lease_end, heartbeat_at) = match origin {
+            // The lease has no end yet, because a lock or message can be granted
             // before the reply to `SessionOpen` arrives, and must not look expired then.
-            // `holds_until` limits such a grant to one lease period.
+            // `grant_valid_until` limits such a grant to one lease period.
             Origin::Own => (Opening::Due { since: None }, Moment::MAX, Moment::MAX),
             // The remaining lease of a resumed session is unknown, so a heartbeat is due now.
             Origin::Resumed(_) => (Opening::Resumed { since: now }, Moment(0), now),
@@ -143,13 +143,13 @@ impl ShardSession {
 
         ShardSession {
             opening,
-            until,
+            lease_end,
             last_error: None,
-            beat_at,
+            heartbeat_at,
             window: Window::new(first_sequence),
             wait_window: None,
-            first: first_sequence,
-            run: None,
+            first_sequence,
+            next_run_start: None,
             waiting: VecDeque::new(),
             waiting_long: VecDeque::new(),
             releases: VecDeque::new(),
@@ -163,8 +163,8 @@ impl ShardSession {
     /// block, unless the shard already refuses that block because another gateway has used a later
     /// one.
     pub fn catch_up(&mut self, run: u64) {
-        self.run = Some(run);
-        self.first = run;
+        self.next_run_start = Some(run);
+        self.first_sequence = run;
 
         self.window.catch_up(run);
         if let Some(wait_window) = &mut self.wait_window {
@@ -225,7 +225,7 @@ impl ShardSession {
     /// its own, called a run. Starts the next run in each window that has used up its run.
     #[inline]
     fn renew_exhausted_runs(&mut self) {
-        let Some(next_run_start) = self.run else { return };
+        let Some(next_run_start) = self.next_run_start else { return };
         self.window.renew_exhausted_run(next_run_start);
         if let Some(wait_window) = &mut self.wait_window {
             wait_window.renew_exhausted_run(wire::Call::WAIT_WINDOW_START | next_run_start);
@@ -237,7 +237,7 @@ impl ShardSession {
     /// numbers within a fixed distance of its oldest open call.
     #[inline]
     fn reserve_for_long_wait(&mut self, call_index: u32) -> Option<u64> {
-        let first_sequence = wire::Call::WAIT_WINDOW_START | self.first;
+        let first_sequence = wire::Call::WAIT_WINDOW_START | self.first_sequence;
         let wait_window = self.wait_window.get_or_insert_with(|| Window::new(first_sequence));
         wait_window
             .take(call_index, CallClass::LongWait.room())
@@ -273,12 +273,12 @@ impl ShardSession {
 
     /// Returns the time until which a grant that has just arrived is guaranteed to be valid. Until
     /// `SessionOpen` is confirmed, the lease counts from when that request was first sent.
-    pub fn holds_until(&self, lease: Duration) -> Moment {
+    pub fn grant_valid_until(&self, lease: Duration) -> Moment {
         match self.opening {
             Opening::Due { since: Some(since) } | Opening::Sent { since, .. } => {
-                self.until.min(since + lease)
+                self.lease_end.min(since + lease)
             }
-            _ => self.until,
+            _ => self.lease_end,
         }
     }
 
@@ -289,24 +289,24 @@ impl ShardSession {
         now: Moment,
         sent: Moment,
         lease: Duration,
-        patience: Duration,
+        outage_grace: Duration,
     ) -> Renewal {
         if let Opening::Resumed { .. } = self.opening {
             self.confirm(sent, lease);
         }
-        if now >= self.until + patience {
+        if now >= self.lease_end + outage_grace {
             return Renewal::TooLate;
         }
 
-        self.until = self.until.max(sent + lease);
+        self.lease_end = self.lease_end.max(sent + lease);
         Renewal::Renewed
     }
 
     /// Marks the session as open, with a lease that counts from `sent`.
     pub fn confirm(&mut self, sent: Moment, lease: Duration) {
         self.opening = Opening::Confirmed;
-        self.until = sent + lease;
-        self.beat_at = sent + lease / HEARTBEATS_PER_TTL;
+        self.lease_end = sent + lease;
+        self.heartbeat_at = sent + lease / HEARTBEATS_PER_TTL;
     }
 }
 
@@ -394,11 +394,11 @@ impl Session {
         {
             // The session is not confirmed yet, so both parent and child need a `SessionOpen`. That
             // request is normally resent with the next call, but one of the shards may get no
-            // further call. So make a heartbeat due in both: for an unconfirmed session, `beat_for`
-            // sends `SessionOpen` instead of the heartbeat.
+            // further call. So make a heartbeat due in both: for an unconfirmed session,
+            // `send_heartbeats_of` sends `SessionOpen` instead of the heartbeat.
             inherited.opening = Opening::Due { since: Some(since) };
-            in_shard.beat_at = now;
-            inherited.beat_at = now;
+            in_shard.heartbeat_at = now;
+            inherited.heartbeat_at = now;
         }
 
         in_shard.children.push(child);
@@ -432,7 +432,7 @@ impl Session {
 
         let children = in_shard.children.iter().filter_map(|shard| self.in_shard(*shard));
         children
-            .map(|child| self.capped_by_children(child, child.holds_until(lease), lease))
+            .map(|child| self.capped_by_children(child, child.grant_valid_until(lease), lease))
             .fold(until, Moment::min)
     }
 
@@ -445,29 +445,36 @@ impl Session {
             .collect()
     }
 
-    /// Returns a shard in which the session's lease expired at least `patience` ago, if there is
-    /// one.
-    pub fn expired_shard(&self, now: Moment, lease: Duration, patience: Duration) -> Option<u32> {
+    /// Returns a shard in which the session's lease expired at least `outage_grace` ago, if there
+    /// is one.
+    pub fn expired_shard(
+        &self,
+        now: Moment,
+        lease: Duration,
+        outage_grace: Duration,
+    ) -> Option<u32> {
         let has_expired = |in_shard: &ShardSession| match in_shard.opening {
-            Opening::Confirmed => now >= in_shard.until + patience,
+            Opening::Confirmed => now >= in_shard.lease_end + outage_grace,
             // The shard has not confirmed the session, but may have opened it, so its TTL may be
             // running. Count the lease from `since`: when `SessionOpen` was first sent, or when the
             // session was resumed.
             Opening::Due { since: Some(since) }
             | Opening::Sent { since, .. }
-            | Opening::Resumed { since } => now >= since + lease + patience,
+            | Opening::Resumed { since } => now >= since + lease + outage_grace,
             Opening::Due { since: None } => false,
         };
         self.by_shard().find(|(_, in_shard)| has_expired(in_shard)).map(|(shard, _)| shard)
     }
 
     /// Returns the time of the next heartbeat, or at which the session ends without one.
-    pub fn wake_at(&self, lease: Duration, patience: Duration) -> Moment {
+    pub fn wake_at(&self, lease: Duration, outage_grace: Duration) -> Moment {
         let of = |in_shard: &ShardSession| match in_shard.opening {
-            Opening::Confirmed => in_shard.beat_at.min(in_shard.until + patience),
+            Opening::Confirmed => in_shard.heartbeat_at.min(in_shard.lease_end + outage_grace),
             Opening::Resumed { since }
             | Opening::Due { since: Some(since) }
-            | Opening::Sent { since, .. } => in_shard.beat_at.min(since + lease + patience),
+            | Opening::Sent { since, .. } => {
+                in_shard.heartbeat_at.min(since + lease + outage_grace)
+            }
             Opening::Due { since: None } => Moment::MAX,
         };
         self.by_shard().map(|(_, in_shard)| of(in_shard)).min().unwrap_or(Moment::MAX)

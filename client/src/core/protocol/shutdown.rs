@@ -43,7 +43,7 @@ impl<A: ShardRequest> Core<A> {
 
         self.stop_calls(now);
         self.phase = Phase::Gone;
-        self.unready = None;
+        self.startup = None;
         self.end_sessions();
 
         let links: Vec<LinkId> = self.links.iter().map(|(key, _)| LinkId(key)).collect();
@@ -51,7 +51,7 @@ impl<A: ShardRequest> Core<A> {
             self.links.remove(link.0);
             self.event(Event::Close { link });
         }
-        self.by_key.clear();
+        self.link_by_key.clear();
         self.routes.fill(None);
     }
 

@@ -14,7 +14,7 @@
 //! - It leaves attempts in flight alone. If the name has moved, the parent either answered the
 //!   attempt before the split or refuses it.
 //! - As an exception, it resends a moved call whose request does not contain the name that routes
-//!   it (`Call::anchor`). The parent cannot tell that such a call has moved, and would report
+//!   it (`Call::name_hash`). The parent cannot tell that such a call has moved, and would report
 //!   success without any effect.
 //!
 //! # Invariants
@@ -61,8 +61,8 @@ impl<A: ShardRequest> Core<A> {
     ) -> CallId {
         let shard = Some(self.layout.shard_of_hash(hash));
         let id = self.submit(now, Submission { shard, ..order });
-        if let Some(call) = self.calls.get_mut(id.0).filter(|call| call.ask.name().is_empty()) {
-            call.anchor = Some(hash);
+        if let Some(call) = self.calls.get_mut(id.0).filter(|call| call.request.name().is_empty()) {
+            call.name_hash = Some(hash);
         }
         id
     }
@@ -84,10 +84,10 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// Subscribes to layout changes on a connection. This must be the connection's first request.
-    pub(in crate::core) fn follow_layout(&mut self, now: Moment, link: LinkId) {
+    pub(in crate::core) fn request_layout_updates(&mut self, now: Moment, link: LinkId) {
         let header = Header::new(LayoutFollow::KIND, 0);
         let follow = LayoutFollow { reserved: 0 };
-        self.send_prompt(now, link, header, Purpose::Layout, |out| follow.encode(out));
+        self.send_own_request(now, link, header, Purpose::Layout, |out| follow.encode(out));
     }
 
     /// Handles a layout that a node has sent, as a reply or as a notification.
@@ -171,14 +171,14 @@ impl<A: ShardRequest> Core<A> {
     fn repeat_in_child_if_needed(&mut self, now: Moment, id: CallId, child: u32) {
         let Some(call) = self.calls.get(id.0) else { return };
 
-        if call.shard == child && call.anchor.is_some() {
-            // The call has moved by its anchor: the hash of a name that the request itself does not
-            // contain. The parent cannot tell that it has moved.
+        if call.shard == child && call.name_hash.is_some() {
+            // The call has moved by its `name_hash`: the hash of a name that the request itself
+            // does not contain. The parent cannot tell that it has moved.
             self.resend(now, id);
-        } else if call.ask.kind() == SessionClose::KIND && call.caller == Caller::Nobody {
+        } else if call.request.kind() == SessionClose::KIND && call.caller == Caller::Nobody {
             // The core is closing a session in the background. The child has inherited that
             // session, so it must be closed there too.
-            let close = background(call.ask.clone(), call.session, call.deadline.since(now));
+            let close = background(call.request.clone(), call.session, call.deadline.since(now));
             self.register(now, child, close);
         }
     }
@@ -188,8 +188,8 @@ impl<A: ShardRequest> Core<A> {
     /// frees the call's number in the other half.
     fn assign(&mut self, id: CallId, parent: u32, child: Range) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
-        let name = Some(call.ask.name()).filter(|name| !name.is_empty());
-        let hash = name.map(wire::name::hash).or(call.anchor);
+        let name = Some(call.request.name()).filter(|name| !name.is_empty());
+        let hash = name.map(wire::name::hash).or(call.name_hash);
         let moves = hash.is_some_and(|hash| child.contains_hash(hash));
         let (own, other) = if moves { (child.shard, parent) } else { (parent, child.shard) };
         call.shard = own;

@@ -82,8 +82,8 @@ struct Flow {
     /// The cursor of the last delivered notification.
     cursor: u64,
     /// The cursors of delivered but unacknowledged notifications. All come from the same node.
-    unread: VecDeque<u64>,
-    place: Place,
+    unacknowledged: VecDeque<u64>,
+    state: FlowState,
     /// The round-robin position of the next address to try.
     rotation: usize,
     /// The number of consecutive failed attempts to subscribe.
@@ -93,17 +93,17 @@ struct Flow {
 
 /// The connection state of a subscription.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum FlowState {
     /// Backing off until this time.
     Backoff(Moment),
     /// The subscription was interrupted. The core subscribes again once all delivered notifications
     /// are acknowledged.
-    Unread,
+    AwaitingAcks,
     /// The connection is being made.
     Connecting(LinkId),
     /// The subscription was requested on this connection with this request id. Its notifications
     /// carry the same id.
-    On(LinkId, u64),
+    Requested(LinkId, u64),
 }
 
 /// The outage state of a subscription. An outage is a period in which no node serves it.
@@ -124,9 +124,9 @@ pub(in crate::core) struct Subscriptions {
 impl Subscriptions {
     /// The subscriptions on a connection.
     fn on(&self, link: LinkId) -> Vec<SubscriptionId> {
-        let is_on = |flow: &Flow| match flow.place {
-            Place::Backoff(_) | Place::Unread => false,
-            Place::Connecting(on) | Place::On(on, _) => on == link,
+        let is_on = |flow: &Flow| match flow.state {
+            FlowState::Backoff(_) | FlowState::AwaitingAcks => false,
+            FlowState::Connecting(on) | FlowState::Requested(on, _) => on == link,
         };
         (0..self.flows.len()).filter(|at| is_on(&self.flows[*at])).map(SubscriptionId).collect()
     }
@@ -148,8 +148,8 @@ impl<A: ShardRequest> Core<A> {
             feed,
             credit,
             cursor,
-            unread: VecDeque::new(),
-            place: Place::Backoff(now),
+            unacknowledged: VecDeque::new(),
+            state: FlowState::Backoff(now),
             rotation: 0,
             failures: 0,
             outage: Outage::Since(now),
@@ -163,23 +163,25 @@ impl<A: ShardRequest> Core<A> {
     pub fn ack_notifications(&mut self, now: Moment, id: SubscriptionId, cursor: u64) {
         let flow = &mut self.subscriptions.flows[id.0];
         // Ignore a cursor that was already acknowledged, so that its credit is not freed twice.
-        let read = flow.unread.iter().position(|unread| *unread == cursor);
+        let read = flow.unacknowledged.iter().position(|unacknowledged| *unacknowledged == cursor);
         let Some(last) = read else { return };
-        flow.unread.drain(..=last);
+        flow.unacknowledged.drain(..=last);
 
-        let Place::On(link, request) = flow.place else { return self.resubscribe(now, id) };
+        let FlowState::Requested(link, request) = flow.state else {
+            return self.resubscribe(now, id);
+        };
         let read = PushesRead { subscription: request, cursor };
         let header = Header::new(PushesRead::KIND, 0);
-        self.send_prompt(now, link, header, Purpose::PushesRead, |out| read.encode(out));
+        self.send_own_request(now, link, header, Purpose::NotificationAck, |out| read.encode(out));
     }
 
     /// Retries the subscriptions whose backoff has ended.
     pub(in crate::core) fn tick_subscriptions(&mut self, now: Moment) {
         for id in (0..self.subscriptions.flows.len()).map(SubscriptionId) {
-            match self.subscriptions.flows[id.0].place {
-                Place::Backoff(until) if until <= now => self.try_next_node(now, id),
-                Place::Backoff(until) => self.due(until),
-                Place::Unread | Place::Connecting(_) | Place::On(..) => {}
+            match self.subscriptions.flows[id.0].state {
+                FlowState::Backoff(until) if until <= now => self.try_next_node(now, id),
+                FlowState::Backoff(until) => self.schedule_tick(until),
+                FlowState::AwaitingAcks | FlowState::Connecting(_) | FlowState::Requested(..) => {}
             }
         }
     }
@@ -198,17 +200,17 @@ impl<A: ShardRequest> Core<A> {
 
         let next = if has_untried { self.any_link(now, engine, rotation) } else { None };
         match next {
-            Some(link) if self.links[link.0].up => self.send_subscribe(now, link, id),
-            Some(link) => self.subscriptions.flows[id.0].place = Place::Connecting(link),
+            Some(link) if self.links[link.0].is_up => self.send_subscribe(now, link, id),
+            Some(link) => self.subscriptions.flows[id.0].state = FlowState::Connecting(link),
             None => self.delay_subscription(now, id),
         }
     }
 
     fn delay_subscription(&mut self, now: Moment, id: SubscriptionId) {
         let again = now + self.rng.jitter(BACKOFF_MAX);
-        self.due(again);
+        self.schedule_tick(again);
         let flow = &mut self.subscriptions.flows[id.0];
-        flow.place = Place::Backoff(again);
+        flow.state = FlowState::Backoff(again);
         // Report an outage only if an attempt to subscribe has failed. This point is also reached
         // without any attempt, when every address is in reconnection backoff.
 
@@ -228,12 +230,12 @@ impl<A: ShardRequest> Core<A> {
         let header = Header::new(feed.kind(), 0);
         let purpose = Purpose::Subscription(id);
         let request =
-            self.send_prompt(now, on, header, purpose, |out| feed.encode(cursor, credit, out));
+            self.send_own_request(now, on, header, purpose, |out| feed.encode(cursor, credit, out));
         self.links.get_mut(on.0).expect("it was just sent on it").has_subscription = true;
 
         let flow = &mut self.subscriptions.flows[id.0];
-        assert!(flow.unread.is_empty(), "all notifications are acknowledged first");
-        flow.place = Place::On(on, request);
+        assert!(flow.unacknowledged.is_empty(), "all notifications are acknowledged first");
+        flow.state = FlowState::Requested(on, request);
     }
 
     /// Sends the subscription requests that were waiting for the handshake of `link` to finish.
@@ -266,8 +268,8 @@ impl<A: ShardRequest> Core<A> {
         body: &[u8],
     ) {
         // A notification carries the request id of its subscription.
-        let place = Place::On(link, header.request);
-        let is_addressed = |id: &SubscriptionId| self.subscriptions.flows[id.0].place == place;
+        let requested = FlowState::Requested(link, header.request);
+        let is_addressed = |id: &SubscriptionId| self.subscriptions.flows[id.0].state == requested;
         let Some(id) = self.subscriptions.on(link).into_iter().find(is_addressed) else { return };
         if let Some(refusal) = refusal {
             return self.on_subscription_refused(now, link, id, &refusal);
@@ -280,11 +282,11 @@ impl<A: ShardRequest> Core<A> {
             Ok(None) => return,
             Err(error) => return self.disconnect(now, link, ConnectionError::Malformed(error)),
         };
-        if flow.unread.len() >= flow.credit as usize {
+        if flow.unacknowledged.len() >= flow.credit as usize {
             return self.disconnect(now, link, ConnectionError::PushedTooMuch);
         }
 
-        flow.unread.push_back(cursor);
+        flow.unacknowledged.push_back(cursor);
         flow.cursor = cursor;
         self.event(Event::Pushed { subscription: id, cursor, body: Box::from(body) });
     }
@@ -317,8 +319,8 @@ impl<A: ShardRequest> Core<A> {
     /// Subscribes at the next node, once all delivered notifications are acknowledged.
     fn resubscribe(&mut self, now: Moment, id: SubscriptionId) {
         let flow = &mut self.subscriptions.flows[id.0];
-        if !flow.unread.is_empty() {
-            flow.place = Place::Unread;
+        if !flow.unacknowledged.is_empty() {
+            flow.state = FlowState::AwaitingAcks;
             return;
         }
 

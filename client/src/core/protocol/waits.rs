@@ -49,7 +49,7 @@ impl WaitSessions {
     /// shard recognizes an acquire by its idempotency key, and a gateway's waiting receive takes no
     /// message.
     pub fn is_resent_after_session_loss<A: ShardRequest>(&self, call: &Call<A>) -> bool {
-        self.contains(call.session) && call.ask.facts().grants
+        self.contains(call.session) && call.request.facts().grants
     }
 
     fn keys(&self) -> impl Iterator<Item = SessionKey> + use<> {
@@ -129,19 +129,19 @@ impl<A: ShardRequest> Core<A> {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.ambiguous |= call.may_be_applied();
 
-        if call.ask.wait_ms() > 0 {
+        if call.request.wait_ms() > 0 {
             let waited = millis(now.since(call.begun));
             call.begun = now;
-            let all = call.ask.wait_ms() + core::mem::take(&mut call.rest_ms);
+            let all = call.request.wait_ms() + core::mem::take(&mut call.wait_left_ms);
             // Wait at least 1 ms. The earlier attempt may still be waiting in the shard, and only a
             // retry with a nonzero wait replaces it.
-            call.ask.set_wait_ms(all.saturating_sub(waited).max(1));
+            call.request.set_wait_ms(all.saturating_sub(waited).max(1));
         }
 
         call.slot = None;
-        let place = call.place;
+        let stage = call.stage;
         let sent = call.sent.take();
-        self.retire_attempt(id, place, sent);
+        self.retire_attempt(id, stage, sent);
         self.dispatch(now, id);
     }
 }

@@ -283,7 +283,7 @@ fn a_session_that_was_given_up_is_closed_after_a_long_pause() {
         world.core.tick(world.now);
     }
 
-    assert_eq!(world.core.calls_that(|call| call.ask.kind() == SessionClose::KIND).len(), 1);
+    assert_eq!(world.core.calls_that(|call| call.request.kind() == SessionClose::KIND).len(), 1);
 }
 
 #[test]

@@ -94,9 +94,9 @@ fn a_subscription_leaves_a_node_that_ends_it_or_falls_silent() {
     world.push(&asked, 6);
     assert!(world.pushed().is_empty(), "that subscription has ended");
 
-    world.pass(world.core.half_silence);
+    world.pass(world.core.half_silence_max);
     assert!(world.kinds().contains(&Heartbeat::KIND), "it is probed with a heartbeat");
-    world.pass(world.core.silence);
+    world.pass(world.core.silence_max);
     let events: Vec<Event> = std::iter::from_fn(|| world.core.next_event()).collect();
     let left = |event: &Event| matches!(event, Event::Close { link } if *link == next);
     assert!(events.iter().any(left), "{events:?}");

@@ -65,7 +65,7 @@ pub(crate) async fn recount(guard: LockGuard, asked: Lock, lease: Duration) -> L
 /// ended. `request` is the acquire that obtained the guard, with its owner set.
 async fn lease_end(guard: &LockGuard, request: Lock) -> Result<Option<Moment>, Error> {
     let sent_at = Moment::now();
-    let show = Op::new(LockShow { name: guard.name() }).at_present_level();
+    let show = Op::new(LockShow { name: guard.name() }).without_level_retries();
     let info = guard
         .handle
         .call(show, Duration::ZERO, None, |_, outcome| Ok(LockInfo::of(outcome?.reply)));

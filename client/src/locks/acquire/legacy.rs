@@ -108,7 +108,7 @@ impl Plain {
         // or if the deadline leaves no time for them.
         let is_short = handle.shared().config.deadline + self.wait < LEVEL_RISES_WITHIN * 4 / 3;
         let at_once = is_short || handle.has_fallen_back.load(Ordering::Relaxed);
-        let op = if at_once { op.at_present_level() } else { op };
+        let op = if at_once { op.without_level_retries() } else { op };
 
         handle.call_then(op, self.wait, move |handle, outcome| match outcome {
             Err(Error::Refused { code: Code::LevelTooLow | Code::UnknownKind, .. }) => {
@@ -141,7 +141,7 @@ impl Plain {
         let mut guard = granted.await?;
 
         place.on_granted(Arc::clone(&guard.held.session_lease.session_state), lease);
-        guard.place = Some(place);
+        guard.local_queue_place = Some(place);
         Ok(guard)
     }
 

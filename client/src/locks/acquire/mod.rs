@@ -261,11 +261,12 @@ impl Lock {
     /// Sends the acquire request. `effective_owner` is `self.owner` for a lock in a transaction,
     /// and otherwise a new owner for this guard alone.
     fn send(self, effective_owner: Owner) -> Pending<LockGuard> {
-        if let Some(what) = self.wrong_duration() {
+        if let Some(what) = self.duration_error() {
             let subject = format!("acquire lock \"{}\"", self.name.readable());
             return Pending::failed(Error::Invalid { subject, what });
         }
 
+        // The note also names the owners of the enclosing locks, for deadlock detection.
         let mut note = self.holder_note();
         nesting::declare(&mut note, &self.outer);
         let hold_min_ms = millis(self.hold_min);
@@ -289,8 +290,10 @@ impl Lock {
 
         // If the older request `LockAcquire` can also express this acquire, send `op` with that
         // request as a fallback for older clusters. A gateway's callers get no fallback.
-        let is_plain = mode != Mode::Counted && hold_min_ms == 0 && ahead_max == u32::MAX;
-        if is_plain && is_standalone && !handle.is_proxied() {
+        let limits_waiters_ahead = ahead_max != u32::MAX;
+        let uses_newer_option = mode == Mode::Counted || hold_min_ms > 0 || limits_waiters_ahead;
+        let has_fallback = is_standalone && !uses_newer_option && !handle.is_proxied();
+        if has_fallback {
             return legacy::Plain { name, mode, wait, lease }.acquire(&handle, op);
         }
 
@@ -301,11 +304,11 @@ impl Lock {
     }
 
     /// Returns the reason, if any, why the wait, the lease or the minimum hold time is invalid.
-    fn wrong_duration(&self) -> Option<String> {
+    fn duration_error(&self) -> Option<String> {
         if millis(self.wait) > WAIT_MS_MAX {
             return Some(out_of_range("the wait", 0, WAIT_MS_MAX, self.wait));
         }
-        if let Some(what) = wrong_lease(self.lease) {
+        if let Some(what) = lease_error(self.lease) {
             return Some(what);
         }
 
@@ -345,7 +348,7 @@ impl Lock {
             );
             return Pending::failed(Error::Invalid { subject: subject(), what });
         };
-        if let Some(what) = wrong_lease(lease) {
+        if let Some(what) = lease_error(lease) {
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
 
@@ -376,7 +379,7 @@ fn standalone_owner(handle: &Handle) -> Owner {
     Owner { transaction, begun_ms: 0 }
 }
 
-fn wrong_lease(lease: Option<Duration>) -> Option<String> {
+fn lease_error(lease: Option<Duration>) -> Option<String> {
     let wrong = lease.filter(|lease| lease.is_zero() || millis(*lease) > LEASE_MS_MAX)?;
     Some(out_of_range("the lease", 1, LEASE_MS_MAX, wrong))
 }
@@ -418,7 +421,7 @@ pub struct LockGuard {
     converting: Option<Arc<OnceLock<CallId>>>,
     /// Below feature level 6: the guard's place in the client's own wait queue. It is dropped after
     /// the release is sent.
-    place: Option<Arc<legacy::Place>>,
+    local_queue_place: Option<Arc<legacy::Place>>,
 }
 
 impl LockGuard {
@@ -453,7 +456,7 @@ impl LockGuard {
             release_op: Some(release_op),
             grants: None,
             converting: None,
-            place: None,
+            local_queue_place: None,
         }
     }
 
@@ -595,7 +598,7 @@ impl LockGuard {
 
         // Below feature level 6, the cluster grants a lock to the whole session, so the client has
         // a wait queue of its own. Make the client's later acquires of this lock wait there.
-        if let Some(place) = &self.place {
+        if let Some(place) = &self.local_queue_place {
             place.make_exclusive();
         }
 
@@ -623,9 +626,9 @@ impl LockGuard {
         let op =
             Op::new(LockConvert { call: Call::NONE, fence, wait_ms: millis(wait), mode, name });
         let handle = Arc::clone(&self.handle);
-        let bound = Some(self.session());
+        let bound_session = Some(self.session());
 
-        handle.call(op, wait, bound, move |_, outcome| {
+        handle.call(op, wait, bound_session, move |_, outcome| {
             outcome.map(|answer| self.into_converted(mode, answer))
         })
     }
@@ -674,8 +677,8 @@ impl LockGuard {
     /// retrying for as long as its session lasts.
     pub fn release(mut self) -> Pending<()> {
         let op = self.release_op.take().expect("a guard is released once");
-        let bound = Some(self.held.session_lease.session_state.id);
-        self.handle.call(op, Duration::ZERO, bound, |_, outcome| outcome.map(|_| ()))
+        let bound_session = Some(self.held.session_lease.session_state.id);
+        self.handle.call(op, Duration::ZERO, bound_session, |_, outcome| outcome.map(|_| ()))
     }
 
     /// Passes the lock to a chosen waiter, ahead of all others. `to` is the
@@ -697,10 +700,10 @@ impl LockGuard {
 
         let op = Op::new(LockHandOver { call: Call::NONE, fence: self.held.fence, to, name });
         let handle = Arc::clone(&self.handle);
-        let bound = Some(self.session());
+        let bound_session = Some(self.session());
 
         // If the call fails, the guard is dropped, which releases the lock.
-        handle.call(op, Duration::ZERO, bound, move |_, outcome| match outcome {
+        handle.call(op, Duration::ZERO, bound_session, move |_, outcome| match outcome {
             Ok(_) => {
                 // The waiter has the lock now, so there is nothing to release.
                 self.detach();
@@ -750,8 +753,8 @@ impl LockGuard {
         let release_op = self.release_op.take();
 
         let handle = Arc::clone(&self.handle);
-        let bound = Some(self.session());
-        handle.call(op, Duration::ZERO, bound, move |_, outcome| match outcome {
+        let bound_session = Some(self.session());
+        handle.call(op, Duration::ZERO, bound_session, move |_, outcome| match outcome {
             Ok(_) => {
                 self.detach();
                 Ok(())
@@ -779,8 +782,9 @@ impl LockGuard {
         let refused = Error::Refused { code, subject, node, text, detail: None };
 
         let release_op = self.release_op.take().expect("a guard is released once");
-        let bound = Some(self.session());
-        self.handle.call(release_op, Duration::ZERO, bound, |_, outcome| outcome.and(Err(refused)))
+        let bound_session = Some(self.session());
+        self.handle
+            .call(release_op, Duration::ZERO, bound_session, |_, outcome| outcome.and(Err(refused)))
     }
 
     /// Re-enables the release of the lock on drop. Called after `release_with` was definitely

@@ -7,7 +7,7 @@
 //!   concurrently: the first grant is kept and the others are released. An unresponsive shard
 //!   delays the tries by at most [`TRIES_TIMEOUT`].
 
-use super::waiting::during;
+use super::waiting::race_acquire;
 use super::{Lock, LockGuard, Transaction};
 use crate::core::MultiLock;
 use crate::limits::LOCKS_AT_ONCE_MAX;
@@ -41,8 +41,8 @@ pub(crate) fn all(
 
         let names: Vec<&[u8]> = locks.iter().map(Lock::name).collect();
         let mut acquisition = MultiLock::new(&names, Moment::now() + wait);
-        while let Some((at, wait_left)) = acquisition.next(Moment::now()) {
-            match locks[at].clone().within(&transaction).wait(wait_left).acquire().await {
+        while let Some((index, wait_left)) = acquisition.next(Moment::now()) {
+            match locks[index].clone().within(&transaction).wait(wait_left).acquire().await {
                 Ok(guard) => acquisition.on_granted(guard),
                 Err(error) => {
                     // Dropping the guards releases the locks acquired so far.
@@ -69,17 +69,18 @@ pub(crate) fn any(mut locks: Vec<Lock>, wait: Duration, random: u64) -> Operatio
             return Err(error);
         }
 
-        let until = Moment::now() + wait;
+        let deadline = Moment::now() + wait;
         let start = usize::try_from(random % locks.len() as u64).expect("there are few");
         locks.rotate_left(start);
 
+        // First try each lock without waiting, one at a time.
         let mut timeout = locks[0].handle().sleep(Moment::now() + TRIES_TIMEOUT);
         let tries = try_one_by_one(&locks, &mut timeout).await;
 
         match tries {
             Tries::Decided(result) => result,
             Tries::AllFailed(error) if wait.is_zero() => Err(error),
-            Tries::AllFailed(_) => first_of(wait_for_each(locks, until).collect()).await,
+            Tries::AllFailed(_) => first_of(wait_for_each(locks, deadline).collect()).await,
             Tries::TimedOut { unanswered, tried_count } => {
                 // The unanswered try may still succeed, so it races with the requests below.
                 let mut in_flight = vec![unanswered];
@@ -88,7 +89,7 @@ pub(crate) fn any(mut locks: Vec<Lock>, wait: Duration, random: u64) -> Operatio
                     in_flight.extend(locks[tried_count..].iter().map(send_try));
                 } else {
                     // A try does not wait, so even the tried locks need a request that does.
-                    in_flight.extend(wait_for_each(locks, until));
+                    in_flight.extend(wait_for_each(locks, deadline));
                 }
                 first_of(in_flight).await
             }
@@ -111,7 +112,7 @@ async fn try_one_by_one(locks: &[Lock], timeout: &mut (impl Future + Unpin)) -> 
     let mut last_error = None;
     for (at, lock) in locks.iter().enumerate() {
         let mut pending = send_try(lock);
-        match during(&mut pending, &mut *timeout).await {
+        match race_acquire(&mut pending, &mut *timeout).await {
             ControlFlow::Break(result @ (Ok(_) | Err(Error::Invalid { .. }))) => {
                 return Tries::Decided(result);
             }

@@ -101,7 +101,7 @@ async fn end_wait(lock: Lock, last_result: Acquired) -> Acquired {
         Err(error @ (Error::OutcomeUnknown { .. } | Error::SessionLost { .. })) => {
             let timer = lock.handle.sleep(Moment::now() + LAST_ANSWER_MAX);
             let mut last_try = lock.wait(WAIT_MIN).acquire();
-            match during(&mut last_try, timer).await {
+            match race_acquire(&mut last_try, timer).await {
                 ControlFlow::Break(acquired) => acquired,
                 ControlFlow::Continue(_) => Err(error),
             }
@@ -133,7 +133,7 @@ pub(super) async fn explain_timeout(
         return acquired;
     }
 
-    let cycle = match during(&mut acquire, search_in_turn(&handle, &name)).await {
+    let cycle = match race_acquire(&mut acquire, search_in_turn(&handle, &name)).await {
         ControlFlow::Break(acquired) => return acquired,
         ControlFlow::Continue(cycle) => cycle,
     };
@@ -156,8 +156,8 @@ async fn wait_until(
     // Set a short timer first. The client keeps each timer until it is due, and most acquires end
     // so soon that they never set the long one.
     let short_timer_at = begun + EXPLAINED_WAIT_MIN / 4;
-    let _ = during(acquire, handle.sleep(short_timer_at)).await?;
-    let _ = during(acquire, handle.sleep(until)).await?;
+    let _ = race_acquire(acquire, handle.sleep(short_timer_at)).await?;
+    let _ = race_acquire(acquire, handle.sleep(until)).await?;
     ControlFlow::Continue(())
 }
 
@@ -200,7 +200,7 @@ pub(super) async fn break_deadlocks(
     name: Vec<u8>,
     mut acquire: Operation<LockGuard>,
 ) -> Acquired {
-    match during(&mut acquire, until_victim(&handle, &name)).await {
+    match race_acquire(&mut acquire, until_victim(&handle, &name)).await {
         ControlFlow::Break(acquired) => acquired,
         ControlFlow::Continue(None) => acquire.await,
         ControlFlow::Continue(Some(cycle)) => Err(Error::Refused {
@@ -254,7 +254,7 @@ fn own_number(handle: &Handle) -> u64 {
 }
 
 /// Runs `side` while `acquire` is pending. Breaks with the result of `acquire` if that comes first.
-pub(super) async fn during<T>(
+pub(super) async fn race_acquire<T>(
     acquire: &mut (impl Future<Output = Acquired> + Unpin),
     side: impl Future<Output = T>,
 ) -> ControlFlow<Acquired, T> {

@@ -259,7 +259,7 @@ impl Search {
         Ok(search.steps)
     }
 
-    fn note(&mut self, found: Finding) {
+    fn record(&mut self, found: Finding) {
         self.steps.push(Step { depth: self.path.len(), found });
     }
 
@@ -270,23 +270,24 @@ impl Search {
         lock: Vec<u8>,
     ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + '_>> {
         Box::pin(async move {
-            let seen = self.inspector.show(&lock).await?;
+            let info = self.inspector.show(&lock).await?;
             self.visited.insert(lock.clone());
-            self.note(Finding::Lock(lock.clone(), seen.clone()));
+            self.record(Finding::Lock(lock.clone(), info.clone()));
 
             // Report the first holders, and any later one that waits. The rest are only counted.
-            let mut unreported = seen.holders as usize;
-            for (at, party) in seen.held.iter().enumerate() {
-                let hops = self.hops_from(&lock, party).await?;
-                if at < HOLDERS_MAX || !hops.is_empty() {
+            let mut unreported = info.holders as usize;
+            for (position, holder) in info.held.iter().enumerate() {
+                let hops = self.hops_from(&lock, holder).await?;
+                let is_waiting = !hops.is_empty();
+                if position < HOLDERS_MAX || is_waiting {
                     unreported -= 1;
-                    self.note(Finding::Holder(party.clone()));
+                    self.record(Finding::Holder(holder.clone()));
                     self.follow_hops(hops).await?;
                 }
             }
 
             if unreported > 0 {
-                self.note(Finding::OtherHolders(unreported));
+                self.record(Finding::OtherHolders(unreported));
             }
             Ok(())
         })
@@ -309,16 +310,16 @@ impl Search {
     /// Records and follows the waits of one holder.
     async fn follow_hops(&mut self, hops: Vec<Hop>) -> Result<(), Error> {
         if hops.is_empty() {
-            self.note(Finding::NoWait);
+            self.record(Finding::NoWait);
         }
 
         for hop in hops {
             if hop.wait.name == hop.lock && hop.is_same_transaction() {
-                self.note(Finding::Upgrade(hop));
+                self.record(Finding::Upgrade(hop));
                 continue;
             }
 
-            self.note(Finding::Wait(hop.clone()));
+            self.record(Finding::Wait(hop.clone()));
             self.path.push(hop);
             self.follow_wait().await?;
             self.path.pop();
@@ -367,7 +368,7 @@ impl Search {
             return self.follow(next).await;
         };
 
-        self.note(found);
+        self.record(found);
         Ok(())
     }
 }

@@ -26,7 +26,7 @@ impl Topic {
         messages: impl IntoIterator<Item = M>,
     ) -> Operation<Vec<Result<Sent, Error>>> {
         let messages: Vec<Outgoing> = messages.into_iter().map(Into::into).collect();
-        let steps = self.steps(|topic| async move {
+        let operation = self.operation(|topic| async move {
             let begun = Moment::now();
             let total = messages.len();
             let mut results = Vec::new();
@@ -46,7 +46,7 @@ impl Topic {
             }
             Ok(results)
         });
-        steps.begun()
+        operation.start_now()
     }
 
     /// Validates the messages, and divides them into the largest batches that `send_all` accepts.
@@ -54,9 +54,9 @@ impl Topic {
         let mut batches = Vec::<Vec<_>>::new();
         let mut last_batch_bytes = 0;
         let mut encoded = Vec::new();
-        for (at, message) in messages.into_iter().enumerate() {
+        for (index, message) in messages.into_iter().enumerate() {
             if let Some(why) = message.validation_error() {
-                return Err(self.invalid(SEND, format!("at index {at}, {why}")));
+                return Err(self.invalid(SEND, format!("at index {index}, {why}")));
             }
 
             encoded.clear();

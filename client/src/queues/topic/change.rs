@@ -1,7 +1,7 @@
 //! Selecting a topic's messages, and purging, cancelling, rescheduling, reprioritizing or redriving
 //! them.
 
-use super::{MessageId, MessageState, SubQueue, Topic, partly};
+use super::{MessageId, MessageState, SubQueue, Topic, partial_failure};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
@@ -28,7 +28,7 @@ pub struct Selection {
 }
 
 /// A bulk change in progress. [`Topic::change`] describes its settings.
-struct Changing {
+struct BulkChange {
     which: Selection,
     action: Action,
     amount: u32,
@@ -37,7 +37,7 @@ struct Changing {
     count: u64,
 }
 
-impl Changing {
+impl BulkChange {
     /// Returns the maximum number of messages that one request may change.
     fn messages_per_step(&self) -> u32 {
         let at_rate = self.rate.map_or(u32::MAX, |rate| rate.get() / STEPS_A_SECOND);
@@ -82,7 +82,7 @@ impl Selection {
     }
 
     /// Returns whether a partition can contain selected messages.
-    pub(super) fn reaches(&self, partition: u32) -> bool {
+    pub(super) fn may_match_in(&self, partition: u32) -> bool {
         self.states > 0 && self.id.is_none_or(|id| id.partition == partition)
     }
 }
@@ -91,7 +91,7 @@ impl Topic {
     /// Removes the selected messages, including those in flight, and returns their number. Like the
     /// other bulk changes, it does not affect messages that arrive while it runs.
     pub fn purge(&self, which: Selection) -> Operation<u64> {
-        self.steps(|topic| topic.change(which, Action::Remove, 0, None))
+        self.operation(|topic| topic.change(which, Action::Remove, 0, None))
     }
 
     /// Removes the selected messages that are not in flight, and returns their number.
@@ -102,19 +102,19 @@ impl Topic {
     /// Reschedules the selected messages to become ready `delay` from now, and returns their
     /// number. Messages in flight are skipped.
     pub fn reschedule(&self, which: Selection, delay: Duration) -> Operation<u64> {
-        self.steps(|topic| topic.change(which, Action::Delay, millis(delay), None))
+        self.operation(|topic| topic.change(which, Action::Delay, millis(delay), None))
     }
 
     /// Sets the priority of the selected messages that are not in flight, and returns their number.
     pub fn reprioritize(&self, which: Selection, priority: u8) -> Operation<u64> {
-        self.steps(|topic| topic.change(which, Action::Prioritize, priority.into(), None))
+        self.operation(|topic| topic.change(which, Action::Prioritize, priority.into(), None))
     }
 
     /// Moves the selected dead letters to the end of their queue, at most `rate` per second, and
     /// returns their number.
     pub fn redrive(&self, which: Selection, rate: Option<NonZeroU32>) -> Operation<u64> {
         let which = Selection { sub_queue: SubQueue::Dead, ..which };
-        self.steps(|topic| topic.change(which, Action::Redrive, 0, rate))
+        self.operation(|topic| topic.change(which, Action::Redrive, 0, rate))
     }
 
     /// Applies `action` to the selected messages, partition by partition, at most `rate` per
@@ -134,29 +134,30 @@ impl Topic {
             );
         }
 
-        let mut changing = Changing { which, action, amount, rate, count: 0 };
+        let mut bulk = BulkChange { which, action, amount, rate, count: 0 };
         for (partition, state) in (0..).zip(self.stats().await?.partitions) {
             // In a topic created below feature level 14, a partition's name may belong to an
             // unrelated queue, which reports a different partition number (0 for a plain queue).
             let is_unrelated = partition > 0 && state.partition != partition;
-            if is_unrelated || !changing.which.reaches(partition) {
+            if is_unrelated || !bulk.which.may_match_in(partition) {
                 continue;
             }
 
-            // `mark` is an upper bound on the ids that exist now, so later messages are spared.
-            let ids = match changing.which.id {
+            // Stop at the highest id that can exist now, so that later messages are not changed.
+            let id_max = state.mark;
+            let ids = match bulk.which.id {
                 Some(only) => only.id..=only.id,
-                None => 1..=state.mark,
+                None => 1..=id_max,
             };
-            self.change_partition(&mut changing, partition, ids).await?;
+            self.change_partition(&mut bulk, partition, ids).await?;
         }
-        Ok(changing.count)
+        Ok(bulk.count)
     }
 
     /// Changes a partition's selected messages with an id in `ids`, in steps of one request each.
     async fn change_partition(
         &self,
-        changing: &mut Changing,
+        bulk: &mut BulkChange,
         partition: u32,
         ids: RangeInclusive<u64>,
     ) -> Result<(), Error> {
@@ -166,27 +167,27 @@ impl Topic {
         // Each reply has the id at which to continue, or 0 at the end.
         while from != 0 && from <= to {
             let begun = Moment::now();
-            let step = self.ask(QueueChange {
+            let step = self.call_for_page(QueueChange {
                 call: Call::NONE,
                 from,
                 to,
-                most: changing.messages_per_step(),
-                amount: changing.amount,
-                action: changing.action,
-                side: changing.which.sub_queue,
-                states: changing.which.states,
-                group: &changing.which.group,
-                tag: &changing.which.tag,
+                most: bulk.messages_per_step(),
+                amount: bulk.amount,
+                action: bulk.action,
+                side: bulk.which.sub_queue,
+                states: bulk.which.states,
+                group: &bulk.which.group,
+                tag: &bulk.which.tag,
                 name,
             });
-            let page = step.await.map_err(|error| self.failed_after(changing.count, error))?;
+            let page = step.await.map_err(|error| self.failed_after(bulk.count, error))?;
 
             let Receipt { id: next, number: changed } = page.only()?;
             from = next;
-            changing.count += u64::from(changed);
+            bulk.count += u64::from(changed);
 
             // Stretch this step to the time that its messages may take at `rate`.
-            if let Some(rate) = changing.rate {
+            if let Some(rate) = bulk.rate {
                 let step_time = Duration::from_secs(changed.into()) / rate.get();
                 self.handle.sleep(begun + step_time).await?;
             }
@@ -199,6 +200,10 @@ impl Topic {
         if count == 0 {
             return error;
         }
-        partly(self.subject("modify messages in queue"), &format!("{count} changed"), &error)
+        partial_failure(
+            self.subject("modify messages in queue"),
+            &format!("{count} changed"),
+            &error,
+        )
     }
 }

@@ -79,8 +79,10 @@ impl Topic {
         wait: Duration,
     ) -> Operation<Vec<Received>> {
         let demand = Demand { most, until: Moment::now() + wait };
-        if how.side == SubQueue::Live && how.fill == Fill::Spread && !how.overflow {
-            return self.steps(|topic| async move {
+        let can_merge_partitions =
+            how.side == SubQueue::Live && how.fill == Fill::Spread && !how.overflow;
+        if can_merge_partitions {
+            return self.operation(|topic| async move {
                 topic.validate_receive(&how, most)?;
                 pop::run(topic, how, demand).await
             });
@@ -88,7 +90,7 @@ impl Topic {
 
         // Any other options need a temporary consumer.
         let mut lanes = Lanes::new(self.clone(), ConsumerOptions { prefetch: 0, ..how });
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             loop {
                 match poll_fn(|context| lanes.poll_or_error(context, demand)).await {
                     // Retry a transient error while the wait lasts.

@@ -120,8 +120,8 @@ async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>,
     let mut found = BTreeMap::<Vec<u8>, BTreeMap<u32, _>>::new();
     let mut partitions = 0;
     for mut pages in listings {
-        let mut continues = true;
-        while continues && partitions < partitions_max {
+        let mut has_more_pages = true;
+        while has_more_pages && partitions < partitions_max {
             let (shard, cursor) = pages.next();
             let op = Op::new(QueueList { cursor, prefix: &pages.prefix });
             let call = pages.handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of));
@@ -129,10 +129,10 @@ async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>,
 
             for row in page.rows::<QueueState<'_>>()? {
                 let topic = partition::topic(row.name, row.partition).to_vec();
-                found.entry(topic).or_default().insert(row.partition, nameless(row));
+                found.entry(topic).or_default().insert(row.partition, without_name(row));
                 partitions += 1;
             }
-            continues = pages.advance(shard, page.cursor);
+            has_more_pages = pages.advance(shard, page.cursor);
         }
     }
 
@@ -170,8 +170,8 @@ impl Topic {
     /// Reads the statistics of the topic's own partitions, or of this handle's subscription. See
     /// also [`Topic::summary`].
     pub fn stats(&self) -> Operation<Stats> {
-        self.steps(|topic| async move {
-            let count = topic.read().await?.policy.partitions;
+        self.operation(|topic| async move {
+            let count = topic.read_policy().await?.policy.partitions;
             let partitions = topic.partition_states(count).await?;
             Ok(Stats::of(topic.name.to_vec(), partitions))
         })
@@ -179,26 +179,26 @@ impl Topic {
 
     /// Counts the ready messages by priority.
     pub fn priorities(&self) -> Operation<BTreeMap<u64, Breakdown>> {
-        self.shares(QueueReport::Priorities, |tally| tally.number)
+        self.sum_report(QueueReport::Priorities, |tally| tally.number)
     }
 
     /// Counts the messages in flight for each consumer. The map's key is the owner number of the
     /// consumer's session. Counting many messages takes several reads, so the result is not a
     /// snapshot.
     pub fn consumers(&self) -> Operation<BTreeMap<u64, Breakdown>> {
-        self.shares(QueueReport::Consumers, |tally| tally.number)
+        self.sum_report(QueueReport::Consumers, |tally| tally.number)
     }
 
     /// Reads the statistics of every group that has messages.
     pub fn groups(&self) -> Operation<BTreeMap<Vec<u8>, Breakdown>> {
-        self.shares(QueueReport::Groups, |tally| tally.name.to_vec())
+        self.sum_report(QueueReport::Groups, |tally| tally.name.to_vec())
     }
 
     /// Reads a message's state transitions, as far as its shard's leader retains them. A message
     /// gets a new id when it is dead-lettered, redriven or retained, and the trace follows it under
     /// those ids. The policy's `trace_one_in` determines which messages are traced.
     pub fn trace(&self, message: MessageId) -> Operation<Vec<Transition>> {
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             let mut all = topic.transitions(message.partition, &mut 0).await?;
 
             // Collect the message's later ids during the scan, which reaches each one before its
@@ -224,40 +224,43 @@ impl Topic {
         &self,
         partitions: u32,
     ) -> Result<Vec<QueueState<'static>>, Error> {
-        let pages = all((0..partitions).map(|it| self.show(it, QueueReport::Standing, 0))).await?;
-        pages.iter().map(|page| page.only().map(nameless)).collect()
+        let pages = all((0..partitions).map(|it| self.show_state(it))).await?;
+        pages.iter().map(|page| page.only().map(without_name)).collect()
     }
 
-    /// Reads the report `shown` from all partitions, and sums its rows by `key`.
-    fn shares<K: Ord + 'static>(
+    /// Reads `report` from all partitions, and sums its rows by `key`.
+    fn sum_report<K: Ord + 'static>(
         &self,
-        shown: QueueReport,
+        report: QueueReport,
         key: fn(&Tally<'_>) -> K,
     ) -> Operation<BTreeMap<K, Breakdown>> {
-        self.steps(|topic| async move {
-            let partitions = topic.read().await?.policy.partitions;
+        self.operation(|topic| async move {
+            let partitions = topic.read_policy().await?.policy.partitions;
             // Request all first pages at once, and then each partition's remaining pages.
-            let firsts = all((0..partitions).map(|it| topic.show(it, shown, 0))).await?;
+            let first_pages = all((0..partitions).map(|it| topic.show(it, report, 0))).await?;
             let mut pages = Vec::new();
-            for (partition, first) in (0..).zip(firsts) {
-                pages.extend(topic.tallies(partition, shown, first).await?);
+            for (partition, first_page) in (0..).zip(first_pages) {
+                pages.extend(topic.tallies(partition, report, first_page).await?);
             }
 
             // A `Tally::NONE` row only marks the restart of a report; see `tallies`.
-            let mut shares = BTreeMap::<K, Breakdown>::new();
+            let mut breakdowns = BTreeMap::<K, Breakdown>::new();
             for page in &pages {
                 for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {
-                    let share = shares.entry(key(&tally)).or_default();
+                    let breakdown = breakdowns.entry(key(&tally)).or_default();
                     // For a message group, replace the count instead of adding to it. A group that
                     // emptied and refilled between two page reads appears on both pages, and adding
                     // would count its old messages too.
-                    let before = if shown == QueueReport::Groups { 0 } else { share.messages };
-                    share.messages = before + tally.messages;
-                    share.oldest = share.oldest.max(Duration::from_millis(tally.oldest_ms));
-                    share.dwell = share.dwell.max(Duration::from_micros(tally.dwell_us));
+                    if report == QueueReport::Groups {
+                        breakdown.messages = tally.messages;
+                    } else {
+                        breakdown.messages += tally.messages;
+                    }
+                    breakdown.oldest = breakdown.oldest.max(Duration::from_millis(tally.oldest_ms));
+                    breakdown.dwell = breakdown.dwell.max(Duration::from_micros(tally.dwell_us));
                 }
             }
-            Ok(shares)
+            Ok(breakdowns)
         })
     }
 
@@ -304,10 +307,10 @@ impl Tail {
     /// new ones.
     pub fn read(&mut self) -> Operation<Vec<(MessageId, Transition)>> {
         let kept = Arc::clone(&self.cursors);
-        self.topic.steps(|topic| async move {
+        self.topic.operation(|topic| async move {
             let lock = || kept.lock().unwrap_or_else(PoisonError::into_inner);
             let mut cursors = lock().clone();
-            cursors.resize(topic.read().await?.policy.partitions as usize, 0);
+            cursors.resize(topic.read_policy().await?.policy.partitions as usize, 0);
 
             let mut all = Vec::new();
             for (partition, cursor) in (0..).zip(&mut cursors) {
@@ -322,7 +325,7 @@ impl Tail {
 }
 
 /// Returns a copy of `state` without its name, so that it no longer borrows from the reply.
-pub(super) fn nameless(state: QueueState<'_>) -> QueueState<'static> {
+pub(super) fn without_name(state: QueueState<'_>) -> QueueState<'static> {
     let QueueState { version, partition, policy, halt, has_strays, mark, totals, .. } = state;
     let QueueState { ready, in_flight, delayed, dead, kept, bytes, groups, .. } = state;
     let QueueState { waiters, oldest_ms, .. } = state;

@@ -36,7 +36,7 @@ use wire::Code;
 
 pub(super) struct Lanes {
     topic: Topic,
-    how: ConsumerOptions,
+    options: ConsumerOptions,
     /// One lane per partition. Empty until the policy is known.
     lanes: Vec<Lane>,
     /// The round-robin position, modulo the number of lanes.
@@ -60,8 +60,11 @@ enum Lane {
     Backoff(Moment),
     /// Like `Backoff`, but entered because the partition did not answer.
     Unreachable(Moment),
+    /// A receive request is in flight.
     Receiving(ReceiveKind, Pending<Deliveries>),
-    Signalled,
+    /// The lane is signalled: a message is ready in the partition, but must still be fetched.
+    MustFetch,
+    /// The lane has messages that the application has not received yet.
     Holding(ReceiveKind, Deliveries),
 }
 
@@ -83,11 +86,11 @@ enum ReceiveKind {
 }
 
 impl Lanes {
-    pub fn new(topic: Topic, how: ConsumerOptions) -> Lanes {
+    pub fn new(topic: Topic, options: ConsumerOptions) -> Lanes {
         let rotation = usize::from(topic.handle.random() as u16);
         Lanes {
             topic,
-            how,
+            options,
             lanes: Vec::new(),
             rotation,
             policy_refresh: None,
@@ -99,14 +102,14 @@ impl Lanes {
         }
     }
 
-    /// Advances all lanes, and returns the next batch for the application. The batch is empty once
-    /// the wait is over and all partitions are known to be empty.
+    /// Advances each partition's lane, and returns the next batch for the application. The batch is
+    /// empty once the wait is over and all partitions are known to be empty.
     pub fn poll(
         &mut self,
         context: &mut Context<'_>,
         demand: Demand,
     ) -> Poll<Result<Vec<Received>, Error>> {
-        self.topic.validate_receive(&self.how, demand.most)?;
+        self.topic.validate_receive(&self.options, demand.most)?;
 
         loop {
             let now = Moment::now();
@@ -114,12 +117,14 @@ impl Lanes {
             self.advance_all(now, demand.until, context)?;
 
             match self.next_lane(now) {
-                // The lane only knows that a message is ready, so it must fetch its messages first.
-                Some(at) if matches!(self.lanes[at], Lane::Signalled) => {
+                // A message is ready in this partition, but was not prefetched.
+                Some(partition) if matches!(self.lanes[partition], Lane::MustFetch) => {
                     let until = now + TAKE_TIMEOUT;
-                    self.ask(at, ReceiveKind::Take { most: demand.most, until });
+                    self.send_receive(partition, ReceiveKind::Take { most: demand.most, until });
                 }
-                Some(at) => return Poll::Ready(Ok(self.hand_out(at, demand.most))),
+                Some(partition) => {
+                    return Poll::Ready(Ok(self.collect_batch(partition, demand.most)));
+                }
                 None => {
                     if now >= demand.until {
                         let is_empty = self.confirm_empty(now, demand.until);
@@ -128,8 +133,8 @@ impl Lanes {
                         }
                     }
 
-                    // Return `Pending`, unless the timer has already fired. Then loop again.
-                    std::task::ready!(self.sleep(now, demand, context));
+                    // Wait for a reply or the next timer. If that timer is already due, loop again.
+                    std::task::ready!(self.poll_timer(now, demand, context));
                 }
             }
         }
@@ -160,10 +165,12 @@ impl Lanes {
     /// by [`RECEIVE_WAIT`].
     fn overdue(&self, until: Moment) -> Option<Error> {
         self.lanes.iter().enumerate().find_map(|(partition, lane)| {
-            let Lane::Receiving(ReceiveKind::Cancelled(at), _) = lane else { return None };
+            let Lane::Receiving(ReceiveKind::Cancelled(cancelled_at), _) = lane else {
+                return None;
+            };
             let now = Moment::now();
             let deadline = self.topic.handle.shared().config.deadline;
-            let waited = now.since(*at);
+            let waited = now.since(*cancelled_at);
             (now >= until && waited >= deadline).then(|| Error::Deadline {
                 subject: self.topic.subject("receive from queue"),
                 waited,
@@ -184,20 +191,20 @@ impl Lanes {
 
         Operation::new(async move {
             // A cancelled request may still return messages, so await each reply.
-            let mut left = Vec::new();
+            let mut undelivered = Vec::new();
             for lane in lanes {
                 let deliveries = match lane {
                     Lane::Receiving(_, call) => call.await,
                     Lane::Holding(_, deliveries) => Ok(deliveries),
-                    Lane::Backoff(_) | Lane::Unreachable(_) | Lane::Signalled => continue,
+                    Lane::Backoff(_) | Lane::Unreachable(_) | Lane::MustFetch => continue,
                 };
                 // Ignore errors, because a cancelled wait normally ends with one.
                 if let Ok(mut deliveries) = deliveries {
-                    left.extend(deliveries.messages.drain(..));
+                    undelivered.extend(deliveries.messages.drain(..));
                 }
             }
 
-            let results = Received::ack_all_with(&left, AckKind::GiveBack).await?;
+            let results = Received::ack_all_with(&undelivered, AckKind::GiveBack).await?;
             // Report only unknown outcomes. Any other error means that this consumer no longer
             // holds the message.
             let mut errors = results.into_iter().filter_map(Result::err);
@@ -247,7 +254,7 @@ impl Lanes {
                 self.resize_lanes();
                 Ok(())
             }
-            Err(error) => self.tolerate(error),
+            Err(error) => self.save_if_transient(error),
         }
     }
 
@@ -263,10 +270,10 @@ impl Lanes {
     fn new_refresh(&self) -> Operation<u64> {
         let is_first = self.lanes.is_empty();
         let reconciled_version = self.reconciled_version;
-        self.topic.steps(|topic| async move {
+        self.topic.operation(|topic| async move {
             if is_first {
                 // Creating the lanes needs only the partition count, so a cached policy is enough.
-                topic.known().await?;
+                topic.look_up_policy().await?;
                 Ok(reconciled_version)
             } else {
                 topic.reconcile(reconciled_version).await
@@ -275,7 +282,7 @@ impl Lanes {
     }
 
     /// Saves a transient error in `last_error` and returns `Ok`. Any other error is returned.
-    fn tolerate(&mut self, error: Error) -> Result<(), Error> {
+    fn save_if_transient(&mut self, error: Error) -> Result<(), Error> {
         if !self.topic.is_transient(&error) {
             return Err(error);
         }
@@ -296,10 +303,10 @@ impl Lanes {
         let is_same_receive = self.polled_until == until;
         self.polled_until = until;
 
-        for at in 0..self.lanes.len() {
+        for partition in 0..self.lanes.len() {
             let mut has_changed = true;
             while has_changed {
-                has_changed = self.advance(now, at, is_same_receive, context)?;
+                has_changed = self.advance(now, partition, is_same_receive, context)?;
             }
         }
         Ok(())
@@ -310,26 +317,26 @@ impl Lanes {
     fn advance(
         &mut self,
         now: Moment,
-        at: usize,
+        partition: usize,
         is_same_receive: bool,
         context: &mut Context<'_>,
     ) -> Result<bool, Error> {
-        if self.must_postpone_probe(at) {
+        if self.must_postpone_probe(partition) {
             return Ok(false);
         }
 
-        match &mut self.lanes[at] {
+        match &mut self.lanes[partition] {
             Lane::Backoff(until) | Lane::Unreachable(until) if *until <= now => {
-                self.ask(at, ReceiveKind::Probe)
+                self.send_receive(partition, ReceiveKind::Probe)
             }
             // The messages are too old to hand out. Dropping them gives them back to the queue.
             Lane::Holding(_, deliveries) if !deliveries.is_fresh(now) => {
-                self.lanes[at] = Lane::Signalled
+                self.lanes[partition] = Lane::MustFetch
             }
             Lane::Receiving(kind, call) => {
                 let kind = *kind;
                 let Poll::Ready(reply) = Pin::new(call).poll(context) else { return Ok(false) };
-                self.on_reply(now, at, kind, reply, is_same_receive)?;
+                self.on_reply(now, partition, kind, reply, is_same_receive)?;
             }
             _ => return Ok(false),
         }
@@ -341,8 +348,8 @@ impl Lanes {
     ///
     /// A receive can return empty only while no probe is in flight, so failing lanes that probe in
     /// turn could block it forever.
-    fn must_postpone_probe(&self, at: usize) -> bool {
-        let Lane::Backoff(until) = self.lanes[at] else { return false };
+    fn must_postpone_probe(&self, partition: usize) -> bool {
+        let Lane::Backoff(until) = self.lanes[partition] else { return false };
 
         // While a partition is unreachable, the receive cannot return empty anyway, so probing
         // continues.
@@ -350,78 +357,90 @@ impl Lanes {
         until > self.polled_until && !self.lanes.iter().any(is_unreachable)
     }
 
-    /// Moves a lane to its next state after the reply to its receive request. `is_same_receive` is
+    /// Moves a lane to its next state after the reply to its receive request. A *probe* checks for
+    /// messages without waiting, a *long poll* waits for one, and a *take* fetches messages that
+    /// are known to be ready.
+    ///
+    /// `is_same_receive` is
     /// false if the application has begun a new receive since the lane was last polled.
     fn on_reply(
         &mut self,
         now: Moment,
-        at: usize,
+        partition: usize,
         kind: ReceiveKind,
         reply: Result<Deliveries, Error>,
         is_same_receive: bool,
     ) -> Result<(), Error> {
         match (kind, reply) {
             (_, Ok(deliveries)) if !deliveries.messages.is_empty() => {
-                self.lanes[at] = Lane::Holding(kind, deliveries);
+                self.lanes[partition] = Lane::Holding(kind, deliveries);
             }
             // `confirm_empty` cancelled this long poll to get a current answer from a probe.
-            (ReceiveKind::Cancelled(_), _) => self.ask(at, ReceiveKind::Probe),
+            (ReceiveKind::Cancelled(_), _) => self.send_receive(partition, ReceiveKind::Probe),
             // A success without messages signals that a message is ready.
-            (ReceiveKind::Probe, Ok(_)) => self.lanes[at] = Lane::Signalled,
-            (ReceiveKind::LongPoll { .. }, Ok(_)) => self.on_long_poll_signalled(now, at),
+            (ReceiveKind::Probe, Ok(_)) => self.lanes[partition] = Lane::MustFetch,
+            (ReceiveKind::LongPoll { .. }, Ok(_)) => self.on_long_poll_signalled(now, partition),
             // A take found nothing, or the partition is empty.
             (ReceiveKind::Take { .. }, Ok(_))
             | (_, Err(Error::Refused { code: Code::QueueEmpty, .. })) => {
                 // Lanes are not polled between receives. A reply that is found at the start of one
                 // may thus be old, and does not prove that the partition is empty now.
                 let empty_at = is_same_receive.then_some(now);
-                self.ask(at, ReceiveKind::LongPoll { empty_at });
+                self.send_receive(partition, ReceiveKind::LongPoll { empty_at });
             }
-            (_, Err(error)) => self.pause_after_failure(now, at, error)?,
+            (_, Err(error)) => self.pause_after_failure(now, partition, error)?,
         }
         Ok(())
     }
 
     /// Marks a lane as signalled. An overflow consumer pauses the lane instead, so that other
     /// consumers can take the message first.
-    fn on_long_poll_signalled(&mut self, now: Moment, at: usize) {
-        self.lanes[at] =
-            if self.how.overflow { Lane::Backoff(now + OVERFLOW_GRACE) } else { Lane::Signalled };
+    fn on_long_poll_signalled(&mut self, now: Moment, partition: usize) {
+        self.lanes[partition] = if self.options.overflow {
+            Lane::Backoff(now + OVERFLOW_GRACE)
+        } else {
+            Lane::MustFetch
+        };
     }
 
     /// Pauses a lane whose request has failed. Returns the error unless the topic tolerates it.
-    fn pause_after_failure(&mut self, now: Moment, at: usize, error: Error) -> Result<(), Error> {
+    fn pause_after_failure(
+        &mut self,
+        now: Moment,
+        partition: usize,
+        error: Error,
+    ) -> Result<(), Error> {
         let until = now + BACKOFF_MAX;
-        self.lanes[at] =
+        self.lanes[partition] =
             if error.is_transient() { Lane::Unreachable(until) } else { Lane::Backoff(until) };
-        self.tolerate(error)
+        self.save_if_transient(error)
     }
 
     /// Returns the number of messages that each lane may prefetch.
-    fn share(&self) -> usize {
-        if self.how.fill == Fill::Group || self.how.overflow {
+    fn prefetch_share(&self) -> usize {
+        if self.options.fill == Fill::Group || self.options.overflow {
             0
         } else {
-            self.how.prefetch as usize / self.lanes.len()
+            self.options.prefetch as usize / self.lanes.len()
         }
     }
 
-    fn ask(&mut self, at: usize, kind: ReceiveKind) {
+    fn send_receive(&mut self, partition: usize, kind: ReceiveKind) {
         // Dropping the lane's old state returns its messages to the queue before the new request is
         // sent.
-        self.lanes[at] = Lane::Signalled;
+        self.lanes[partition] = Lane::MustFetch;
 
-        let (most, ahead) = match kind {
+        let (most, is_prefetch) = match kind {
             ReceiveKind::Take { most, .. } => (most, false),
-            _ => (self.share(), self.share() > 0),
+            _ => (self.prefetch_share(), self.prefetch_share() > 0),
         };
         let wait = if matches!(kind, ReceiveKind::LongPoll { .. }) {
             RECEIVE_WAIT
         } else {
             Duration::ZERO
         };
-        let call = self.topic.receive(at as u32, &self.how, most, ahead, wait);
-        self.lanes[at] = Lane::Receiving(kind, call);
+        let call = self.topic.receive(partition as u32, &self.options, most, is_prefetch, wait);
+        self.lanes[partition] = Lane::Receiving(kind, call);
     }
 
     /// Returns the index of the lane that should next deliver its messages to the application, or
@@ -436,35 +455,37 @@ impl Lanes {
 
         let mut in_turn =
             (0..self.lanes.len()).map(|step| (self.rotation + step) % self.lanes.len());
-        in_turn.find(|at| matches!(self.lanes[*at], Lane::Signalled | Lane::Holding(..)))
+        in_turn
+            .find(|partition| matches!(self.lanes[*partition], Lane::MustFetch | Lane::Holding(..)))
     }
 
     /// Builds a batch of up to `most` messages from the lanes that have some, in round-robin order
     /// from lane `first`.
-    fn hand_out(&mut self, first: usize, most: usize) -> Vec<Received> {
+    fn collect_batch(&mut self, first: usize, most: usize) -> Vec<Received> {
         let count = self.lanes.len();
         let mut batch = Vec::new();
-        for at in (first..first + count).map(|at| at % count) {
-            let (kind, deliveries) = match &mut self.lanes[at] {
+        for partition in (first..first + count).map(|position| position % count) {
+            let (kind, deliveries) = match &mut self.lanes[partition] {
                 Lane::Holding(kind, deliveries) => (*kind, &mut deliveries.messages),
                 // This lane is next in round-robin order but has not fetched its messages yet, so
                 // end the batch here.
-                Lane::Signalled => break,
+                Lane::MustFetch => break,
                 Lane::Backoff(_) | Lane::Unreachable(_) | Lane::Receiving(..) => continue,
             };
             let handed = deliveries.len().min(most - batch.len());
             batch.extend(deliveries.drain(..handed));
-            self.rotation = at + 1;
+            self.rotation = partition + 1;
 
-            // The messages of a take never share a batch with others, so the batch ends here.
+            // A take may have fetched a message that crashed an earlier consumer, so its messages
+            // never share a batch with others.
             // Restarting the lane gives back those that did not fit.
             if matches!(kind, ReceiveKind::Take { .. }) {
-                self.restart(at);
+                self.restart(partition);
                 break;
             }
 
             if deliveries.is_empty() {
-                self.restart(at);
+                self.restart(partition);
             }
             if batch.len() == most {
                 break;
@@ -478,24 +499,24 @@ impl Lanes {
 
     /// Makes a lane that has handed out messages look for more. Any messages that remain in the
     /// lane are given back.
-    fn restart(&mut self, at: usize) {
-        let may_prefetch = self.share() > 0;
+    fn restart(&mut self, partition: usize) {
+        let may_prefetch = self.prefetch_share() > 0;
         if may_prefetch {
-            self.ask(at, ReceiveKind::LongPoll { empty_at: None });
+            self.send_receive(partition, ReceiveKind::LongPoll { empty_at: None });
         } else {
             // Assume that more messages are ready. The lane fetches them in its next turn.
-            self.lanes[at] = Lane::Signalled;
+            self.lanes[partition] = Lane::MustFetch;
         }
     }
 
     /// Abandons the remaining `Take` requests once the application has its batch. Their messages
     /// are given back, and their lanes return to long polling.
     fn end_takes(&mut self) {
-        for at in 0..self.lanes.len() {
+        for partition in 0..self.lanes.len() {
             if let Lane::Receiving(ReceiveKind::Take { .. }, _)
-            | Lane::Holding(ReceiveKind::Take { .. }, _) = self.lanes[at]
+            | Lane::Holding(ReceiveKind::Take { .. }, _) = self.lanes[partition]
             {
-                self.ask(at, ReceiveKind::LongPoll { empty_at: None });
+                self.send_receive(partition, ReceiveKind::LongPoll { empty_at: None });
             }
         }
     }
@@ -508,8 +529,8 @@ impl Lanes {
         for lane in &mut self.lanes {
             match lane {
                 Lane::Backoff(_) => {}
-                Lane::Receiving(ReceiveKind::LongPoll { empty_at: Some(at) }, call)
-                    if *at >= until || call.is_in_first_attempt() => {}
+                Lane::Receiving(ReceiveKind::LongPoll { empty_at: Some(empty_at) }, call)
+                    if *empty_at >= until || call.is_in_first_attempt() => {}
                 Lane::Receiving(kind @ ReceiveKind::LongPoll { .. }, call) => {
                     call.cancel_wait();
                     *kind = ReceiveKind::Cancelled(now);
@@ -523,17 +544,17 @@ impl Lanes {
 
     /// Sleeps until the earliest of: the end of a lane's backoff, the timeout of a `Take`, the end
     /// of the application's wait, and the next policy refresh. One timer is reused across receives.
-    fn sleep(&mut self, now: Moment, demand: Demand, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_timer(&mut self, now: Moment, demand: Demand, context: &mut Context<'_>) -> Poll<()> {
         let lanes = self.lanes.iter().filter_map(|lane| match lane {
             Lane::Backoff(until)
             | Lane::Unreachable(until)
             | Lane::Receiving(ReceiveKind::Take { until, .. }, _) => Some(*until),
             _ => None,
         });
-        let ahead = lanes.chain([demand.until, self.refresh_at]).filter(|at| *at > now);
-        let due = ahead.fold(now + POLICY_READ_EVERY, Moment::min);
+        let future_times = lanes.chain([demand.until, self.refresh_at]).filter(|time| *time > now);
+        let due = future_times.fold(now + POLICY_READ_EVERY, Moment::min);
 
-        if self.alarm.as_ref().is_some_and(|(at, _)| *at > due) {
+        if self.alarm.as_ref().is_some_and(|(time, _)| *time > due) {
             self.alarm = None;
         }
         let (_, alarm) = self.alarm.get_or_insert_with(|| (due, self.topic.handle.sleep(due)));

@@ -223,16 +223,16 @@ impl Received {
     ) -> Operation<Vec<Result<(), Error>>> {
         // Group the messages' indexes by client handle and partition.
         let mut groups = BTreeMap::<_, Vec<usize>>::new();
-        for (at, Received { topic, message, .. }) in messages.iter().enumerate() {
+        for (index, Received { topic, message, .. }) in messages.iter().enumerate() {
             let queue = (topic.name(), topic.named_subscription(), message.id.partition);
-            groups.entry((Arc::as_ptr(&topic.handle), queue)).or_default().push(at);
+            groups.entry((Arc::as_ptr(&topic.handle), queue)).or_default().push(index);
         }
 
         // Send all requests now, so that they are sent even if the operation is dropped.
         let chunks = groups.values().flat_map(|it| it.chunks(RECEIVE_MESSAGES_MAX as usize));
         let calls = chunks.map(|indexes| {
             let topic = &messages[indexes[0]].topic;
-            let delivery = |at: &usize| (messages[*at].id, messages[*at].delivery);
+            let delivery = |index: &usize| (messages[*index].id, messages[*index].delivery);
             let deliveries: Vec<_> = indexes.iter().map(delivery).collect();
             (indexes.to_vec(), topic.ack_in_partition(&deliveries, verdict, Ok))
         });
@@ -244,8 +244,8 @@ impl Received {
         Operation::new(async move {
             for (indexes, call) in calls {
                 let replies = call.await.unwrap_or_else(|error| vec![Err(error); indexes.len()]);
-                for (at, result) in indexes.into_iter().zip(replies) {
-                    results[at] = result;
+                for (index, result) in indexes.into_iter().zip(replies) {
+                    results[index] = result;
                 }
             }
             Ok(results)
@@ -266,7 +266,8 @@ impl Topic {
         self.ack_in_partition(&[(id, delivery)], verdict, |mut results| results.remove(0))
     }
 
-    /// Acks or nacks deliveries of one partition in one request.
+    /// Acks or nacks deliveries of one partition in one request. Each is a message's id and its
+    /// delivery count. `finish` converts their results into the result of the call.
     fn ack_in_partition<T>(
         &self,
         deliveries: &[(MessageId, u32)],
@@ -299,14 +300,15 @@ impl Topic {
 
         self.handle.call(op, Duration::ZERO, None, move |_, outcome| {
             // The reply has a receipt for each delivery. Its number is 0, or the code of a refusal.
-            let result = |Receipt { number, .. }| {
-                if number == 0 {
+            let result_of = |Receipt { number: error_code, .. }| {
+                if error_code == 0 {
                     return Ok(());
                 }
-                let code = number.try_into().ok().and_then(Code::from_number);
+                let code = error_code.try_into().ok().and_then(Code::from_number);
                 Err(topic.refused(ACK_OR_NACK, partition, code.unwrap_or(Code::UnknownKind)))
             };
-            finish(Page::of(outcome?).exactly(count)?.into_iter().map(result).collect())
+            let receipts = Page::of(outcome?).exactly::<Receipt>(count)?;
+            finish(receipts.into_iter().map(result_of).collect())
         })
     }
 }

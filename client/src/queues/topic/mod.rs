@@ -141,7 +141,8 @@ impl Topic {
         self.subscription.as_deref().filter(|it| *it != DEFAULT)
     }
 
-    fn steps<T, F>(&self, steps: impl FnOnce(Topic) -> F) -> Operation<T>
+    /// Makes an operation from `steps`, which get their own clone of this handle.
+    fn operation<T, F>(&self, steps: impl FnOnce(Topic) -> F) -> Operation<T>
     where
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
@@ -149,7 +150,7 @@ impl Topic {
     }
 
     /// Makes a call whose reply contains rows.
-    fn ask<'a>(&self, request: impl Into<Request<'a>>) -> Pending<Page> {
+    fn call_for_page<'a>(&self, request: impl Into<Request<'a>>) -> Pending<Page> {
         self.handle.call(Op::new(request), self.extra_time, None, |_, it| it.map(Page::of))
     }
 
@@ -159,7 +160,12 @@ impl Topic {
     }
 
     fn show(&self, partition: u32, shown: QueueReport, cursor: u64) -> Pending<Page> {
-        self.ask(QueueShow { cursor, shown, name: &self.partition(partition) })
+        self.call_for_page(QueueShow { cursor, shown, name: &self.partition(partition) })
+    }
+
+    /// Reads a partition's `QueueState`.
+    fn show_state(&self, partition: u32) -> Pending<Page> {
+        self.show(partition, QueueReport::Standing, 0)
     }
 
     fn subject(&self, verb: &str) -> String {
@@ -210,7 +216,7 @@ fn unreadable() -> Error {
 
 /// Wraps `error` in `Error::OutcomeUnknown`, for an operation that failed after the steps described
 /// by `done` had succeeded. Any other kind of error would tell the caller that nothing was applied.
-fn partly(subject: String, done: &str, error: &Error) -> Error {
+fn partial_failure(subject: String, done: &str, error: &Error) -> Error {
     Error::OutcomeUnknown { subject, why: format!("{done}; then {error}") }
 }
 

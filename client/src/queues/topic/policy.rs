@@ -5,7 +5,7 @@
 //! deletes the partition's policy. From level 14 on the servers do that themselves, and the same
 //! request only waits until they have finished.
 
-use super::{Page, Policy, QueueState, Quota, Selection, SubQueue, Topic, all, partly};
+use super::{Page, Policy, QueueState, Quota, Selection, SubQueue, Topic, all, partial_failure};
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, POLICY_CHANGES_MAX, POLICY_READ_EVERY};
 use crate::runtime::call::Op;
 use crate::runtime::clock::Moment;
@@ -54,6 +54,11 @@ pub(super) struct TopicCache {
 impl KnownPolicy {
     pub const PLAIN: KnownPolicy = KnownPolicy { version: 0, policy: Policy::PLAIN };
 
+    /// Returns false if the name is a plain queue, or is unused.
+    fn is_topic(self) -> bool {
+        self.version > 0
+    }
+
     fn of(page: &Page) -> Result<KnownPolicy, Error> {
         let QueueState { version, partition, policy, .. } = page.only()?;
         // If a partition other than 0 is addressed by its own name, it acts as a plain queue.
@@ -98,24 +103,24 @@ impl Topic {
         let op = Op::new(QueueShow { cursor: 0, shown: QueueReport::Standing, name });
         let topic = self.clone();
 
-        self.handle.call(op.at_present_level(), Duration::ZERO, None, move |_, outcome| {
+        self.handle.call(op.without_level_retries(), Duration::ZERO, None, move |_, outcome| {
             if let Err(Error::Refused { code: Code::LevelTooLow | Code::UnknownKind, .. }) = outcome
             {
                 return Ok(None);
             }
             let known = topic.remember(&Page::of(outcome?))?;
-            Ok((known.version > 0).then_some(known.policy))
+            Ok(known.is_topic().then_some(known.policy))
         })
     }
 
     /// Returns whether the name is that of a topic, or of a plain queue with messages, schedules or
     /// waiting consumers.
     pub fn exists(&self) -> Operation<bool> {
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             if topic.named_subscription().is_some() {
                 return Ok(topic.policy().await?.is_some());
             }
-            Ok(topic.read().await?.version > 0
+            Ok(topic.read_policy().await?.is_topic()
                 || !topic.is_unused().await?
                 || !topic.schedules().await?.is_empty())
         })
@@ -127,19 +132,19 @@ impl Topic {
     /// another queue has the name of a partition, such as `NAME#3`.
     pub fn create(&self, policy: Policy) -> Operation<()> {
         let policy = Policy { settled: policy.partitions, ..policy };
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             topic.check_not_subscription("configure topic")?;
-            if topic.read().await?.version == 0 {
+            if !topic.read_policy().await?.is_topic() {
                 topic.validate_names(1..policy.partitions).await?;
             }
 
-            let set = topic.set(KnownPolicy { version: 0, policy }).await;
-            if !is_outdated(&set) {
+            let set = topic.write_policy(KnownPolicy { version: 0, policy }).await;
+            if !is_version_conflict(&set) {
                 set.clone()?;
             }
 
             // If the topic exists already, the call succeeds only if it has the requested policy.
-            let found = topic.publish().await?;
+            let found = topic.propagate_written_policy().await?;
             let is_requested = policy == Policy { settled: policy.settled, ..found };
             if is_requested { Ok(()) } else { set }
         })
@@ -150,17 +155,16 @@ impl Topic {
     /// settings that `change` leaves alone keep their values, and a topic that already has more
     /// partitions keeps them.
     pub fn declare(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Operation<Policy> {
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             topic.check_not_subscription("configure topic")?;
 
             // Create the topic if it is missing. It is no error if another client does so first.
-            let is_missing = topic.read().await?.version == 0;
-            if is_missing {
-                let quota: Quota = topic.show(0, QueueReport::Quota, 0).await?.only()?;
-                let mut policy = quota.policy;
+            let exists = topic.read_policy().await?.is_topic();
+            if !exists {
+                let mut policy = topic.read_quota().await?.policy;
                 change(&mut policy);
                 let created = topic.create(policy).await;
-                if !is_outdated(&created) {
+                if !is_version_conflict(&created) {
                     created?;
                 }
             }
@@ -187,29 +191,33 @@ impl Topic {
             return self.configure_subscription(change);
         }
 
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             // Read, change and write the policy, and start over if another client has written
             // first.
             for _ in 0..POLICY_CHANGES_MAX {
-                let before = topic.open().await?;
-                let is_topic = before.version > 0;
-                if !is_topic && topic.is_unused().await? {
+                let before = topic.read_or_create_policy().await?;
+                if !before.is_topic() && topic.is_unused().await? {
                     return Err(topic.refused("configure topic", 0, Code::TopicUnknown));
                 }
 
                 let mut after = before;
                 change(&mut after.policy);
+                // `settled`, the partition count at the last completed growth, is not the caller's
+                // to change.
                 after.policy.settled = before.policy.settled;
-                topic.validate_names(before.policy.partitions..after.policy.partitions).await?;
 
-                let written = if after == before { Ok(()) } else { topic.set(after).await };
-                if is_outdated(&written) {
+                let added_partitions = before.policy.partitions..after.policy.partitions;
+                topic.validate_names(added_partitions).await?;
+
+                let written =
+                    if after == before { Ok(()) } else { topic.write_policy(after).await };
+                if is_version_conflict(&written) {
                     continue;
                 }
                 written?;
 
                 // Only partition 0 was written, so copy its policy to the other partitions.
-                return topic.publish().await;
+                return topic.propagate_written_policy().await;
             }
             Err(topic.refused("configure topic", 0, Code::TopicChanged))
         })
@@ -239,10 +247,10 @@ impl Topic {
     /// messages.
     pub fn delete(&self) -> Operation<()> {
         if self.subscription.is_some() {
-            return self.steps(Topic::unsubscribe);
+            return self.operation(Topic::unsubscribe);
         }
 
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             topic.check_not_partition().await?;
 
             topic.delete_subscriptions().await?;
@@ -259,9 +267,9 @@ impl Topic {
 
     /// Deletes the policy from each of the topic's partitions, which must have been emptied.
     async fn delete_partitions(&self) -> Result<(), Error> {
-        let known = self.read().await?;
+        let known = self.read_policy().await?;
         let others = self.partitions_after_first(known.policy.partitions).await?;
-        let delete = |partition| self.order(partition, PolicyAction::Delete, known);
+        let delete = |partition| self.send_policy_action(partition, PolicyAction::Delete, known);
 
         // Delete partition 0, which has the authoritative policy, after the others.
         all(others.iter().copied().map(delete)).await?;
@@ -308,12 +316,12 @@ impl Topic {
             return Err(self.invalid("configure topic", what));
         }
 
-        let pages = all(added.clone().map(|it| self.show(it, QueueReport::Standing, 0))).await?;
-        for (at, page) in added.zip(&pages) {
+        let pages = all(added.clone().map(|partition| self.show_state(partition))).await?;
+        for (partition, page) in added.zip(&pages) {
             let state: QueueState<'_> = page.only()?;
-            if is_foreign(&state, at) {
+            if is_another_queue(&state, partition) {
                 let subject = self.subject("configure topic");
-                let node = format!("partition {at}");
+                let node = format!("partition {partition}");
                 let text = format!(
                     "the queue \"{}\" has the name of this partition. Empty or delete that queue, or choose another name for the topic",
                     state.name.readable()
@@ -333,9 +341,9 @@ impl Topic {
     /// Fails if this name is a partition of another topic, because a partition must not be deleted
     /// on its own.
     async fn check_not_partition(&self) -> Result<(), Error> {
-        let at = self.show(0, QueueReport::Standing, 0).await?.only::<QueueState<'_>>()?.partition;
+        let at = self.show_state(0).await?.only::<QueueState<'_>>()?.partition;
         let owner = Topic::new(self.handle.clone(), partition::topic(&self.name, at));
-        if at > 0 && at < owner.read().await?.policy.partitions {
+        if at > 0 && at < owner.read_policy().await?.policy.partitions {
             let owner = owner.name.readable();
             let what = format!(
                 "it is partition {at} of the topic \"{owner}\". Delete that topic, or purge this partition"
@@ -347,15 +355,15 @@ impl Topic {
 
     /// Returns true if a plain queue has no messages and no waiting consumers.
     async fn is_unused(&self) -> Result<bool, Error> {
-        let page = self.show(0, QueueReport::Standing, 0).await?;
+        let page = self.show_state(0).await?;
         let QueueState { bytes, waiters, .. } = page.only()?;
         Ok(bytes == 0 && waiters == 0)
     }
 
     /// Recreates a topic that was just deleted, unless another client has already recreated it.
     async fn recreate(&self, policy: Policy) -> Result<(), Error> {
-        let set = self.set(KnownPolicy { version: 0, policy }).await;
-        if !is_outdated(&set) {
+        let set = self.write_policy(KnownPolicy { version: 0, policy }).await;
+        if !is_version_conflict(&set) {
             set?;
         }
         self.propagate().await.map(drop)
@@ -367,8 +375,8 @@ impl Topic {
 
     /// Returns the cached policy, or looks it up. A stale policy is harmless, because partitions
     /// redirect misrouted messages.
-    pub(super) async fn known(&self) -> Result<KnownPolicy, Error> {
-        match self.cached().filter(|known| known.version > 0 || !self.creates) {
+    pub(super) async fn look_up_policy(&self) -> Result<KnownPolicy, Error> {
+        match self.cached().filter(|known| known.is_topic() || !self.creates) {
             Some(known) => Ok(known),
             None => {
                 let lookup = self.lookup();
@@ -385,7 +393,9 @@ impl Topic {
             return lookup;
         }
 
-        let new = Arc::new(Joint::new(self.steps(|topic| async move { topic.open().await })));
+        let new = Arc::new(Joint::new(
+            self.operation(|topic| async move { topic.read_or_create_policy().await }),
+        ));
         *current = Arc::downgrade(&new);
         new
     }
@@ -406,7 +416,7 @@ impl Topic {
                 cache.reading = None;
             }
         } else if now.since(cache.read_at) >= POLICY_READ_EVERY {
-            cache.reading = Some(self.show(0, QueueReport::Standing, 0));
+            cache.reading = Some(self.show_state(0));
             cache.read_at = now;
         }
         cache.known
@@ -423,58 +433,64 @@ impl Topic {
     }
 
     fn is_missing_subscription(&self, known: KnownPolicy) -> bool {
-        known.version == 0 && self.named_subscription().is_some()
+        !known.is_topic() && self.named_subscription().is_some()
     }
 
     /// Reads the current policy from partition 0.
-    pub(super) async fn read(&self) -> Result<KnownPolicy, Error> {
+    pub(super) async fn read_policy(&self) -> Result<KnownPolicy, Error> {
         self.validate_subscription()?;
-        let known = self.remember(&self.show(0, QueueReport::Standing, 0).await?)?;
+        let known = self.remember(&self.show_state(0).await?)?;
         if self.is_missing_subscription(known) {
             return Err(self.refused("use topic", 0, Code::SubscriptionUnknown));
         }
         Ok(known)
     }
 
-    /// Like `read`, but first creates the topic if it is missing and this handle may create it.
-    pub(super) async fn open(&self) -> Result<KnownPolicy, Error> {
-        let known = self.read().await?;
-        if known.version > 0 || !self.creates {
+    /// Reads the quota of the topic's namespace, which includes the default policy for new topics.
+    async fn read_quota(&self) -> Result<Quota, Error> {
+        self.show(0, QueueReport::Quota, 0).await?.only()
+    }
+
+    /// Like `read_policy`, but first creates the topic if it is missing and this handle may create
+    /// it.
+    pub(super) async fn read_or_create_policy(&self) -> Result<KnownPolicy, Error> {
+        let known = self.read_policy().await?;
+        if known.is_topic() || !self.creates {
             return Ok(known);
         }
 
-        let quota: Quota = self.show(0, QueueReport::Quota, 0).await?.only()?;
+        let quota = self.read_quota().await?;
         if quota.creates {
             self.validate_names(1..quota.policy.partitions).await?;
         }
 
-        self.order(0, PolicyAction::Open, known).await?;
+        self.send_policy_action(0, PolicyAction::Open, known).await?;
         self.propagate().await
     }
 
     /// Refreshes the policy, and copies it to `partitions`, which have reported an outdated policy
     /// version.
-    pub(super) async fn repair(&self, partitions: &[u32]) -> Result<KnownPolicy, Error> {
-        let known = self.open().await?;
+    pub(super) async fn repair_partitions(&self, partitions: &[u32]) -> Result<KnownPolicy, Error> {
+        let known = self.read_or_create_policy().await?;
         let later = partitions.iter().filter(|it| (1..known.policy.partitions).contains(it));
         all(later.map(|partition| self.adopt(*partition, known))).await?;
 
         // The topic may have been deleted between the read above and the copies. The partitions
-        // would then accept messages that no consumer reads. Calling `open` again recreates the
+        // would then accept messages that no consumer reads. The second read recreates the
         // topic in that case.
-        self.open().await
+        self.read_or_create_policy().await
     }
 
     /// Copies the policy that was just set in partition 0 to the topic's other partitions.
-    async fn publish(&self) -> Result<Policy, Error> {
+    async fn propagate_written_policy(&self) -> Result<Policy, Error> {
         let half = |error: Error| {
-            partly(self.subject("configure topic"), "partition 0 has its policy", &error)
+            partial_failure(self.subject("configure topic"), "partition 0 has its policy", &error)
         };
         Ok(self.propagate().await.map_err(half)?.policy)
     }
 
     async fn propagate(&self) -> Result<KnownPolicy, Error> {
-        let known = self.read().await?;
+        let known = self.read_policy().await?;
         let adopt = |partition| self.adopt(partition, known);
         all((1..known.policy.partitions).map(adopt)).await?;
         Ok(known)
@@ -493,7 +509,7 @@ impl Topic {
             return self.reconcile_topic(reconciled).await;
         }
 
-        let policy = self.read().await?.policy;
+        let policy = self.read_policy().await?.policy;
         if policy.settled == policy.partitions {
             return Ok(reconciled);
         }
@@ -507,9 +523,8 @@ impl Topic {
     /// version that needed no work. Returns the current version if it leaves this client no work,
     /// and otherwise `reconciled`, so that the next call checks again.
     async fn reconcile_topic(&self, reconciled: u64) -> Result<u64, Error> {
-        let known = self.read().await?;
-        let is_plain_queue = known.version == 0;
-        if known.version == reconciled || is_plain_queue {
+        let known = self.read_policy().await?;
+        if known.version == reconciled || !known.is_topic() {
             return Ok(known.version);
         }
 
@@ -545,7 +560,7 @@ impl Topic {
     /// needs a check of its own.
     async fn mark_growth_complete(&self, known: KnownPolicy) -> Result<PolicyWork, Error> {
         let policy = Policy { settled: known.policy.partitions, ..known.policy };
-        match self.set(KnownPolicy { policy, ..known }).await {
+        match self.write_policy(KnownPolicy { policy, ..known }).await {
             Ok(()) => {
                 self.propagate().await?;
                 Ok(PolicyWork::CheckAgain)
@@ -564,8 +579,8 @@ impl Topic {
     /// the partition's policy is still outdated. The caller finds that out from its next request to
     /// the partition, and retries.
     fn adopt(&self, partition: u32, known: KnownPolicy) -> Operation<()> {
-        let adopted = self.order(partition, PolicyAction::Adopt, known);
-        self.steps(move |topic| async move {
+        let adopted = self.send_policy_action(partition, PolicyAction::Adopt, known);
+        self.operation(move |topic| async move {
             let adopted = adopted.await;
             if !is_denied(&adopted) {
                 return adopted;
@@ -574,7 +589,7 @@ impl Topic {
             let mut pause = BACKOFF_MIN;
             while pause < BACKOFF_MAX {
                 topic.handle.sleep(Moment::now() + pause).await?;
-                let page = topic.show(partition, QueueReport::Standing, 0).await?;
+                let page = topic.show_state(partition).await?;
                 if page.only::<QueueState<'_>>()?.version >= known.version {
                     break;
                 }
@@ -584,11 +599,16 @@ impl Topic {
         })
     }
 
-    async fn set(&self, known: KnownPolicy) -> Result<(), Error> {
-        self.order(0, PolicyAction::Set, known).await
+    async fn write_policy(&self, known: KnownPolicy) -> Result<(), Error> {
+        self.send_policy_action(0, PolicyAction::Set, known).await
     }
 
-    fn order(&self, partition: u32, how: PolicyAction, known: KnownPolicy) -> Pending<()> {
+    fn send_policy_action(
+        &self,
+        partition: u32,
+        how: PolicyAction,
+        known: KnownPolicy,
+    ) -> Pending<()> {
         let name = &self.partition(partition);
         let policy = &known.policy.to_bytes();
         self.execute(QueueConfigure {
@@ -604,12 +624,12 @@ impl Topic {
 
 /// Returns whether `state`, which was read under the name of the partition `at`, is that of another
 /// queue: a plain queue with messages, or a partition with another number.
-pub(super) fn is_foreign(state: &QueueState<'_>, at: u32) -> bool {
+pub(super) fn is_another_queue(state: &QueueState<'_>, at: u32) -> bool {
     if state.version == 0 { state.bytes > 0 } else { state.partition != at }
 }
 
 /// Returns whether another client changed the policy first.
-pub(super) fn is_outdated<T>(set: &Result<T, Error>) -> bool {
+pub(super) fn is_version_conflict<T>(set: &Result<T, Error>) -> bool {
     matches!(set, Err(Error::Refused { code: Code::TopicChanged, .. }))
 }
 

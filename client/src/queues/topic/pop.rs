@@ -37,12 +37,12 @@ use wire::queues::QueueReport;
 
 struct Pop {
     topic: Topic,
-    how: ConsumerOptions,
+    options: ConsumerOptions,
     demand: Demand,
     batch: Deliveries,
     /// The size of the batch's payloads and headers, in bytes. If a reply overflows the batch, its
     /// first message that did not fit is counted too.
-    bytes: usize,
+    batch_bytes: usize,
     /// The last transient error.
     last_error: Option<Error>,
 }
@@ -85,11 +85,11 @@ enum Attempt {
 
 pub(super) async fn run(
     topic: Topic,
-    how: ConsumerOptions,
+    options: ConsumerOptions,
     demand: Demand,
 ) -> Result<Vec<Received>, Error> {
     let batch = Deliveries { messages: VecDeque::new(), fresh_until: Moment::MAX };
-    let mut pop = Pop { topic, how, demand, batch, bytes: 0, last_error: None };
+    let mut pop = Pop { topic, options, demand, batch, batch_bytes: 0, last_error: None };
     let result = pop.receive().await;
 
     if pop.is_empty() {
@@ -132,7 +132,7 @@ impl Pop {
 
     /// Returns `Some` on success, and `None` if the partition is empty or the error is transient. A
     /// transient error is saved in `last_error`. Any other error is returned.
-    fn tolerate<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+    fn ok_or_save_transient<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
             Ok(it) => return Ok(Some(it)),
             Err(Error::Refused { code: Code::QueueEmpty, .. }) => {}
@@ -145,13 +145,14 @@ impl Pop {
     /// Takes the messages that are ready. `limit` is the time allowed for reading the partitions'
     /// backlogs, which is needed only if the topic has several partitions.
     async fn take_ready(&mut self, limit: Option<Duration>) -> Result<Attempt, Error> {
-        let known = self.topic.known().await;
-        let Some(known) = self.tolerate(known)? else { return Ok(Attempt::Finished) };
+        let known = self.topic.look_up_policy().await;
+        let Some(known) = self.ok_or_save_transient(known)? else { return Ok(Attempt::Finished) };
 
         // With one partition there is nothing to choose, so take from it directly.
         if known.policy.partitions == 1 {
-            self.take_only(0, self.demand.most).await?;
-            if !self.is_empty() || self.last_error.is_some() {
+            self.take_from_partition(0, self.demand.most).await?;
+            let has_messages = !self.is_empty();
+            if has_messages || self.last_error.is_some() {
                 return Ok(Attempt::Finished);
             }
 
@@ -174,8 +175,8 @@ impl Pop {
     /// Reads the current policy, and returns whether it has several partitions. Returns false after
     /// a transient error.
     async fn has_several_partitions(&mut self) -> Result<bool, Error> {
-        let read = self.topic.read().await;
-        let current = self.tolerate(read)?;
+        let read = self.topic.read_policy().await;
+        let current = self.ok_or_save_transient(read)?;
         Ok(current.is_some_and(|it| it.policy.partitions != 1))
     }
 
@@ -184,26 +185,25 @@ impl Pop {
     async fn read_backlogs(&mut self, timeout: &mut Timeout) -> Result<Vec<Backlog>, Error> {
         let topic = self.topic.clone();
         let most = self.demand.most as u64;
-        let read = |partition| topic.show(partition, QueueReport::Priorities, most);
+        let read_backlog = |partition| topic.show(partition, QueueReport::Priorities, most);
 
         // Read the cached policy's partitions together with the policy, to save a round trip.
-        let mut reads: Vec<_> = (0..self.cached_policy().partitions).map(read).collect();
-        if let Some(policy) = timeout.race(pin!(topic.read())).await {
-            self.tolerate(policy)?;
+        let mut reads: Vec<_> = (0..self.cached_policy().partitions).map(read_backlog).collect();
+        let policy_reply = timeout.race(pin!(topic.read_policy())).await;
+        if let Some(reply) = policy_reply {
+            self.ok_or_save_transient(reply)?;
         }
 
+        // A successful read has updated the cached policy, so adjust the reads to its partitions.
         let Policy { partitions, ageing_ms, .. } = self.cached_policy();
-        // Adjust the reads to the partition count that was just read.
         reads.truncate(partitions as usize);
-        reads.extend((reads.len() as u32..partitions).map(read));
+        reads.extend((reads.len() as u32..partitions).map(read_backlog));
 
         let mut backlogs = vec![Backlog::default(); reads.len()];
         for (backlog, read) in backlogs.iter_mut().zip(reads) {
-            if let Some(page) = timeout.race(read).await
-                && let Some(page) = self.tolerate(page)?
-            {
-                *backlog = Backlog::of(&page.rows()?, ageing_ms);
-            }
+            let Some(reply) = timeout.race(read).await else { continue };
+            let Some(page) = self.ok_or_save_transient(reply)? else { continue };
+            *backlog = Backlog::of(&page.rows()?, ageing_ms);
         }
         Ok(backlogs)
     }
@@ -268,7 +268,7 @@ impl Pop {
         most: usize,
         backlog: &mut Backlog,
     ) -> Result<bool, Error> {
-        self.take_only(partition, most).await?;
+        self.take_from_partition(partition, most).await?;
         if self.is_empty() {
             *backlog = Backlog::default();
             return Ok(false);
@@ -280,7 +280,7 @@ impl Pop {
     /// already running, so this function stops after a quarter of that timeout or after
     /// `TAKE_TIMEOUT`, whichever is longer.
     async fn take_more(&mut self, mut backlogs: Vec<Backlog>, rotation: u64) -> Result<(), Error> {
-        let until = Moment::now() + TAKE_TIMEOUT.max(self.how.visibility / 4);
+        let until = Moment::now() + TAKE_TIMEOUT.max(self.options.visibility / 4);
         loop {
             let takes = plan(&backlogs, self.room(), rotation);
             let send = |take: Take| (take, self.take(take.partition, take.most, true));
@@ -306,16 +306,17 @@ impl Pop {
     /// already in it.
     fn room(&self) -> usize {
         let count = self.batch.messages.len();
-        let fitting = VALUE_BYTES_MAX.saturating_sub(self.bytes) * count / self.bytes.max(1);
+        let fitting =
+            VALUE_BYTES_MAX.saturating_sub(self.batch_bytes) * count / self.batch_bytes.max(1);
         fitting.min(self.demand.most - count)
     }
 
-    fn take(&self, partition: u32, most: usize, ahead: bool) -> Pending<Deliveries> {
-        self.topic.receive(partition, &self.how, most, ahead, Duration::ZERO)
+    fn take(&self, partition: u32, most: usize, is_prefetch: bool) -> Pending<Deliveries> {
+        self.topic.receive(partition, &self.options, most, is_prefetch, Duration::ZERO)
     }
 
     /// Takes the whole batch from one partition.
-    async fn take_only(&mut self, partition: u32, most: usize) -> Result<(), Error> {
+    async fn take_from_partition(&mut self, partition: u32, most: usize) -> Result<(), Error> {
         let reply = self.take(partition, most, false).await;
         self.add_to_batch(reply, &mut Backlog::default())
     }
@@ -327,17 +328,20 @@ impl Pop {
         reply: Result<Deliveries, Error>,
         backlog: &mut Backlog,
     ) -> Result<(), Error> {
-        let Some(mut deliveries) = self.tolerate(reply)?.filter(|it| !it.messages.is_empty())
-        else {
+        let deliveries = self.ok_or_save_transient(reply)?;
+        let Some(mut deliveries) = deliveries.filter(|it| !it.messages.is_empty()) else {
+            // The partition is empty or unavailable, so plan no further receive from it.
             *backlog = Backlog::default();
             return Ok(());
         };
         backlog.remove(deliveries.messages.len());
 
+        // The first message of a batch is accepted whatever its size. Dropping `deliveries` gives
+        // back the messages that remain in it.
         while let Some(message) = deliveries.messages.front() {
             let headers = message.headers.iter().map(|(name, value)| name.len() + value.len());
-            self.bytes += message.payload.len() + headers.sum::<usize>();
-            if self.bytes > VALUE_BYTES_MAX && !self.is_empty() {
+            self.batch_bytes += message.payload.len() + headers.sum::<usize>();
+            if self.batch_bytes > VALUE_BYTES_MAX && !self.is_empty() {
                 break;
             }
             self.batch.messages.extend(deliveries.messages.pop_front());
@@ -386,7 +390,7 @@ impl Pop {
         let next_call = match wake? {
             Wake::Partition(partition, ready) => self.take_and_poll_again(partition, ready).await?,
             Wake::Policy(result) => {
-                if let Some(version) = self.tolerate(result)? {
+                if let Some(version) = self.ok_or_save_transient(result)? {
                     open.reconciled = version;
                 }
                 self.reconcile_later(open.reconciled)
@@ -403,9 +407,9 @@ impl Pop {
         partition: u32,
         ready: Result<(), Error>,
     ) -> Result<Operation<Wake>, Error> {
-        let is_ready = self.tolerate(ready)?.is_some();
+        let is_ready = self.ok_or_save_transient(ready)?.is_some();
         if is_ready {
-            self.take_only(partition, self.demand.most).await?;
+            self.take_from_partition(partition, self.demand.most).await?;
         }
 
         let backs_off = self.last_error.is_some();
@@ -421,12 +425,12 @@ impl Pop {
     /// Waits for a partition to have a message. No request is sent until the returned operation is
     /// polled.
     fn watch(&self, partition: u32, backs_off: bool) -> Operation<Wake> {
-        let how = self.how;
-        self.topic.steps(|topic| async move {
+        let options = self.options;
+        self.topic.operation(|topic| async move {
             if backs_off {
                 topic.handle.sleep(Moment::now() + BACKOFF_MAX).await?;
             }
-            let ready = topic.receive(partition, &how, 0, false, RECEIVE_WAIT).await;
+            let ready = topic.receive(partition, &options, 0, false, RECEIVE_WAIT).await;
             Ok(Wake::Partition(partition, ready.map(drop)))
         })
     }
@@ -434,7 +438,7 @@ impl Pop {
     /// Sleeps for `POLICY_READ_EVERY`, then reads the topic's policy again, and finishes any work
     /// that a policy change has left. See [`Topic::reconcile`] for `reconciled`.
     fn reconcile_later(&self, reconciled: u64) -> Operation<Wake> {
-        self.topic.steps(|topic| async move {
+        self.topic.operation(|topic| async move {
             topic.handle.sleep(Moment::now() + POLICY_READ_EVERY).await?;
             Ok(Wake::Policy(topic.reconcile(reconciled).await))
         })

@@ -51,7 +51,8 @@ impl Backlog {
 /// each additional receive costs a log write. Successive values of `rotation` serve the partitions
 /// equally.
 pub(super) fn plan(backlogs: &[Backlog], mut most: usize, rotation: u64) -> Vec<Take> {
-    // For each rank, list the partitions that have such messages, with their counts.
+    // A message's rank is its priority after ageing; the lowest is the most urgent. For each rank,
+    // list the partitions that have such messages, with their counts.
     let mut ranks = BTreeMap::<i64, Vec<(u32, usize)>>::new();
     for (partition, backlog) in (0..).zip(backlogs) {
         for (rank, messages) in &backlog.0 {
@@ -61,10 +62,10 @@ pub(super) fn plan(backlogs: &[Backlog], mut most: usize, rotation: u64) -> Vec<
 
     // Spend `most` on the ranks, the most urgent first. A partition gets one `Take` for all ranks.
     let mut takes = Vec::<Take>::new();
-    for mut equals in ranks.into_values() {
-        let first = rotation % equals.len() as u64;
-        equals.rotate_left(first as usize);
-        for (partition, messages) in equals {
+    for mut partitions in ranks.into_values() {
+        let first = rotation % partitions.len() as u64;
+        partitions.rotate_left(first as usize);
+        for (partition, messages) in partitions {
             let count = messages.min(most);
             if count == 0 {
                 return takes;

@@ -84,7 +84,7 @@ impl Reader {
         let most = most.clamp(1, RECEIVE_MESSAGES_MAX);
 
         Operation::new(async move {
-            let count = source.topic.read().await?.policy.partitions;
+            let count = source.topic.read_policy().await?.policy.partitions;
             let first = source.place().rotation;
             for partition in (first..first + count).map(|it| it % count) {
                 let messages = source.read(partition, most).await?;
@@ -124,7 +124,7 @@ impl Source {
 
     /// Reads a partition's next non-empty page, if there is one, and moves the reader past it.
     async fn read(&self, partition: u32, most: u32) -> Result<Vec<NewMessage>, Error> {
-        if !self.which.reaches(partition) {
+        if !self.which.may_match_in(partition) {
             return Ok(Vec::new());
         }
 
@@ -181,6 +181,16 @@ impl Source {
 
         // `within_ms` limits the messages' age, and 0 means no limit.
         let within_ms = self.since.map_or(0, |it| millis(it.elapsed().unwrap_or_default()).max(1));
-        self.topic.ask(QueuePeek { from, within_ms, most, side, states, group, tag, reader, name })
+        self.topic.call_for_page(QueuePeek {
+            from,
+            within_ms,
+            most,
+            side,
+            states,
+            group,
+            tag,
+            reader,
+            name,
+        })
     }
 }

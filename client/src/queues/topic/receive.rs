@@ -29,10 +29,14 @@ pub(super) struct Deliveries {
 }
 
 impl Topic {
-    pub(super) fn validate_receive(&self, how: &ConsumerOptions, most: usize) -> Result<(), Error> {
-        let what = match millis(how.visibility) {
+    pub(super) fn validate_receive(
+        &self,
+        options: &ConsumerOptions,
+        most: usize,
+    ) -> Result<(), Error> {
+        let what = match millis(options.visibility) {
             _ if most == 0 => "request at least 1 message",
-            _ if how.side == SubQueue::Kept => {
+            _ if options.side == SubQueue::Kept => {
                 "retained messages cannot be consumed. Read them with a replay"
             }
             1..=LEASE_MS_MAX => return Ok(()),
@@ -52,20 +56,21 @@ impl Topic {
 
     /// Receives up to `most` messages from a partition.
     ///
-    /// `ahead` marks a prefetch. A prefetch never returns a *suspect*: a message that may have
+    /// A prefetch never returns a *suspect*: a message that may have
     /// crashed an earlier consumer, and so must be delivered alone.
     ///
-    /// A successful reply has no messages if one is ready, but is a suspect or `most` is 0. To get
-    /// that message, call this again without `ahead`, and with `most` above 0.
+    /// An empty partition gives the error `QueueEmpty`. A successful reply without messages means
+    /// that a message is ready but was withheld, because it is a suspect or `most` is 0. To get it,
+    /// call this again without `is_prefetch`, and with `most` above 0.
     pub(super) fn receive(
         &self,
         partition: u32,
-        how: &ConsumerOptions,
+        options: &ConsumerOptions,
         most: usize,
-        ahead: bool,
+        is_prefetch: bool,
         wait: Duration,
     ) -> Pending<Deliveries> {
-        let ConsumerOptions { visibility, fill, overflow, side, .. } = *how;
+        let ConsumerOptions { visibility, fill, overflow, side, .. } = *options;
         let topic = self.clone();
         let op = Op::new(QueueReceive {
             call: Call::NONE,
@@ -74,7 +79,7 @@ impl Topic {
             most: most.min(RECEIVE_MESSAGES_MAX as usize) as u32,
             side,
             fill,
-            ahead: ahead.into(),
+            ahead: is_prefetch.into(),
             overflow: overflow.into(),
             name: &topic.partition(partition),
         });
@@ -82,10 +87,10 @@ impl Topic {
         self.handle.call(op, wait, None, move |_, outcome| {
             let answer = outcome?;
             let grant = answer.grant.as_ref().expect("a grant has a session lease");
-            let came_at = grant.received_at;
+            let received_at = grant.received_at;
             let session_lease = Arc::clone(&grant.session_lease);
             let decoded = NewMessage::all_of(&Page::of(answer), partition)?;
-            let fresh_until = came_at + fresh_for(&decoded, visibility, ahead);
+            let fresh_until = received_at + fresh_for(&decoded, visibility, is_prefetch);
 
             let messages = decoded.into_iter().map(|message| Received {
                 topic: topic.clone(),

@@ -4,7 +4,7 @@
 //! request has its own plain queue for the reply. Requests and replies both have a TTL, so unread
 //! ones expire.
 
-use super::{ConsumerOptions, NewMessage, Outgoing, Received, Topic, partly};
+use super::{ConsumerOptions, NewMessage, Outgoing, Received, Topic, partial_failure};
 use crate::runtime::background::Promise;
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
@@ -92,7 +92,8 @@ impl Topic {
         Operation::new(async move {
             sent.await?;
             let reply = replies.pop(ConsumerOptions::DEFAULT, until.since(Moment::now())).await;
-            let reply = reply.map_err(|error| partly(subject, "the request was sent", &error))?;
+            let reply =
+                reply.map_err(|error| partial_failure(subject, "the request was sent", &error))?;
 
             // Do not wait for the acknowledgement. If it fails, the reply is removed when its TTL
             // expires.

@@ -111,7 +111,7 @@ impl Topic {
         let posix_rule = rule_of(&zone);
         let schedule = Schedule { zone, ..schedule };
 
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             topic.check_not_subscription("change schedule of queue")?;
             if schedule.when.is_empty() {
                 return Err(topic.invalid(
@@ -121,7 +121,7 @@ impl Topic {
             }
 
             // Looking up the policy creates the topic, if it is missing and may be created.
-            topic.known().await?;
+            topic.look_up_policy().await?;
             match (topic.set_schedule(&label, &schedule).await, posix_rule) {
                 // Retry with this host's POSIX rule in place of the zone's name. The cluster's
                 // feature level may be too low for zone names, or the nodes may not know this name.
@@ -158,7 +158,7 @@ impl Topic {
 
     /// Lists the topic's schedules.
     pub fn schedules(&self) -> Operation<Vec<Scheduled>> {
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             let mut all = Vec::new();
             let mut cursor = 0;
             loop {

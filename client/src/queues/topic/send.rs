@@ -98,22 +98,24 @@ impl Topic {
         messages: impl IntoIterator<Item = M>,
     ) -> Operation<Vec<Result<Sent, Error>>> {
         let prefix = key.into();
-        let identify = |(position, message): (u32, M)| {
+        let with_dedup_id = |(position, message): (u32, M)| {
             let message: Outgoing = message.into();
             match message.draft().dedup {
                 [] => message.dedup([&prefix[..], &position.to_be_bytes()].concat()),
                 _ => message,
             }
         };
-        let messages: Vec<_> = (0..).zip(messages).map(identify).collect();
+        let messages: Vec<_> = (0..).zip(messages).map(with_dedup_id).collect();
 
-        // A shared routing key is needed only if at least two messages must stay together.
+        // The messages that must stay together are all routed by the id of the first one. A single
+        // such message needs no shared key.
         let mut together =
             messages.iter().map(Outgoing::draft).filter(|it| it.follows_batch_key(&prefix));
-        let first = together.next();
-        let second = together.next();
-        let key = first.filter(|_| second.is_some()).map(|first| first.dedup.to_vec());
-        self.send_batch(messages, key.map(|key| BatchKey { prefix, key }))
+        let routing_key = match (together.next(), together.next()) {
+            (Some(first), Some(_)) => Some(first.dedup.to_vec()),
+            _ => None,
+        };
+        self.send_batch(messages, routing_key.map(|key| BatchKey { prefix, key }))
     }
 
     fn send_batch(
@@ -121,9 +123,9 @@ impl Topic {
         messages: Vec<Outgoing>,
         batch: Option<BatchKey>,
     ) -> Operation<Vec<Result<Sent, Error>>> {
-        let steps = self.steps(|topic| async move {
+        let operation = self.operation(|topic| async move {
             topic.validate(&messages)?;
-            let known = topic.known().await?;
+            let known = topic.look_up_policy().await?;
 
             let results = vec![None; messages.len()];
             let request_messages_max = messages.len();
@@ -134,7 +136,7 @@ impl Topic {
                 sending.results.into_iter().map(|it| it.or_else(|| stopped.clone().map(Err)));
             Ok(results.map(|it| it.expect("only an error leaves one unsent")).collect())
         });
-        steps.begun()
+        operation.start_now()
     }
 
     fn validate(&self, messages: &[Outgoing]) -> Result<(), Error> {
@@ -177,11 +179,11 @@ impl Sending {
     /// `known`, it refreshes the policy and sends those again.
     async fn run(&mut self, mut known: KnownPolicy) -> Result<(), Error> {
         let rotation = self.topic.next_rotation();
-        for tried in 0..POLICY_CHANGES_MAX {
+        for attempt in 0..POLICY_CHANGES_MAX {
             // Route each message without a result to its first partition.
             let mut round = Round::new();
-            for at in (0..self.messages.len()).filter(|at| self.results[*at].is_none()) {
-                round.entry(self.first_partition(at, &known, rotation)).or_default().push(at);
+            for index in (0..self.messages.len()).filter(|index| self.results[*index].is_none()) {
+                round.entry(self.first_partition(index, &known, rotation)).or_default().push(index);
             }
 
             // Follow the redirects, and collect the partitions whose policy is outdated.
@@ -195,10 +197,10 @@ impl Sending {
 
             // Retry at once twice. Then back off, because after a restore the servers may still be
             // creating a partition.
-            if tried > 1 {
+            if attempt > 1 {
                 self.topic.handle.sleep(Moment::now() + BACKOFF_MAX).await?;
             }
-            known = self.topic.repair(&outdated_partitions).await?;
+            known = self.topic.repair_partitions(&outdated_partitions).await?;
         }
         Err(self.topic.refused(SEND, 0, Code::TopicChanged))
     }
@@ -270,8 +272,8 @@ impl Sending {
                 }
                 // Any other error also applies to the messages that did not fit in the request.
                 Err(error) => {
-                    for at in indexes {
-                        self.results[at] = Some(Err(error.clone()));
+                    for index in indexes {
+                        self.results[index] = Some(Err(error.clone()));
                     }
                 }
                 Ok(receipts) => {
@@ -328,19 +330,21 @@ impl Sending {
         known: &KnownPolicy,
         next_round: &mut Round,
     ) {
-        // If the batch was sent before, that may have been below feature level 15. Each message was
-        // then routed by its own id, and only the partition that received it detects a duplicate.
+        // A batch that was sent before may have been sent below feature level 15, where each
+        // message was routed by its own id instead of the batch's shared key. Only the partition
+        // that has a message detects its duplicate, so go back to that routing.
         let gives_up_batch_key = self.was_batch_sent_before(indexes, receipts);
 
-        for (&at, receipt) in indexes.iter().zip(receipts) {
+        for (&index, receipt) in indexes.iter().zip(receipts) {
             if receipt.send_status() == Some(SendStatus::Moved) {
                 // If the known policy has no next partition, `run` refreshes it and starts over.
-                let next = self.partition_after_redirect(at, partition, gives_up_batch_key, known);
+                let next =
+                    self.partition_after_redirect(index, partition, gives_up_batch_key, known);
                 if let Some(next) = next {
-                    next_round.entry(next).or_default().push(at);
+                    next_round.entry(next).or_default().push(index);
                 }
             } else {
-                self.results[at] = Some(self.result_of(partition, receipt));
+                self.results[index] = Some(self.result_of(partition, receipt));
             }
         }
 
@@ -389,12 +393,12 @@ impl Sending {
         let drafts = &drafts;
         let Some(BatchKey { prefix, key }) = indexes.iter().find_map(|at| self.batch_key_of(*at))
         else {
-            return self.topic.ask(QueueSend { call, version, name, drafts });
+            return self.topic.call_for_page(QueueSend { call, version, name, drafts });
         };
         let op = Op::new(QueueSendKeyed { call, version, name, prefix, key, drafts });
         self.topic
             .handle
-            .call(op.at_present_level(), Duration::ZERO, None, |_, it| it.map(Page::of))
+            .call(op.without_level_retries(), Duration::ZERO, None, |_, it| it.map(Page::of))
     }
 }
 
@@ -406,7 +410,7 @@ impl Routed {
     /// Validates the message and chooses the first partition to try.
     pub async fn begin(&mut self) -> Result<(), Error> {
         self.topic.validate(std::slice::from_ref(&self.message))?;
-        self.known = self.topic.known().await?;
+        self.known = self.topic.look_up_policy().await?;
         self.partition = self.message.first(&self.known.policy, self.topic.next_rotation());
         Ok(())
     }
@@ -423,7 +427,7 @@ impl Routed {
     /// Reconciles the topic's policy after the partition has reported a different policy version.
     /// Routes the message again if the policy has changed.
     pub async fn repair(&mut self) -> Result<(), Error> {
-        let current = self.topic.repair(&[self.partition]).await?;
+        let current = self.topic.repair_partitions(&[self.partition]).await?;
         if current != self.known {
             self.begin().await?;
         }

@@ -1,6 +1,6 @@
 //! A topic as a whole: its counts together with those of all its subscriptions.
 
-use super::inspect::{add, nameless, per_shard};
+use super::inspect::{add, per_shard, without_name};
 use super::subscription::{ask, lacks_subscriptions};
 use super::{Page, QueueState, Stats, SubscriptionStats, Topic, Topics, Totals};
 use crate::runtime::call::Op;
@@ -97,7 +97,7 @@ impl Summaries {
                 continue;
             }
 
-            let state = nameless(row);
+            let state = without_name(row);
             let Some(summary) = self.of(partition::topic(row.name, row.partition), &state) else {
                 continue;
             };
@@ -117,7 +117,7 @@ impl Summaries {
                     // A listing can return a row twice, but the row must count once.
                     let is_new = pages.is_new(name);
                     if is_new {
-                        self.add_named_subscription(address, &nameless(row.state));
+                        self.add_named_subscription(address, &without_name(row.state));
                     }
                 }
                 // The row of a default subscription has the name of its topic's partition, which is
@@ -163,7 +163,8 @@ impl Summaries {
         let mut continues = true;
         while continues {
             let (shard, cursor) = pages.next();
-            let op = Op::new(SubscriptionList { cursor, prefix: &pages.prefix }).at_present_level();
+            let op =
+                Op::new(SubscriptionList { cursor, prefix: &pages.prefix }).without_level_retries();
             let page = match ask(&pages, shard, op).await {
                 Err(error) if lacks_subscriptions(&error) => return Ok(()),
                 page => page?,

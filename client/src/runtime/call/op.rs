@@ -59,7 +59,7 @@ impl Op {
 
     /// Makes the request fail without retries if it needs a higher feature level than the cluster
     /// has.
-    pub fn at_present_level(self) -> Op {
+    pub fn without_level_retries(self) -> Op {
         Op { awaits_level: false, ..self }
     }
 

@@ -126,7 +126,7 @@ pub(crate) fn block_until<T>(
         // them, `park` returns at once.
         let others_blocked = shared.blocked.fetch_add(1, Ordering::Relaxed);
         if others_blocked == 0 {
-            parker.read(&shared, deadline);
+            parker.read_sockets(&shared, deadline);
         }
         parker.park(deadline);
         shared.blocked.fetch_sub(1, Ordering::Relaxed);
@@ -207,7 +207,7 @@ impl Parker {
 
     /// Reads the client's sockets until the thread is woken or the deadline passes. Returns at once
     /// if another thread reads them.
-    fn read(&mut self, shared: &Arc<Shared>, deadline: Moment) {
+    fn read_sockets(&mut self, shared: &Arc<Shared>, deadline: Moment) {
         let Some(mut takeover) = shared.poller.take_over() else { return };
         let reader = &mut *takeover.reader;
         let begun = Moment::now();
@@ -230,8 +230,8 @@ impl Parker {
                 // Sleep on the sockets. Only a wake-up after `sleep_on` interrupts the wait, so
                 // check the signal again for one that came before.
                 self.signal.sleep_on(Some(shared));
-                let has_events =
-                    if self.signal.is_set() { false } else { reader.wait(time_until(deadline)) };
+                let is_woken = self.signal.is_set();
+                let has_events = if is_woken { false } else { reader.wait(time_until(deadline)) };
                 self.signal.sleep_on(None);
                 if has_events {
                     shared.read_for_caller(reader);

@@ -151,7 +151,7 @@ impl Shared {
     /// Runs `f` on the client's state under the mutex, then releases the mutex and performs the
     /// deferred work in `Todo`.
     pub fn with<R>(self: &Arc<Shared>, f: impl FnOnce(&mut Inner, Moment) -> R) -> R {
-        let (result, mut todo) = self.change(f);
+        let (result, mut todo) = self.run_locked(f);
         if !todo.is_empty() {
             self.perform(&mut todo);
         }
@@ -166,7 +166,7 @@ impl Shared {
 
     /// Runs `f` under the mutex, after submitting the queued calls. Also returns the work that the
     /// caller must then `perform` without the mutex.
-    fn change<R>(&self, f: impl FnOnce(&mut Inner, Moment) -> R) -> (R, Todo) {
+    fn run_locked<R>(&self, f: impl FnOnce(&mut Inner, Moment) -> R) -> (R, Todo) {
         let mut inner = self.lock();
         let now = inner.submit_queued();
         let result = f(&mut inner, now);
@@ -187,8 +187,8 @@ impl Shared {
         if todo.is_session_closed {
             self.advance(|progress| progress.is_session_closed = true);
         }
-        if !todo.done.is_empty() {
-            self.complete(&mut todo.done);
+        if !todo.completions.is_empty() {
+            self.complete(&mut todo.completions);
         }
 
         if todo.starts_resolver {
@@ -286,24 +286,24 @@ impl Shared {
         }
 
         // Handle the frames under the mutex. That fills `completions`, which comes back as
-        // `todo.done`. Publish the layout before any caller sees a reply that depends on it.
-        let ((), mut todo) = self.change(|inner, now| {
+        // `todo.completions`. Publish the layout before any caller sees a reply that depends on it.
+        let ((), mut todo) = self.run_locked(|inner, now| {
             inner.on_reads(now, &mut reads, completions);
-            self.publish(inner.core.layout());
+            self.publish_layout(inner.core.layout());
         });
         drop(reader);
 
-        // Wake the callers, which empties `todo.done` again.
+        // Wake the callers, which empties `todo.completions` again.
         self.perform(&mut todo);
 
         // Keep both lists for the next read. That fails only if the thread is exiting.
-        let _exiting = SPARE.try_with(|spare| spare.set((reads, todo.done)));
+        let _exiting = SPARE.try_with(|spare| spare.set((reads, todo.completions)));
     }
 
     /// Copies the core's shard layout to `self.layout`. It is called after each read, because only
     /// received frames change the layout. An unchanged layout is not stored, because the store
     /// would cause CPU cache misses in other threads.
-    fn publish(&self, layout: Layout) {
+    fn publish_layout(&self, layout: Layout) {
         let packed = u64::from(layout.base()) << 32 | u64::from(layout.split());
         if self.layout.load(Ordering::Relaxed) != packed {
             self.layout.store(packed, Ordering::Release);

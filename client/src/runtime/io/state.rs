@@ -62,7 +62,7 @@ pub(crate) enum FeedEvent {
 /// Work deferred until the client's mutex is released.
 #[derive(Default)]
 pub(crate) struct Todo {
-    pub done: Vec<Completion>,
+    pub completions: Vec<Completion>,
     pub write: Option<Write>,
     pub wakes_io_thread: bool,
     pub starts_resolver: bool,
@@ -72,7 +72,7 @@ pub(crate) struct Todo {
 impl Todo {
     pub fn is_empty(&self) -> bool {
         let has_flag = self.wakes_io_thread || self.starts_resolver || self.is_session_closed;
-        self.done.is_empty() && self.write.is_none() && !has_flag
+        self.completions.is_empty() && self.write.is_none() && !has_flag
     }
 }
 
@@ -241,7 +241,7 @@ impl Inner {
     fn tasks(&mut self, now: Moment) -> (&mut Tasks, Context<'_>) {
         (
             &mut self.tasks,
-            Context::new(now, &mut self.core, SESSION, &self.slots, &mut self.todo.done),
+            Context::new(now, &mut self.core, SESSION, &self.slots, &mut self.todo.completions),
         )
     }
 
@@ -264,7 +264,7 @@ impl Inner {
     fn wake_until(&mut self, until: Moment) {
         while let Some(due) = self.sleepers.first_entry().filter(|it| *it.key() <= until) {
             let woken = |slot| Completion::new(slot, Ok(Answer::without_grant(OwnedReply::Ready)));
-            self.todo.done.extend(due.remove().into_iter().map(woken));
+            self.todo.completions.extend(due.remove().into_iter().map(woken));
         }
     }
 
@@ -315,8 +315,8 @@ impl Inner {
     /// Handles the frames from completed socket reads. `spare` is an empty vector, which is reused
     /// for the outcomes of the calls that those frames complete.
     pub fn on_reads(&mut self, now: Moment, reads: &mut Vec<Read>, spare: Vec<Completion>) {
-        debug_assert!(self.todo.done.is_empty() && spare.is_empty());
-        self.todo.done = spare;
+        debug_assert!(self.todo.completions.is_empty() && spare.is_empty());
+        self.todo.completions = spare;
 
         for mut read in reads.drain(..) {
             let link = read.link;
@@ -363,7 +363,7 @@ impl Inner {
 
         if let Some(ready) = self.ready.take() {
             let closed = Error::Closed { subject: String::from("connect") };
-            self.todo.done.push(Completion::new(ready, Err(closed)));
+            self.todo.completions.push(Completion::new(ready, Err(closed)));
         }
         self.todo.is_session_closed = true;
     }
@@ -409,8 +409,8 @@ impl Inner {
     /// write, or a batch of replies has arrived. The I/O thread must be awake to empty the queue.
     #[inline]
     fn start_batching_if_busy(&mut self) {
-        let is_busy =
-            self.connections.unsent() > 0 || self.todo.done.len() > DIRECT_WRITES_MAX as usize;
+        let is_busy = self.connections.unsent() > 0
+            || self.todo.completions.len() > DIRECT_WRITES_MAX as usize;
         let is_io_awake = self.io_sleeps_until.is_none();
         if is_busy && !self.is_batching && is_io_awake && self.core.phase() != Phase::Gone {
             self.is_batching = true;
@@ -456,13 +456,13 @@ impl Inner {
             Event::Ready => {
                 let answer = Answer::without_grant(OwnedReply::Ready);
                 if let Some(slot) = self.ready.take() {
-                    self.todo.done.push(Completion::new(slot, Ok(answer)));
+                    self.todo.completions.push(Completion::new(slot, Ok(answer)));
                 }
             }
             Event::Unreached { tried } => {
                 let error = Error::unreached(&tried);
                 if let Some(slot) = self.ready.take() {
-                    self.todo.done.push(Completion::new(slot, Err(error)));
+                    self.todo.completions.push(Completion::new(slot, Err(error)));
                 }
             }
             Event::Subscribed { subscription, node, address } => {
@@ -479,9 +479,9 @@ impl Inner {
             | Event::Ended { session: BUFFER_SESSION, .. } => {}
             Event::Renewed { session, .. } | Event::Ended { session, .. }
                 if self.core.is_wait_session(session) => {}
-            Event::Renewed { standing, .. } => {
-                if let Some(shared_lease) = self.leases.get(&standing.shard) {
-                    shared_lease.set_until(standing.until);
+            Event::Renewed { standing: lease, .. } => {
+                if let Some(shared_lease) = self.leases.get(&lease.shard) {
+                    shared_lease.set_until(lease.until);
                 }
             }
             Event::Ended { why, .. } => {
@@ -499,7 +499,8 @@ impl Inner {
         }
     }
 
-    /// Passes a finished call's outcome to its caller or task.
+    /// Passes a finished call's outcome to its caller or task. `keep` turns a slice of the reply's
+    /// frame into owned bytes.
     fn complete(
         &mut self,
         now: Moment,
@@ -519,12 +520,12 @@ impl Inner {
         };
 
         let outcome = match finished.outcome {
-            CoreOutcome::Done { reply, standing, granted_at } => {
-                let grant = match standing {
+            CoreOutcome::Done { reply, standing: lease, granted_at } => {
+                let grant = match lease {
                     // Prepare the release now, in case no caller collects the answer.
-                    Some(standing) if op.facts().grants => {
-                        let undo = finished.ask.undo(&reply).map(|undo| (undo.op, standing));
-                        let session_lease = self.shared_lease(&standing);
+                    Some(lease) if op.facts().grants => {
+                        let undo = finished.ask.undo(&reply).map(|undo| (undo.op, lease));
+                        let session_lease = self.shared_lease(&lease);
                         Some(Box::new(Grant { session_lease, granted_at, received_at: now, undo }))
                     }
                     _ => None,
@@ -535,7 +536,7 @@ impl Inner {
             CoreOutcome::Failed(failure) => Err(Error::failed(op, failure)),
         };
 
-        self.todo.done.push(Completion::new(slot, outcome).returning(finished.ask.op.body));
+        self.todo.completions.push(Completion::new(slot, outcome).returning(finished.ask.op.body));
     }
 
     /// Returns a handle to the session's lease in a shard. All lock guards and received messages

@@ -23,7 +23,7 @@ pub(crate) fn sleep(shared: &Arc<Shared>, until: Moment) -> Sleep {
 }
 
 /// Returns the future's output, or `None` if `timer` completes first.
-pub(crate) async fn before<T>(mut timer: Sleep, future: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn race_timer<T>(mut timer: Sleep, future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     poll_fn(|context| match future.as_mut().poll(context) {
         Poll::Ready(output) => Poll::Ready(Some(output)),

@@ -36,9 +36,9 @@ const OUTBOX_KEPT_BYTES: usize = 256 << 10;
 const OUTBOX_SLACK_FACTOR: usize = 16;
 
 const BOTH: Interest = Interest::READABLE.add(Interest::WRITABLE);
-/// The maximum length of `Connections::unwelcomed`, the list of socket addresses that recently
+/// The maximum length of `Connections::failed_targets`, the list of socket addresses that recently
 /// failed.
-const UNWELCOMED_MAX: usize = 64;
+const FAILED_TARGETS_MAX: usize = 64;
 
 /// The connections of one client, by the index of their link.
 pub(crate) struct Connections {
@@ -53,7 +53,7 @@ pub(crate) struct Connections {
     /// The socket addresses whose last connection attempt got no `Welcome`, oldest first. When a
     /// host name resolves to several addresses, those in this list are tried last, so that one hung
     /// node does not hide the healthy ones.
-    unwelcomed: VecDeque<SocketAddr>,
+    failed_targets: VecDeque<SocketAddr>,
     /// The addresses whose DNS lookups are in progress.
     running_lookups: Vec<Arc<str>>,
     /// The number of DNS lookup threads, including one that has been requested but not started yet.
@@ -105,7 +105,7 @@ struct Outbox {
     encryptor: Option<Encryptor>,
     /// True if `bytes` is left over from an unfinished write. With TLS, those bytes are already
     /// encrypted.
-    is_begun: bool,
+    is_unfinished: bool,
 }
 
 /// A socket write to run without holding the client's mutex. Afterwards, pass it to
@@ -120,14 +120,14 @@ pub(crate) struct Write {
 impl Write {
     /// Writes as many bytes as the socket accepts.
     pub fn run(&mut self) {
-        let Outbox { bytes, sent, encryptor, is_begun } = &mut *self.outbox;
+        let Outbox { bytes, sent, encryptor, is_unfinished } = &mut *self.outbox;
         // The rest of an unfinished write is already encrypted.
         if let Some(encryptor) = encryptor
-            && !*is_begun
+            && !*is_unfinished
         {
             encryptor.seal(bytes);
         }
-        *is_begun = true;
+        *is_unfinished = true;
 
         while *sent < bytes.len() {
             match (&*self.socket).write(&bytes[*sent..]) {
@@ -142,12 +142,13 @@ impl Write {
 
         // Everything is sent. Keep the buffer for the next write, unless it is large and this write
         // used little of it.
-        if bytes.capacity() > OUTBOX_KEPT_BYTES.max(OUTBOX_SLACK_FACTOR * bytes.len()) {
+        let capacity_max = OUTBOX_KEPT_BYTES.max(OUTBOX_SLACK_FACTOR * bytes.len());
+        if bytes.capacity() > capacity_max {
             *bytes = Vec::new();
         }
         bytes.clear();
         *sent = 0;
-        *is_begun = false;
+        *is_unfinished = false;
     }
 }
 
@@ -205,7 +206,7 @@ impl Connections {
             table: Vec::new(),
             unsent: VecDeque::new(),
             failed: Vec::new(),
-            unwelcomed: VecDeque::new(),
+            failed_targets: VecDeque::new(),
             running_lookups: Vec::new(),
             resolvers: 0,
             wants_resolver: false,
@@ -226,7 +227,7 @@ impl Connections {
         self.table.iter().flatten().filter(|it| holds(it)).map(|it| it.link).collect()
     }
 
-    fn enter(&mut self, link: LinkId, stage: Stage, deadline: Moment) {
+    fn set_stage(&mut self, link: LinkId, stage: Stage, deadline: Moment) {
         self.wake_at = self.wake_at.min(deadline);
         let connection = self.get(link).expect("the caller found it");
         connection.stage = stage;
@@ -261,7 +262,12 @@ impl Connections {
             inbox: Some(Box::new(Inbox::new())),
             decryptor,
             has_tls_output: false,
-            outbox: Some(Box::new(Outbox { bytes: hello, sent: 0, encryptor, is_begun: false })),
+            outbox: Some(Box::new(Outbox {
+                bytes: hello,
+                sent: 0,
+                encryptor,
+                is_unfinished: false,
+            })),
             is_blocked: false,
             is_listed: false,
         });
@@ -273,7 +279,7 @@ impl Connections {
         }
 
         // Queue the host name for a lookup thread. `tick` adds a thread if it waits too long.
-        self.enter(link, Stage::LookingUp, now + LOOKUP_QUEUE_MAX);
+        self.set_stage(link, Stage::LookingUp, now + LOOKUP_QUEUE_MAX);
         if self.resolvers == 0 {
             self.add_resolver();
         }
@@ -328,10 +334,12 @@ impl Connections {
             match self.get(link).expect("it was just found").stage {
                 // A lookup never times out. Its deadline only triggers the check below.
                 Stage::LookingUp => {
-                    self.enter(link, Stage::LookingUp, now + LOOKUP_QUEUE_MAX);
+                    self.set_stage(link, Stage::LookingUp, now + LOOKUP_QUEUE_MAX);
                     is_lookup_stuck = true;
                 }
-                Stage::Connecting(_) => self.try_next(now, link, "connection timed out".into()),
+                Stage::Connecting(_) => {
+                    self.try_next_target(now, link, "connection timed out".into())
+                }
                 Stage::Greeting => self.fail(link, handshake::NO_WELCOME.into()),
                 Stage::Open => unreachable!("an open connection has no deadline"),
             }
@@ -392,17 +400,22 @@ impl Connections {
         for link in self.links_that(waits) {
             match &found {
                 Ok(targets) => {
-                    // Sort the addresses that failed recently behind the others, whose key is
-                    // `None`. Then reverse the list, because `connect` starts at its end.
-                    let mut targets = targets.clone();
-                    targets
-                        .sort_by_key(|target| self.unwelcomed.iter().position(|bad| bad == target));
-                    targets.reverse();
-                    self.connect(now, link, targets, handshake::NO_ADDRESS.into());
+                    let targets = self.in_reverse_connect_order(targets);
+                    let error_if_no_targets = handshake::NO_ADDRESS.into();
+                    self.connect(now, link, targets, error_if_no_targets);
                 }
                 Err(why) => self.fail(link, why.clone()),
             }
         }
+    }
+
+    /// Orders `targets` for `connect`, which starts at the end of the list. The addresses that
+    /// failed recently are tried after the others, and the most recent failure last.
+    fn in_reverse_connect_order(&self, targets: &[SocketAddr]) -> Vec<SocketAddr> {
+        let mut targets = targets.to_vec();
+        targets.sort_by_key(|target| self.failed_targets.iter().position(|it| it == target));
+        targets.reverse();
+        targets
     }
 
     // Connecting
@@ -422,7 +435,7 @@ impl Connections {
                     let connection = self.get(link).expect("the caller found it");
                     connection.socket = Some(Arc::new(socket));
                     connection.target = Some(target);
-                    return self.enter(link, Stage::Connecting(targets), now + CONNECT_MAX);
+                    return self.set_stage(link, Stage::Connecting(targets), now + CONNECT_MAX);
                 }
                 Err(error) => why = error.to_string(),
             }
@@ -438,7 +451,7 @@ impl Connections {
         Ok(socket.into())
     }
 
-    fn try_next(&mut self, now: Moment, link: LinkId, why: String) {
+    fn try_next_target(&mut self, now: Moment, link: LinkId, why: String) {
         let stage = &mut self.get(link).expect("the caller found it").stage;
         let Stage::Connecting(others) = stage else { unreachable!("it is connecting") };
         let others = std::mem::take(others);
@@ -450,12 +463,12 @@ impl Connections {
         let Some(connection) = self.get(link) else { return };
         let Some(target) = connection.target.take() else { return };
 
-        self.unwelcomed.retain(|it| *it != target);
+        self.failed_targets.retain(|it| *it != target);
         if !is_welcomed {
-            self.unwelcomed.push_back(target);
+            self.failed_targets.push_back(target);
         }
-        if self.unwelcomed.len() > UNWELCOMED_MAX {
-            self.unwelcomed.pop_front();
+        if self.failed_targets.len() > FAILED_TARGETS_MAX {
+            self.failed_targets.pop_front();
         }
     }
 
@@ -474,9 +487,10 @@ impl Connections {
 
         match handshake::welcome(header, body) {
             Ok(welcome) => {
+                // An address that answers for another cluster counts as failed.
                 let is_our_cluster = core.map().is_none_or(|map| map.cluster == welcome.cluster);
                 self.end_attempt(link, is_our_cluster);
-                self.enter(link, Stage::Open, Moment::MAX);
+                self.set_stage(link, Stage::Open, Moment::MAX);
                 core.on_connected(now, link, &welcome);
             }
             Err(why) => self.fail_with(link, why),
@@ -495,7 +509,7 @@ impl Connections {
         if let Stage::Connecting(_) = connection.stage {
             // The event may report that the connection attempt has failed or succeeded.
             if let Ok(Some(error)) | Err(error) = socket.take_error() {
-                self.try_next(now, link, error.to_string());
+                self.try_next_target(now, link, error.to_string());
                 return None;
             }
             let is_still_connecting = socket.peer_addr().is_err();
@@ -517,7 +531,7 @@ impl Connections {
     /// Queues the write of the hello on a socket that has just connected. The node must reply by
     /// `deadline`.
     fn start_greeting(&mut self, link: LinkId, deadline: Moment) {
-        self.enter(link, Stage::Greeting, deadline);
+        self.set_stage(link, Stage::Greeting, deadline);
         self.queue_write(link);
     }
 
@@ -631,7 +645,7 @@ impl Connections {
         }
 
         // The rest of an unfinished write is already encrypted, so it cannot carry new TLS output.
-        let has_tls_output = !outbox.is_begun && connection.has_tls_output;
+        let has_tls_output = !outbox.is_unfinished && connection.has_tls_output;
         if has_tls_output {
             connection.has_tls_output = false;
         } else if outbox.bytes.is_empty() {

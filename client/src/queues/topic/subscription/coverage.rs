@@ -49,7 +49,7 @@ impl Topic {
     /// True if this handle receives from a topic's default subscription, and that was deleted. No
     /// new message arrives there.
     pub fn lacks_default(&self) -> Operation<bool> {
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             if topic.named_subscription().is_some() || !topic.may_have_subscriptions() {
                 return Ok(false);
             }
@@ -63,7 +63,7 @@ impl Topic {
     /// Returns what a command on this handle covers: all subscriptions of its topic, or only the
     /// handle's own.
     pub fn coverage(&self, covers_all: bool) -> Operation<Coverage> {
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             let names = match topic.subscription_names().await {
                 Err(error) if !covers_all && error.code() == Some(Code::NotAllowed) => Vec::new(),
                 names => names?,
@@ -110,7 +110,7 @@ impl Topic {
     /// Returns the ids that a message's copies got in the named subscriptions, by name, as far as
     /// its shard's leader retains their transitions. `pushed` is the id that its push returned.
     pub fn copies(&self, pushed: MessageId) -> Operation<BTreeMap<Vec<u8>, MessageId>> {
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             let mut next_pushed = BTreeMap::new();
             for name in topic.subscription_names().await?.into_iter().filter(|it| it != DEFAULT) {
                 let steps = topic.subscription(&name).transitions(pushed.partition, &mut 0).await?;
@@ -132,7 +132,7 @@ impl Topic {
 
     async fn has_default(&self) -> Result<bool, Error> {
         let name = &self.whole_topic().address(0).name();
-        let op = Op::new(SubscriptionShow { name }).at_present_level();
+        let op = Op::new(SubscriptionShow { name }).without_level_retries();
         let page = self.handle.call(op, Duration::ZERO, None, |_, it| it.map(Page::of));
         Ok(!page.await?.bytes.is_empty())
     }
@@ -159,7 +159,8 @@ impl Topic {
         let mut continues = wire::name::is_valid(&pages.prefix);
         while continues {
             let (shard, cursor) = pages.next();
-            let op = Op::new(SubscriptionList { cursor, prefix: &pages.prefix }).at_present_level();
+            let op =
+                Op::new(SubscriptionList { cursor, prefix: &pages.prefix }).without_level_retries();
             let page = ask(&pages, shard, op).await?;
             for row in page.rows::<SubscriptionState<'_>>()? {
                 let address = Address::parse(row.state.name).filter(|it| it.topic == self.name());

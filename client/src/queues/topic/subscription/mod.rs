@@ -12,8 +12,8 @@ pub(super) use coverage::{ask, lacks_subscriptions};
 pub use options::{Condition, SubscriptionOptions};
 pub use stats::SubscriptionStats;
 
-use super::policy::{is_foreign, is_outdated};
-use super::{Policy, QueueState, Selection, SubQueue, Topic, all, partly};
+use super::policy::{is_another_queue, is_version_conflict};
+use super::{Policy, QueueState, Selection, SubQueue, Topic, all, partial_failure};
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, POLICY_CHANGES_MAX};
 use crate::runtime::call::{Op, OwnedReply};
 use crate::runtime::clock::Moment;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use wire::message::QueueSubscribe;
 use wire::queues::subscription::{Address, DEFAULT};
-use wire::queues::{QueueReport, Row, Subscription, SubscriptionAction, SubscriptionState};
+use wire::queues::{Row, Subscription, SubscriptionAction, SubscriptionState};
 use wire::text::Readable;
 use wire::{Call, Code};
 
@@ -62,7 +62,7 @@ impl Topic {
             }
 
             // Read the topic's partition count, and the settings that the subscription inherits.
-            let partitions = match topic.open().await {
+            let partitions = match topic.read_or_create_policy().await {
                 Ok(known) => {
                     options.take_inherited(&known.policy);
                     known.policy.partitions
@@ -70,7 +70,7 @@ impl Topic {
                 // The rights on an existing subscription are enough to declare it again, unless it
                 // must inherit the topic's policy, which this client may not read.
                 Err(denied) if denied.code() == Some(Code::NotAllowed) && !options.inherits => {
-                    subscription.read().await.map_err(|_| denied)?.policy.partitions
+                    subscription.read_policy().await.map_err(|_| denied)?.policy.partitions
                 }
                 Err(error) => return Err(error),
             };
@@ -128,11 +128,11 @@ impl Topic {
         &self,
         change: impl Fn(&mut Policy) + Send + 'static,
     ) -> Operation<Policy> {
-        self.steps(|topic| async move {
+        self.operation(|topic| async move {
             topic.validate_subscription()?;
             let options = SubscriptionOptions::new().policy(change);
             topic.clone().set_subscription(options, Intent::ChangePolicy).await?;
-            Ok(topic.read().await?.policy)
+            Ok(topic.read_policy().await?.policy)
         })
     }
 
@@ -169,7 +169,7 @@ impl Topic {
             self.validate_change(&before, &after)?;
 
             let written = self.write_subscription(stored.as_ref(), &after).await;
-            if is_outdated(&written) {
+            if is_version_conflict(&written) {
                 continue;
             }
             let version = written?;
@@ -218,11 +218,11 @@ impl Topic {
     /// that queue to disappear.
     async fn validate_partition_names(&self, partitions: u32) -> Result<(), Error> {
         let others = (1..partitions).filter(|_| self.named_subscription().is_some());
-        let pages = all(others.map(|it| self.show(it, QueueReport::Standing, 0))).await?;
+        let pages = all(others.map(|it| self.show_state(it))).await?;
 
         for (at, page) in (1..).zip(&pages) {
             let state: QueueState<'_> = page.only()?;
-            if is_foreign(&state, at) {
+            if is_another_queue(&state, at) {
                 let what = format!(
                     "the queue \"{}\" has the name of a partition. Delete it, or choose another name",
                     state.name.readable()
@@ -270,12 +270,13 @@ impl Topic {
     /// the subscriptions before they accept messages.
     async fn await_change(&self, version: u64, counted: &Topic) -> Result<(), Error> {
         let wait = async {
-            let partitions = counted.read().await?.policy.partitions;
+            let partitions = counted.read_policy().await?.policy.partitions;
             let how = SubscriptionAction::Await;
             let wait = |it| self.change_subscription(it, how, version, &Subscription::DEFAULT);
             all((1..partitions).map(wait)).await.map(drop)
         };
-        wait.await.map_err(|it| partly(self.subject(CHANGE), "partition 0 has the change", &it))
+        wait.await
+            .map_err(|it| partial_failure(self.subject(CHANGE), "partition 0 has the change", &it))
     }
 
     /// Waits until the subscription has copied the retained messages, but no longer than the

@@ -1,7 +1,7 @@
 //! Listing subscriptions, with their settings and statistics.
 
 use super::Condition;
-use crate::queues::topic::inspect::nameless;
+use crate::queues::topic::inspect::without_name;
 use crate::queues::topic::{Page, QueueState, Stats, Topic, Topics, all};
 use crate::runtime::call::Op;
 use crate::runtime::error::Error;
@@ -74,7 +74,7 @@ impl Sum {
             is_loading: false,
             dropped: 0,
             refused: 0,
-            stats: Stats::of(key.topic.clone(), vec![nameless(row.state)]),
+            stats: Stats::of(key.topic.clone(), vec![without_name(row.state)]),
         };
         Sum { subscription, partitions: BTreeMap::new() }
     }
@@ -85,7 +85,7 @@ impl Sums {
         let key = Key { topic: address.topic.to_vec(), name: address.subscription.to_vec() };
         let sum = self.0.entry(key).or_insert_with_key(|key| Sum::new(key, &row));
 
-        let state = nameless(row.state);
+        let state = without_name(row.state);
         let is_new = sum.partitions.insert(state.partition, state).is_none();
         if is_new {
             sum.subscription.is_loading |= row.is_loading;
@@ -135,7 +135,8 @@ async fn list(mut pages: Pages, partitions_max: usize) -> Result<Vec<Subscriptio
     let mut continues = true;
     while continues && partitions < partitions_max {
         let (shard, cursor) = pages.next();
-        let op = Op::new(SubscriptionList { cursor, prefix: &pages.prefix }).at_present_level();
+        let op =
+            Op::new(SubscriptionList { cursor, prefix: &pages.prefix }).without_level_retries();
         let page = pages.handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of));
         let page = page.await?;
 
@@ -178,8 +179,8 @@ impl Topic {
     /// Reads the settings and statistics of this handle's subscription, or of a topic's default
     /// subscription.
     pub fn subscription_stats(&self) -> Operation<SubscriptionStats> {
-        self.steps(|topic| async move {
-            let partitions = topic.read().await?.policy.partitions;
+        self.operation(|topic| async move {
+            let partitions = topic.read_policy().await?.policy.partitions;
             let pages = all((0..partitions).map(|at| topic.show_subscription(at))).await?;
 
             let mut sums = Sums::default();
@@ -196,6 +197,6 @@ impl Topic {
     }
 
     pub(super) fn show_subscription(&self, partition: u32) -> Pending<Page> {
-        self.ask(SubscriptionShow { name: &self.address(partition).name() })
+        self.call_for_page(SubscriptionShow { name: &self.address(partition).name() })
     }
 }

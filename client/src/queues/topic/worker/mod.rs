@@ -198,19 +198,19 @@ impl Worker {
     ) -> Result<(), Error> {
         let mut open_receive: Option<Operation<Vec<Received>>> = None;
         while !stop.load(SeqCst) {
-            // Free the places of finished and overdue jobs, without waiting.
-            pool.update(self, Duration::ZERO);
-            let free = pool.free(self.concurrency);
-            if free == 0 {
+            // Free the slots of finished and overdue jobs, without waiting.
+            pool.reap_jobs(self, Duration::ZERO);
+            let free_slots = pool.free_slots(self.concurrency);
+            if free_slots == 0 {
                 // Wait briefly for a job to finish.
-                pool.update(self, CHECK_EVERY);
+                pool.reap_jobs(self, CHECK_EVERY);
                 continue;
             }
 
             // The receive stays open across iterations, so that the time limits and the stop flag
             // are checked while it waits.
             let wait = self.idle_limit.unwrap_or(RECEIVE_WAIT);
-            let call = open_receive.get_or_insert_with(|| consumer.next_batch(free, wait));
+            let call = open_receive.get_or_insert_with(|| consumer.next_batch(free_slots, wait));
             let Some(result) = wait_timeout(call, CHECK_EVERY) else { continue };
             let messages = result?;
             open_receive = None;
@@ -235,11 +235,11 @@ struct Pool {
     /// The jobs that have exceeded their time limit, and whose handlers still run.
     overdue: Vec<Arc<Job>>,
     /// The nacks of overdue jobs, which a stopping worker waits for.
-    last_calls: Vec<Pending<()>>,
+    open_nacks: Vec<Pending<()>>,
     threads: usize,
     jobs: mpsc::Sender<Arc<Job>>,
     finished: mpsc::Receiver<Arc<Job>>,
-    thread: Arc<dyn Fn() + Send + Sync>,
+    thread_body: Arc<dyn Fn() + Send + Sync>,
 }
 
 impl Pool {
@@ -253,8 +253,8 @@ impl Pool {
         let queued = Mutex::new(queued);
         let report = Arc::clone(&worker.report);
 
-        // The body of each thread: it runs queued jobs until the pool is dropped.
-        let thread = Arc::new(move || {
+        // Each thread runs queued jobs until the pool is dropped.
+        let thread_body = Arc::new(move || {
             let take = || queued.lock().unwrap_or_else(PoisonError::into_inner).recv();
             while let Ok(job) = take() {
                 run_job(&job, &handler, &report);
@@ -269,22 +269,22 @@ impl Pool {
             extender,
             running: Vec::new(),
             overdue: Vec::new(),
-            last_calls: Vec::new(),
+            open_nacks: Vec::new(),
             threads: 0,
             jobs,
             finished,
-            thread,
+            thread_body,
         })
     }
 
-    fn free(&self, concurrency: usize) -> usize {
+    fn free_slots(&self, concurrency: usize) -> usize {
         let excess_overdue = self.overdue.len().saturating_sub(OVERDUE_MAX);
         concurrency.saturating_sub(self.running.len() + excess_overdue)
     }
 
     fn start(&mut self, message: Received) -> Result<(), Error> {
         if self.threads == self.running.len() + self.overdue.len() {
-            let thread = Arc::clone(&self.thread);
+            let thread = Arc::clone(&self.thread_body);
             spawn("tercet-worker", move || thread())?;
             self.threads += 1;
         }
@@ -298,7 +298,7 @@ impl Pool {
 
     /// Waits up to `wait` for a job to finish. Then forgets the finished jobs, and fails those that
     /// are over their time limit.
-    fn update(&mut self, worker: &Worker, wait: Duration) {
+    fn reap_jobs(&mut self, worker: &Worker, wait: Duration) {
         for job in self.finished.recv_timeout(wait).into_iter().chain(self.finished.try_iter()) {
             self.running.retain(|it| !Arc::ptr_eq(it, &job));
             self.overdue.retain(|it| !Arc::ptr_eq(it, &job));
@@ -318,8 +318,8 @@ impl Pool {
             self.overdue.push(Arc::clone(job));
 
             // Forget the nacks that have been answered, so that the list does not keep growing.
-            self.last_calls.retain_mut(|it| wait_timeout(it, Duration::ZERO).is_none());
-            self.last_calls.push(nack);
+            self.open_nacks.retain_mut(|it| wait_timeout(it, Duration::ZERO).is_none());
+            self.open_nacks.push(nack);
         }
 
         let failed = &self.overdue[overdue_before..];
@@ -340,7 +340,7 @@ impl Pool {
             if grace_begun.is_none() && must_stop() {
                 grace_begun = Some(Instant::now());
             }
-            self.update(worker, CHECK_EVERY);
+            self.reap_jobs(worker, CHECK_EVERY);
         }
     }
 
@@ -348,7 +348,7 @@ impl Pool {
     fn give_back_unfinished(&mut self) {
         for job in std::mem::take(&mut self.running) {
             match job.end_with(AckKind::GiveBack) {
-                Some(call) => self.last_calls.push(call),
+                Some(call) => self.open_nacks.push(call),
                 // The delivery has already ended. Keep the job, because its thread may still be
                 // waiting for the reply to its ack.
                 None => self.running.push(job),
@@ -361,9 +361,9 @@ impl Pool {
     fn wait_for_last_replies(&mut self, worker: &Worker) {
         let until = Instant::now() + LAST_CALLS_WAIT;
         while !self.running.is_empty() && Instant::now() < until {
-            self.update(worker, CHECK_EVERY);
+            self.reap_jobs(worker, CHECK_EVERY);
         }
-        for call in &mut self.last_calls {
+        for call in &mut self.open_nacks {
             let _ = wait_timeout(call, until.saturating_duration_since(Instant::now()));
         }
     }
