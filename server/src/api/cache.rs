@@ -343,7 +343,7 @@ enum Expect {
 impl Expect {
     /// Converts HTTP preconditions to a condition that a shard can check. Returns `None` if there
     /// is no equivalent.
-    fn of(preconditions: &Preconditions) -> Option<Expect> {
+    fn equivalent_to(preconditions: &Preconditions) -> Option<Expect> {
         match (&preconditions.if_match, &preconditions.if_none_match) {
             (None, None) => Some(Expect::Anything),
             (None, Some(Tags::Any)) => Some(Expect::Absent),
@@ -356,29 +356,28 @@ impl Expect {
 /// Writes under HTTP preconditions that a shard cannot check itself, using a compare-and-set loop:
 ///
 /// 1. Read the entry's version, which is `None` if the entry is missing.
-/// 2. Pass it to `write`, which must check the preconditions and then write on condition that the
-///    version is unchanged.
-/// 3. If the entry changed in between, start again, for at most `ATTEMPTS_MAX` attempts.
-///
-/// `write` returns `Err` if it refuses to write, which ends the loop. Otherwise it returns `Ok`
-/// with the shard's answer, which may itself be an error.
-async fn compare_and_write<T>(
+/// 2. Pass it to `check`, which fails if the preconditions do not hold. Otherwise `check` returns
+///    the condition under which the entry is still as it was read.
+/// 3. Call `write`, which must write under that condition.
+/// 4. If the entry changed in between, start again, for at most `ATTEMPTS_MAX` attempts.
+async fn compare_and_write<Condition, T>(
     ctx: &RequestContext,
     key: &Name,
     preconditions: &Preconditions,
-    write: impl AsyncFn(&Cache, Option<u64>) -> Result<Result<T, client::Error>, Problem>,
+    check: impl Fn(Option<u64>) -> Result<Condition, Problem>,
+    write: impl AsyncFn(&Cache, Condition) -> Result<T, client::Error>,
 ) -> Result<T, Problem> {
     // Refuse an `Idempotency-Key`: a retry would evaluate the preconditions against the result of
     // the first attempt.
-    if ctx.fingerprint.is_some() {
+    if ctx.has_idempotency_key() {
         return Err(idempotency_key_refusal(preconditions));
     }
 
     let cache = ctx.gateway.client().await?.cache();
     for _ in 0..ATTEMPTS_MAX {
         let version = cache.get(&key.0).await?.map(|entry| entry.version);
-        let shard_answer = write(&cache, version).await?;
-        match shard_answer {
+        let if_unchanged = check(version)?;
+        match write(&cache, if_unchanged).await {
             Ok(written) => return Ok(written),
             // The entry was changed or deleted after the read, so try again.
             Err(error)
@@ -452,16 +451,18 @@ impl Put {
     }
 }
 
-async fn put(ctx: RequestContext, it: Put, body: RawOr<NewValue>) -> Result<Written, Problem> {
+/// Writes an entry, subject to the HTTP preconditions and to the lock that must be held, if any.
+async fn put(ctx: RequestContext, params: Put, body: RawOr<NewValue>) -> Result<Written, Problem> {
     let value = value_of(body)?;
-    let preconditions = Preconditions::parse(it.if_match.as_deref(), it.if_none_match.as_deref())?;
-    let guard = Guard::parse(it.lock.as_deref(), it.fence)?;
+    let preconditions =
+        Preconditions::parse(params.if_match.as_deref(), params.if_none_match.as_deref())?;
+    let lock_condition = Guard::parse(params.lock.as_deref(), params.fence)?;
 
-    let version = match Expect::of(&preconditions) {
+    let version = match Expect::equivalent_to(&preconditions) {
         // The shard can check the preconditions itself.
         Some(expect) => {
-            let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
-            let request = it.prepare(&cache, value, guard.as_ref(), expect);
+            let cache = sessions::cache_for_write(&ctx, &params.key.0).await?;
+            let request = params.prepare(&cache, value, lock_condition.as_ref(), expect);
             let shard_answer = request.await;
 
             // A missing key fails `If-Match`. Checking the preconditions against a missing entry
@@ -473,19 +474,18 @@ async fn put(ctx: RequestContext, it: Put, body: RawOr<NewValue>) -> Result<Writ
         }
         // Check the preconditions here, and write only if the entry has not changed since.
         None => {
-            let write = async |cache: &Cache, version: Option<u64>| {
+            let check = |version: Option<u64>| {
                 preconditions.check(version)?;
-                let expect = version.map_or(Expect::Absent, Expect::Version);
-
-                // Pass on the shard's error too, so that `compare_and_write` can retry a conflict.
-                let shard_answer = it.prepare(cache, value.clone(), guard.as_ref(), expect).await;
-                Ok(shard_answer)
+                Ok(version.map_or(Expect::Absent, Expect::Version))
             };
-            compare_and_write(&ctx, &it.key, &preconditions, write).await?
+            let write = async |cache: &Cache, expect: Expect| {
+                params.prepare(cache, value.clone(), lock_condition.as_ref(), expect).await
+            };
+            compare_and_write(&ctx, &params.key, &preconditions, check, write).await?
         }
     };
 
-    Ok(Written { version: Decimal(version), key: it.key })
+    Ok(Written { version: Decimal(version), key: params.key })
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -513,48 +513,48 @@ struct Delete {
     _key: Key,
 }
 
-async fn delete(ctx: RequestContext, it: Delete, (): ()) -> Result<(), Problem> {
+/// Deletes an entry, subject to the HTTP preconditions and to the lock that must be held, if any.
+async fn delete(ctx: RequestContext, params: Delete, (): ()) -> Result<(), Problem> {
     let mut preconditions =
-        Preconditions::parse(it.if_match.as_deref(), it.if_none_match.as_deref())?;
+        Preconditions::parse(params.if_match.as_deref(), params.if_none_match.as_deref())?;
     // Drop `If-Match: *`, because a deletion already requires an existing entry.
     if preconditions.if_match == Some(Tags::Any) {
         preconditions.if_match = None;
     }
-    let guard = Guard::parse(it.lock.as_deref(), it.fence)?;
+    let lock_condition = Guard::parse(params.lock.as_deref(), params.fence)?;
 
     // Builds the deletion, which is sent when it is awaited.
     let prepare = |cache: &Cache| {
-        let delete = cache.delete(&it.key.0);
-        match &guard {
-            Some(guard) => delete.under_fence(&guard.lock, guard.fence),
+        let delete = cache.delete(&params.key.0);
+        match &lock_condition {
+            Some(Guard { lock, fence }) => delete.under_fence(lock, *fence),
             None => delete,
         }
     };
 
-    let deleted = match Expect::of(&preconditions) {
+    let deleted = match Expect::equivalent_to(&preconditions) {
         Some(Expect::Anything) => {
-            let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
+            let cache = sessions::cache_for_write(&ctx, &params.key.0).await?;
             prepare(&cache).await?
         }
         Some(Expect::Version(version)) => {
-            let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
+            let cache = sessions::cache_for_write(&ctx, &params.key.0).await?;
             prepare(&cache).if_version(version).await?
         }
         // A shard can check only a deletion's version, so check all other preconditions here.
         Some(Expect::Absent) | None => {
-            let write = async |cache: &Cache, version: Option<u64>| {
-                let version = version.ok_or_else(|| absent(&it.key))?;
+            let check = |version: Option<u64>| {
+                let version = version.ok_or_else(|| absent(&params.key))?;
                 preconditions.check(Some(version))?;
-
-                // Pass on the shard's error too, so that `compare_and_write` can retry a conflict.
-                let shard_answer = prepare(cache).if_version(version).await;
-                Ok(shard_answer)
+                Ok(version)
             };
-            compare_and_write(&ctx, &it.key, &preconditions, write).await?
+            let write =
+                async |cache: &Cache, version: u64| prepare(cache).if_version(version).await;
+            compare_and_write(&ctx, &params.key, &preconditions, check, write).await?
         }
     };
 
-    if deleted.is_some() { Ok(()) } else { Err(absent(&it.key)) }
+    if deleted.is_some() { Ok(()) } else { Err(absent(&params.key)) }
 }
 
 /// A signed integer.

@@ -72,31 +72,43 @@ pub(super) struct Follow {
     within: Option<Span>,
 }
 
+/// Streams this node's view of the cluster, at once and whenever it changes.
 pub(super) async fn follow(ctx: RequestContext, follow: Follow, (): ()) -> Result<Stream, Problem> {
     // Fail while the node is starting, because it has no view of the cluster yet.
     ctx.gateway.serving()?;
 
-    // The first open stream starts the polling task, and later streams share it.
-    let known = ctx.api.events.latest.borrow().upgrade();
-    let latest = match known {
-        Some(latest) => latest,
-        None => {
-            let latest = Rc::<LatestEvent>::default();
-            ctx.api.events.latest.replace(Rc::downgrade(&latest));
-            spawn(poll_node(Rc::clone(&ctx.gateway), Rc::downgrade(&latest)));
-            latest
-        }
-    };
-
-    // Send the newest view whenever it differs from the one that this stream sent last.
-    let events = stream::unfold((latest, Bytes::new()), async |(latest, sent)| {
-        while *latest.newest.borrow() == sent {
-            latest.changed.listen().await;
-        }
-        let newest = latest.newest.borrow().clone();
-        Some((newest.clone(), (latest, newest)))
+    let latest = ctx.api.events.subscribe(&ctx.gateway);
+    let nothing_sent = Bytes::new();
+    let events = stream::unfold((latest, nothing_sent), async |(latest, last_sent)| {
+        let event = latest.next_after(&last_sent).await;
+        Some((event.clone(), (latest, event)))
     });
     Stream::new(&ctx.gateway, events, follow.within)
+}
+
+impl Events {
+    /// Returns the event that all open streams share. The first stream starts the task that keeps
+    /// the event up to date.
+    fn subscribe(&self, gateway: &Rc<Gateway>) -> Rc<LatestEvent> {
+        if let Some(latest) = self.latest.borrow().upgrade() {
+            return latest;
+        }
+
+        let latest = Rc::<LatestEvent>::default();
+        self.latest.replace(Rc::downgrade(&latest));
+        spawn(poll_node(Rc::clone(gateway), Rc::downgrade(&latest)));
+        latest
+    }
+}
+
+impl LatestEvent {
+    /// Waits until the newest event differs from `last_sent`, and returns it.
+    async fn next_after(&self, last_sent: &Bytes) -> Bytes {
+        while *self.newest.borrow() == *last_sent {
+            self.changed.listen().await;
+        }
+        self.newest.borrow().clone()
+    }
 }
 
 /// Polls the node's state for as long as any stream is open.

@@ -43,7 +43,7 @@ pub fn routes() -> Vec<Route> {
              query string. A 409 means that the acquire has already succeeded: release the lock \
              with the `token` in the response.",
             cancel,
-        ).keyed(),
+        ).with_required_idempotency_key(),
         Route::new(
             "POST /v1/locks/{name}/renew",
             "renew_lock",
@@ -79,7 +79,7 @@ pub fn routes() -> Vec<Route> {
             "break_lock",
             Access::Engine,
             "Revokes a lock from its holder. The next waiter is granted the lock.",
-            take,
+            revoke,
         ),
     ];
 
@@ -173,7 +173,7 @@ impl Acquire {
             "transaction requires a session. Add the session parameter"
         } else if self.transaction.is_some_and(|id| id.number == 0 || id.begun_ms == 0) {
             "transaction cannot be 0"
-        } else if self.keep_place.is_some() && ctx.fingerprint.is_none() {
+        } else if self.keep_place.is_some() && !ctx.has_idempotency_key() {
             "keep_place requires an Idempotency-Key, by which the next poll finds its place"
         } else if is_outside(self.keep_place, 1, WAIT_MS_MAX) {
             "keep_place must be 1ms to 10m"
@@ -213,7 +213,7 @@ impl Acquire {
     async fn owner(&self, ctx: &RequestContext) -> Result<(SessionId, Holder), Problem> {
         Ok(match self.session {
             None => (SessionId::for_request(ctx).await?, Holder::Lease),
-            Some(session) if ctx.fingerprint.is_some() && self.transaction.is_none() => {
+            Some(session) if ctx.has_idempotency_key() && self.transaction.is_none() => {
                 (session, Holder::Keyed)
             }
             Some(session) => (session, Holder::Session),
@@ -223,52 +223,58 @@ impl Acquire {
     /// Acquires the lock for `owner`, which is a session or a lease. From feature level 15 on, the
     /// gateway's delegate sends the request on the owner's behalf.
     async fn run(&self, ctx: &RequestContext, owner: SessionId) -> Result<Granted, Problem> {
-        let uses_legacy_path = match self.keep_place {
-            // Only the delegate can keep a place in the wait queue between polls. Below level 15,
-            // it fails with an error that names the required level.
-            Some(_) => false,
-            // Any other request falls back to the legacy path below level 15.
-            None => ctx.gateway.delegate_if_upgraded().await?.is_none(),
-        };
-        if uses_legacy_path {
-            return legacy::acquire(ctx, self, owner).await;
+        // Below level 15, fall back to the legacy path. That path cannot keep a place in the wait
+        // queue, so such a request goes to the delegate, whose error names the required level.
+        if self.keep_place.is_none() {
+            let is_below_level_15 = ctx.gateway.delegate_if_upgraded().await?.is_none();
+            if is_below_level_15 {
+                return legacy::acquire(ctx, self, owner).await;
+            }
         }
 
-        // In `order` and `acquire`, 0 stands for an option that is not used.
-        let ttl_ms = self.lease_ttl().map_or(0, narrow);
-        let keep_ms = span_ms(self.keep_place);
-        let order = LockOrder { owner: owner.owner()?, ttl_ms, key: ctx.fingerprint, keep_ms };
+        let order = LockOrder {
+            owner: owner.owner()?,
+            // A TTL creates the lease. A session already exists, and passes 0.
+            ttl_ms: self.lease_ttl().map_or(0, millis_u32),
+            key: ctx.fingerprint,
+            keep_ms: millis_or_zero(self.keep_place),
+        };
+        let note = self.note();
+        let message = self.to_message(&note);
 
+        match ctx.gateway.delegate().await?.acquire_for(&caller(ctx), order, &message).await {
+            Ok(granted) => Ok(granted),
+            Err(error) => Err(inspect::refusal(ctx, &self.name, self.session, error).await),
+        }
+    }
+
+    /// Converts the parameters to the wire message, in which an omitted option is 0.
+    fn to_message<'a>(&'a self, note: &'a str) -> LockAcquireFor<'a> {
         // The `permits` parameter makes the lock a semaphore, of which the caller takes `weight`.
         let is_semaphore = self.permits.is_some();
-        let permits = self.permits.map_or(0, |it| it.0);
         let weight = if is_semaphore { self.weight.map_or(1, |it| it.0) } else { 0 };
-        let mode = match self.shared {
-            _ if is_semaphore => LockMode::Counted,
-            Some(true) => LockMode::Shared,
-            Some(false) | None => LockMode::Exclusive,
+        let mode = if is_semaphore {
+            LockMode::Counted
+        } else if self.shared == Some(true) {
+            LockMode::Shared
+        } else {
+            LockMode::Exclusive
         };
 
-        let note = self.note();
-        let acquire = LockAcquireFor {
+        LockAcquireFor {
             call: Call::NONE,
             transaction: self.transaction.map_or(0, |it| it.number),
             begun_ms: self.transaction.map_or(0, |it| it.begun_ms),
-            wait_ms: narrow(self.wait()),
-            lease_ms: span_ms(self.lease),
-            hold_min_ms: span_ms(self.hold_at_least),
+            wait_ms: millis_u32(self.wait()),
+            lease_ms: millis_or_zero(self.lease),
+            hold_min_ms: millis_or_zero(self.hold_at_least),
             // Accept any number of waiters ahead.
             ahead_max: u32::MAX,
-            permits,
+            permits: self.permits.map_or(0, |it| it.0),
             weight,
             mode,
             name: &self.name.0,
             note: note.as_bytes(),
-        };
-
-        match ctx.gateway.delegate().await?.acquire_for(&caller(ctx), order, &acquire).await {
-            Ok(granted) => Ok(granted),
-            Err(error) => Err(inspect::refusal(ctx, &self.name, self.session, error).await),
         }
     }
 }
@@ -281,22 +287,23 @@ fn caller(ctx: &RequestContext) -> String {
 }
 
 /// Converts a duration to `u32` milliseconds. The caller must have validated its range.
-fn narrow(duration: Duration) -> u32 {
+fn millis_u32(duration: Duration) -> u32 {
     u32::try_from(millis(duration)).expect("every limit fits")
 }
 
-fn span_ms(span: Option<Span>) -> u32 {
-    span.map_or(0, |span| narrow(span.0))
+fn millis_or_zero(span: Option<Span>) -> u32 {
+    span.map_or(0, |span| millis_u32(span.0))
 }
 
-async fn acquire(ctx: RequestContext, asked: Acquire, (): ()) -> Result<Grant, Problem> {
-    asked.validate(&ctx)?;
-    let (session, holder) = asked.owner(&ctx).await?;
-    let Granted { fence, held_for } = ctx.gateway.unless_stopping(asked.run(&ctx, session)).await?;
+async fn acquire(ctx: RequestContext, params: Acquire, (): ()) -> Result<Grant, Problem> {
+    params.validate(&ctx)?;
+    let (session, holder) = params.owner(&ctx).await?;
+    let Granted { fence, held_for } =
+        ctx.gateway.unless_stopping(params.run(&ctx, session)).await?;
 
-    let held_for = held_for.map(|time| asked.lease.map_or(time, |lease| time.min(lease.0)));
+    let held_for = held_for.map(|time| params.lease.map_or(time, |lease| time.min(lease.0)));
     let token = Token { session, fence, holder };
-    Ok(Grant { name: asked.name, fence: Decimal(fence), token, held_for_ms: held_for.map(millis) })
+    Ok(Grant { name: params.name, fence: Decimal(fence), token, held_for_ms: held_for.map(millis) })
 }
 
 /// For a `/cancel` request, computes the fingerprint (see `route::fingerprint`) of the acquire to
@@ -311,28 +318,32 @@ fn cancelled_fingerprint(ctx: &RequestContext) -> Option<[u8; 16]> {
     route::fingerprint(ctx.gateway.principal(), &head, &[])
 }
 
-async fn cancel(mut ctx: RequestContext, asked: Acquire, (): ()) -> Result<(), Problem> {
-    // With the acquire's fingerprint, `asked.owner` below finds the same owner as the acquire did.
+/// Cancels a waiting acquire, whose parameters and `Idempotency-Key` this request repeats. If the
+/// lock has already been granted, this fails with the token that releases it.
+async fn cancel(mut ctx: RequestContext, params: Acquire, (): ()) -> Result<(), Problem> {
+    // A lease's id is derived from the request's fingerprint. Adopt the acquire's fingerprint, so
+    // that `params.owner` below finds the same owner as the acquire did.
     ctx.fingerprint = cancelled_fingerprint(&ctx);
-    let Some(key) = ctx.fingerprint else {
+    let Some(fingerprint) = ctx.fingerprint else {
         return Err(Problem::invalid("cancel requires the Idempotency-Key of the acquire. Add it"));
     };
-    asked.validate(&ctx)?;
+    params.validate(&ctx)?;
 
-    let (session, holder) = asked.owner(&ctx).await?;
-    let transaction = asked.transaction.map_or(0, |it| it.number);
+    let (session, holder) = params.owner(&ctx).await?;
+    let is_lease = params.session.is_none();
+    let transaction = params.transaction.map_or(0, |it| it.number);
     let delegate = ctx.gateway.delegate().await?;
-    let granted_fence = match delegate
-        .cancel(session.owner()?, key, transaction, &asked.name.0)
-        .await
-    {
-        // The acquire's lease does not exist, so there is no wait or grant to cancel. That counts
-        // as success.
-        Err(error) if asked.session.is_none() && error.code() == Some(Code::OwnerUnknown) => None,
-        answer => answer?,
-    };
 
-    let Some(fence) = granted_fence else { return Ok(()) };
+    let fence =
+        match delegate.cancel(session.owner()?, fingerprint, transaction, &params.name.0).await {
+            Ok(Some(granted_fence)) => granted_fence,
+            // The acquire has no grant.
+            Ok(None) => return Ok(()),
+            // The acquire's lease does not exist, so there is no wait or grant to cancel.
+            Err(error) if is_lease && error.code() == Some(Code::OwnerUnknown) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        };
+
     let token = Token { session, fence, holder };
     let why = "the acquire has already succeeded. Release the lock with the token in this response";
     Err(Problem::of(Code::LockHeld, why).and("token", json!(token)))
@@ -411,6 +422,8 @@ impl Held {
         (&self.name.0, self.token.fence)
     }
 
+    /// Upgrades the lock if `mode` is exclusive, and downgrades it if `mode` is shared. An upgrade
+    /// waits up to `wait` for the other holders.
     async fn convert(
         self,
         ctx: &RequestContext,
@@ -418,11 +431,14 @@ impl Held {
         wait: Duration,
     ) -> Result<Grant, Problem> {
         let Held { name, token } = self;
-        let wait_ms = narrow(wait);
+        let wait_ms = millis_u32(wait);
 
         // Only an upgrade changes the token, so only an upgrade needs an idempotency key for
         // retries.
-        let key = ctx.fingerprint.filter(|_| mode == LockMode::Exclusive);
+        let is_upgrade = mode == LockMode::Exclusive;
+        let key = if is_upgrade { ctx.fingerprint } else { None };
+
+        // A conversion creates no lease (`ttl_ms`), and keeps no place in the queue (`keep_ms`).
         let order = LockOrder { owner: token.session.0, ttl_ms: 0, key, keep_ms: 0 };
         let convert =
             LockConvert { call: Call::NONE, fence: token.fence, wait_ms, mode, name: &name.0 };
@@ -479,7 +495,7 @@ async fn downgrade(ctx: RequestContext, it: WithToken, (): ()) -> Result<Grant, 
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct Take {
+struct Revoke {
     /// The lock's name.
     #[schemars(example = &"nightly")]
     name: Name,
@@ -499,13 +515,13 @@ struct Broken {
 
 impl Document for Broken {}
 
-async fn take(ctx: RequestContext, take: Take, (): ()) -> Result<Broken, Problem> {
-    if take.fence == Some(Decimal(0)) {
+async fn revoke(ctx: RequestContext, params: Revoke, (): ()) -> Result<Broken, Problem> {
+    if params.fence == Some(Decimal(0)) {
         return Err(Problem::invalid("fence cannot be 0. Omit it to revoke the oldest grant"));
     }
 
     let locks = ctx.gateway.client().await?.locks();
-    let reason = String::from_utf8_lossy(&take.reason.0);
-    let fence = locks.revoke(&take.name.0, take.fence.map(|it| it.0), reason).await?;
+    let reason = String::from_utf8_lossy(&params.reason.0);
+    let fence = locks.revoke(&params.name.0, params.fence.map(|it| it.0), reason).await?;
     Ok(Broken { fence: Decimal(fence) })
 }

@@ -101,6 +101,13 @@ struct AuditRecord<'a> {
     target: Option<String>,
 }
 
+impl AuditRecord<'_> {
+    /// Keeps the request out of the audit log.
+    fn discard(&mut self) {
+        self.target = None;
+    }
+}
+
 impl Drop for AuditRecord<'_> {
     fn drop(&mut self) {
         if let Some(target) = &self.target {
@@ -170,7 +177,7 @@ impl Apis {
         // Do not audit denied or malformed requests: anybody could flood the log with them, and a
         // malformed query may contain a secret. Engines log a sample of their own denials.
         if matches!(answer, Err(Problem { code: Code::NotAllowed | Code::BadMessage, .. })) {
-            record.target = None;
+            record.discard();
         }
         answer
     }
@@ -184,24 +191,24 @@ impl Apis {
         caller: &Caller,
     ) -> Result<Answer, Problem> {
         let path = head.uri.path();
-        let is_reference = REFERENCE_PATHS.contains(&path);
+        let is_documentation = REFERENCE_PATHS.contains(&path);
 
         // Allow `OPTIONS` without authentication, because a browser's CORS preflight request never
         // has a credential.
         let access = if method == Method::OPTIONS { Access::Public } else { Access::Authenticated };
-        let route_name = if is_reference { path } else { "(no route)" };
-        self.gateway().guard().permit(caller, access, method, route_name)?;
+        let logged_route = if is_documentation { path } else { "(no route)" };
+        self.gateway().guard().permit(caller, access, method, logged_route)?;
 
-        if is_reference {
+        if is_documentation {
             return Ok(match *method {
                 Method::GET => reference(self, path),
-                _ => other_method(head, [&Method::GET]),
+                _ => allowed_methods(head, [&Method::GET]),
             });
         }
 
         let routes_of_path = || self.routes.iter().filter(|route| route.matches(path));
         if routes_of_path().next().is_some() {
-            return Ok(other_method(head, routes_of_path().map(|route| &route.method)));
+            return Ok(allowed_methods(head, routes_of_path().map(|route| &route.method)));
         }
 
         let why = format!(
@@ -224,7 +231,7 @@ fn reference(apis: &Apis, path: &str) -> Answer {
 }
 
 /// Answers an `OPTIONS` request, or a request whose method the path does not support.
-pub fn other_method<'a>(head: &Parts, methods: impl IntoIterator<Item = &'a Method>) -> Answer {
+pub fn allowed_methods<'a>(head: &Parts, methods: impl IntoIterator<Item = &'a Method>) -> Answer {
     let word =
         |method: &'a Method| if method == Method::GET { "GET, HEAD" } else { method.as_str() };
     let all = methods.into_iter().map(word).chain(["OPTIONS"]).collect::<Vec<_>>().join(", ");

@@ -159,15 +159,16 @@ fn operation(
     request_schemas: &mut SchemaGenerator,
     response_schemas: &mut SchemaGenerator,
 ) -> Value {
+    // The first sentence is the summary.
     let (summary, description) = route.about.split_once(". ").unwrap_or((route.about, ""));
 
     // The links belong to the first response, which is the one for success.
-    let mut responses = (route.replies)(response_schemas);
+    let mut responses = (route.describe_responses)(response_schemas);
     let success = responses.as_object_mut().and_then(|all| all.values_mut().next());
     let success = success.expect("an operation has a reply");
-    for (id, member) in &route.links {
-        let to = routes.iter().find(|it| it.id == *id).expect("a link leads to a route");
-        success["links"][id] = link(route, to, *member);
+    for (target_id, passed_value) in &route.links {
+        let target = routes.iter().find(|it| it.id == *target_id).expect("a link leads to a route");
+        success["links"][target_id] = link(route, target, *passed_value);
     }
 
     for (status, _) in FAILURES {
@@ -183,7 +184,7 @@ fn operation(
         "responses": responses,
         "x-access": route.access.slug(),
     });
-    if let Some(body) = (route.content)(request_schemas) {
+    if let Some(body) = (route.describe_body)(request_schemas) {
         operation["requestBody"] = body;
     }
     operation
@@ -209,26 +210,19 @@ fn tag(route: &Route) -> &'static str {
 
 /// Converts each field of a route's parameter struct to an OpenAPI parameter.
 fn parameters(route: &Route, schemas: &mut SchemaGenerator) -> Vec<Value> {
-    let struct_schema = (route.params)(schemas).to_value();
+    let struct_schema = (route.describe_params)(schemas).to_value();
     let parameter = |(name, field): (&String, &Value)| {
         let mut schema = field.clone();
         let description = schema.as_object_mut().and_then(|it| it.remove("description"));
-
-        // An optional parameter is omitted, never null, so `[type, "null"]` becomes `type`.
-        if let Some(first) = schema["type"].get(0).cloned() {
-            schema["type"] = first;
-        }
-        if let Some(Value::Array(words)) = schema.get_mut("enum") {
-            words.retain(|word| !word.is_null());
-        }
+        remove_null(&mut schema);
 
         let place = match Place::of(name, route.path) {
             Place::Path => "path",
             Place::Header => "header",
             Place::Query => "query",
         };
-        let required =
-            is_required(&struct_schema, name) || (route.needs_key && name == "Idempotency-Key");
+        let required = is_required(&struct_schema, name)
+            || (route.needs_idempotency_key && name == "Idempotency-Key");
         json!({ "name": name, "in": place, "required": required, "description": description, "schema": schema })
     };
 
@@ -244,6 +238,18 @@ fn parameters(route: &Route, schemas: &mut SchemaGenerator) -> Vec<Value> {
         (place_rank, is_optional)
     });
     parameters
+}
+
+/// Removes `null` from the values that an optional parameter's schema allows, because a request can
+/// only omit a parameter.
+fn remove_null(schema: &mut Value) {
+    // `[type, "null"]` becomes `type`.
+    if let Some(first) = schema["type"].get(0).cloned() {
+        schema["type"] = first;
+    }
+    if let Some(Value::Array(words)) = schema.get_mut("enum") {
+        words.retain(|word| !word.is_null());
+    }
 }
 
 fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -314,6 +320,7 @@ impl Page {
 }
 
 impl Operation {
+    /// Builds the section of the HTML page for `route`, from its OpenAPI `operation`.
     fn of(route: &Route, operation: &Value) -> Operation {
         let body = &operation["requestBody"]["content"][super::route::JSON]["schema"];
         let tables = [
@@ -324,8 +331,10 @@ impl Operation {
         let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
 
         let url = example_url(route, operation);
-        let data = body["examples"].get(0).map(|it| format!(" --json '{it}'")).unwrap_or_default();
-        let key = if route.needs_key { " -H \"Idempotency-Key: $key\"" } else { "" };
+        let body_flag =
+            body["examples"].get(0).map(|it| format!(" --json '{it}'")).unwrap_or_default();
+        let key_flag =
+            if route.needs_idempotency_key { " -H \"Idempotency-Key: $key\"" } else { "" };
 
         Operation {
             id: route.id,
@@ -334,7 +343,7 @@ impl Operation {
             path: route.path,
             about: route.about,
             permission: route.access.verb().map(|verb| verb.slug()),
-            curl: format!("curl -X {} 'localhost:7480{url}'{key}{data}", route.method),
+            curl: format!("curl -X {} 'localhost:7480{url}'{key_flag}{body_flag}", route.method),
             tables: tables.map(|(title, rows)| Table { title: title.into(), rows }).collect(),
         }
     }

@@ -331,7 +331,9 @@ fn push_response(results: Vec<Result<topic::Sent, client::Error>>) -> Result<Pus
 
     match worst.map(Problem::from) {
         None => Ok(Pushed { messages: queued.into_iter().flatten().collect() }),
-        Some(problem) if is_any_queued => Err(problem.in_part().and("messages", json!(queued))),
+        Some(problem) if is_any_queued => {
+            Err(problem.partly_applied().and("messages", json!(queued)))
+        }
         Some(problem) => Err(problem),
     }
 }
@@ -487,7 +489,7 @@ impl Pop {
 async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
     let is_raw = ctx.accepts(RAW);
     let messages_max = pop.max.map_or(1, |it| it.0 as usize);
-    if ctx.fingerprint.is_some() {
+    if ctx.has_idempotency_key() {
         return Err(Problem::invalid(
             "a pop does not support Idempotency-Key. Remove it: if a response is lost, its \
              messages are redelivered after their visibility timeout",
@@ -578,26 +580,27 @@ impl Receipt {
         topic: &Name,
         verdict: AckKind,
     ) -> Result<(), Problem> {
-        let MessageId(id) = self.id;
+        let MessageId(message_id) = self.id;
+        let id_in_partition = message_id.id;
         let delivery = self.delivery;
-        let queue = ctx.gateway.client().await?.queue(self.queue(topic));
+        let partition = ctx.gateway.client().await?.queue(self.partition_name(topic));
 
         match verdict {
-            AckKind::Ack => queue.ack(id.id, delivery).await?,
-            AckKind::Nack(delay) => queue.nack(id.id, delivery, delay).await?,
+            AckKind::Ack => partition.ack(id_in_partition, delivery).await?,
+            AckKind::Nack(delay) => partition.nack(id_in_partition, delivery, delay).await?,
             _ => {
                 let mut topic = self.session.topic(ctx, &topic.0).await?;
                 if let Some(subscription) = &self.subscription {
                     topic = topic.subscription(&subscription.0);
                 }
-                topic.ack_with(id, delivery, verdict).await?;
+                topic.ack_with(message_id, delivery, verdict).await?;
             }
         }
         Ok(())
     }
 
-    /// The name of the queue that has the message.
-    fn queue(&self, topic: &Name) -> Vec<u8> {
+    /// The name of the queue, a partition of `topic`, that has the message.
+    fn partition_name(&self, topic: &Name) -> Vec<u8> {
         let topic = &topic.0[..];
         let partition = self.id.0.partition;
         let subscription = self.subscription.as_ref().map(|it| it.0.as_bytes());

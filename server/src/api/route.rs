@@ -50,22 +50,22 @@ pub struct Route {
     /// True if the audit log records requests to this route.
     pub is_audited: bool,
     /// True if the route requires an `Idempotency-Key`.
-    pub needs_key: bool,
+    pub needs_idempotency_key: bool,
     /// The description in the OpenAPI document.
     pub about: &'static str,
     /// The OpenAPI links to follow-up operations: each operation's ID, and the parameter that it
     /// takes from this route's response.
     pub links: Vec<(&'static str, Option<Member>)>,
-    pub params: fn(&mut SchemaGenerator) -> Schema,
-    pub content: fn(&mut SchemaGenerator) -> Option<Value>,
-    pub replies: fn(&mut SchemaGenerator) -> Value,
+    pub describe_params: fn(&mut SchemaGenerator) -> Schema,
+    pub describe_body: fn(&mut SchemaGenerator) -> Option<Value>,
+    pub describe_responses: fn(&mut SchemaGenerator) -> Value,
     /// The part of the path before its first placeholder. `matches` compares it first, to reject
     /// most paths cheaply.
     prefix: &'static str,
     around_key: Option<AroundKey>,
     /// The conditional headers that the handler does not take as parameters. `Undeclared` handles
     /// them.
-    undeclared: Vec<&'static str>,
+    undeclared_headers: Vec<&'static str>,
     run: Box<dyn Fn(RequestContext, Vec<u8>) -> Answering>,
 }
 
@@ -126,6 +126,7 @@ pub enum RawOr<T> {
 
 impl Route {
     /// Creates a route. `line` is the method and the path, such as `GET /v1/locks/{name}`.
+    /// `handler` receives the request's parameters `P` and its body `C`, and returns the reply `R`.
     pub fn new<P, C, R>(
         line: &'static str,
         id: &'static str,
@@ -140,14 +141,9 @@ impl Route {
     {
         let (method, path) = line.split_once(' ').expect("a route has a method and a path");
 
-        // `{key}` can span several segments, so it is found by the parts of the path around it.
+        // A cache key may contain `/`, so a `{key}` placeholder cannot be matched as one segment.
+        // It is matched by the fixed text before and after it.
         let around_key = AroundKey::of(path);
-
-        // A conditional header, such as `If-Match`, is undeclared if the handler has no parameter
-        // for it. `serve` then handles that header in the handler's place.
-        let schema = P::json_schema(&mut SchemaGenerator::default()).to_value();
-        let is_undeclared = |header: &&str| schema["properties"].get(*header).is_none();
-        let undeclared = conditions::HEADERS.into_iter().filter(is_undeclared).collect();
 
         // Hide the handler's types behind a closure that parses its arguments and encodes its
         // reply.
@@ -166,15 +162,15 @@ impl Route {
             id,
             access,
             is_audited: false,
-            needs_key: false,
+            needs_idempotency_key: false,
             about,
             links: Vec::new(),
-            params: P::json_schema,
-            content: C::describe,
-            replies: R::describe,
+            describe_params: P::json_schema,
+            describe_body: C::describe,
+            describe_responses: R::describe,
             prefix: path.split_once('{').map_or(path, |(prefix, _)| prefix),
             around_key,
-            undeclared,
+            undeclared_headers: undeclared_headers::<P>(),
             run: Box::new(run),
         }
     }
@@ -188,8 +184,8 @@ impl Route {
     }
 
     /// Marks the `Idempotency-Key` header as required in the route's documentation.
-    pub fn keyed(self) -> Route {
-        Route { needs_key: true, ..self }
+    pub fn with_required_idempotency_key(self) -> Route {
+        Route { needs_idempotency_key: true, ..self }
     }
 
     /// True if a request's path matches this route.
@@ -211,7 +207,7 @@ impl Route {
         given.next().is_none()
     }
 
-    /// Answers a request.
+    /// Reads a request's body, and answers the request with this route's handler.
     pub async fn serve(
         &self,
         api: &Rc<Api>,
@@ -223,10 +219,13 @@ impl Route {
         let mut reservation = api.gateway.reserve_body();
         let body = read_body(body, &mut reservation).await?;
         if !body.is_empty() {
-            check_whole_and_plain(&head)?;
+            check_complete_and_uncompressed(&head)?;
         }
 
-        let undeclared_conditions = Undeclared::of(&head, &self.undeclared)?;
+        // A conditional header, such as `If-Match`, is never ignored. If the handler has no
+        // parameter for it, it is either refused here or applied to the handler's answer below.
+        let undeclared_conditions = Undeclared::of(&head, &self.undeclared_headers)?;
+
         let trace = trace_id(&head);
         let fingerprint = fingerprint(api.gateway.principal(), &head, &body);
         let ctx = RequestContext {
@@ -240,9 +239,10 @@ impl Route {
         // The client's current trace ID belongs to the thread, which other requests share. Set it
         // for each poll of the handler.
         let mut handling = (self.run)(ctx, body);
-        let answer = poll_fn(|context| client::traced(trace, || handling.as_mut().poll(context)))
-            .await
-            .map_err(|problem| api.gateway.attribute_session_loss(problem))?;
+        let traced = poll_fn(|context| client::traced(trace, || handling.as_mut().poll(context)));
+
+        // A lost session may be the gateway's own, which must not be reported as the caller's.
+        let answer = traced.await.map_err(|problem| api.gateway.attribute_session_loss(problem))?;
 
         match undeclared_conditions {
             None => Ok(answer),
@@ -251,7 +251,20 @@ impl Route {
     }
 }
 
+/// Returns the conditional headers, such as `If-Match`, for which the parameter struct `P` has no
+/// field.
+fn undeclared_headers<P: JsonSchema>() -> Vec<&'static str> {
+    let schema = P::json_schema(&mut SchemaGenerator::default()).to_value();
+    let is_undeclared = |header: &&str| schema["properties"].get(*header).is_none();
+    conditions::HEADERS.into_iter().filter(is_undeclared).collect()
+}
+
 impl RequestContext {
+    /// True if the request has an `Idempotency-Key` header.
+    pub fn has_idempotency_key(&self) -> bool {
+        self.fingerprint.is_some()
+    }
+
     /// True if the request's `Accept` header lists `media_type`.
     pub fn accepts(&self, media_type: &str) -> bool {
         let all = self.head.headers.get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
@@ -259,13 +272,16 @@ impl RequestContext {
     }
 }
 
-/// Reads a request's body, and reserves its memory in `share`.
-async fn read_body(mut body: Incoming, share: &mut Share<&Budget>) -> Result<Vec<u8>, Problem> {
+/// Reads a request's body, and reserves its memory in `reservation`.
+async fn read_body(
+    mut body: Incoming,
+    reservation: &mut Share<&Budget>,
+) -> Result<Vec<u8>, Problem> {
     if body.is_end_stream() {
         return Ok(Vec::new());
     }
 
-    let broken =
+    let unreadable =
         |why| Problem::of(Code::BadFrame, format!("the request body could not be read: {why}"));
     let read_all = async {
         let mut bytes = Vec::new();
@@ -279,14 +295,14 @@ async fn read_body(mut body: Incoming, share: &mut Share<&Budget>) -> Result<Vec
             }
 
             // Reserve memory only for the bytes that have arrived.
-            let is_reserved = share.resize(bytes.len());
+            let is_reserved = reservation.resize(bytes.len());
             if !is_reserved {
                 return Err(Problem::of(Code::Busy, BODIES_FULL));
             }
 
             let Some(frame) = body.frame().await else { return Ok(bytes) };
             // A frame of trailers has no data.
-            let data = frame.map_err(broken)?.into_data().unwrap_or_default();
+            let data = frame.map_err(unreadable)?.into_data().unwrap_or_default();
             bytes.extend_from_slice(&data);
         }
     };
@@ -301,7 +317,7 @@ async fn read_body(mut body: Incoming, share: &mut Share<&Budget>) -> Result<Vec
 
 /// Refuses a partial or compressed body, which would otherwise be stored as if it were the
 /// complete, uncompressed value.
-fn check_whole_and_plain(head: &Parts) -> Result<(), Problem> {
+fn check_complete_and_uncompressed(head: &Parts) -> Result<(), Problem> {
     if head.headers.contains_key(CONTENT_RANGE) {
         return Err(Problem::malformed("Content-Range is not supported. Send the whole value"));
     }

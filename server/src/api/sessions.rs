@@ -161,7 +161,7 @@ pub fn ttl(given: Option<Span>) -> Result<Duration, Problem> {
 }
 
 /// Calls `open` to open a session for a request, subject to the rate limit on new sessions.
-pub async fn begin(
+pub async fn open_rate_limited(
     ctx: &RequestContext,
     open: impl FnOnce() -> Operation<()>,
 ) -> Result<(), Problem> {
@@ -184,7 +184,7 @@ pub async fn cache_for_write(ctx: &RequestContext, key: &[u8]) -> Result<Cache, 
     }
 
     let session = ctx.gateway.borrowed(fingerprint, Numbering::Repeated).await?.only_for(key);
-    begin(ctx, || session.open(KEY_REMEMBERED)).await?;
+    open_rate_limited(ctx, || session.open(KEY_REMEMBERED)).await?;
     Ok(session.cache())
 }
 
@@ -224,7 +224,7 @@ async fn open(ctx: RequestContext, open: Open, (): ()) -> Result<Session, Proble
     // Opening and closing a session use no call sequence numbers, so they work the same way at
     // every level.
     let delegate = ctx.gateway.delegate().await?;
-    begin(&ctx, || delegate.open(session.0, ttl)).await?;
+    open_rate_limited(&ctx, || delegate.open(session.0, ttl)).await?;
     Ok(Session { session, ttl: Span(ttl) })
 }
 

@@ -19,6 +19,8 @@ const ROW_STEP: i64 = 116;
 /// The margin around the boxes. `BEND` is the sideways offset of an arrow that curves around them.
 const MARGIN: i64 = 16;
 const BEND: i64 = 120;
+/// The margin that leaves room for such an arrow and its label.
+const CYCLE_MARGIN: i64 = MARGIN + 3 * BEND / 2;
 /// The width of one character of a lock's name in pixels, and the maximum number of characters
 /// shown.
 const CHAR_WIDTH: i64 = 8;
@@ -58,7 +60,7 @@ pub struct Client {
     pub y: i64,
     pub owner: String,
     pub note: String,
-    pub is_caught: bool,
+    pub is_in_cycle: bool,
 }
 
 pub struct Arrow {
@@ -68,7 +70,7 @@ pub struct Arrow {
     pub y: i64,
     pub label: String,
     pub to: Page,
-    pub is_caught: bool,
+    pub is_in_cycle: bool,
 }
 
 impl Chart {
@@ -77,35 +79,60 @@ impl Chart {
         all_series: &[(&'static str, &[(Instant, f64)])],
         format: fn(f64) -> String,
     ) -> Chart {
-        // The time axis ends at the newest sample. The value axis runs from 0 to at least 1.
-        let samples = || all_series.iter().flat_map(|(_, series)| series.iter());
-        let end = samples().map(|(at, _)| *at).max().unwrap_or_else(Instant::now);
-        let span = samples().map(|(at, _)| end - *at).max().unwrap_or_default();
-        let span = span.clamp(CHART_SPAN_MIN, HISTORY_MAX).as_secs_f64();
-        let top = round_above(samples().map(|(_, number)| *number).fold(1.0, f64::max));
-
-        // The newest sample is at the right edge. In SVG, y grows downwards.
-        let x = |at: Instant| 100.0 - 100.0 * (end - at).as_secs_f64() / span;
-        let y = |number: f64| 100.0 - 100.0 * number / top;
-        let point = |at, number| format!("{:.1},{:.1} ", x(at), y(number));
+        let axes = Axes::fitting(all_series);
         let line = |(name, series): &(&'static str, &[(Instant, f64)])| {
-            let points: String = series.iter().map(|&(at, number)| point(at, number)).collect();
+            let points: String = series.iter().map(|&(at, value)| axes.point(at, value)).collect();
 
             // Close the area along the bottom edge, from the last sample back to the first.
             let ends = series.last().into_iter().chain(series.first());
-            let bottom_edge: String = ends.map(|&(at, _)| point(at, 0.0)).collect();
+            let bottom_edge: String = ends.map(|&(at, _)| axes.point(at, 0.0)).collect();
             let area = points.clone() + &bottom_edge;
             let last = show::or_nothing(series.last().map(|(_, last)| format(*last)));
             Line { name, last, points, area }
         };
-        let lines = all_series.iter().map(line).collect();
 
-        let begins = if span < 120.0 {
-            format!("{span:.0} s ago")
+        Chart {
+            lines: all_series.iter().map(line).collect(),
+            top: format(axes.value_max),
+            middle: format(axes.value_max / 2.0),
+            begins: axes.start_label(),
+        }
+    }
+}
+
+/// The ranges of a chart's time axis and value axis.
+struct Axes {
+    end: Instant,
+    span_seconds: f64,
+    value_max: f64,
+}
+
+impl Axes {
+    /// The time axis ends at the newest sample. The value axis runs from 0 to at least 1.
+    fn fitting(all_series: &[(&'static str, &[(Instant, f64)])]) -> Axes {
+        let samples = || all_series.iter().flat_map(|(_, series)| series.iter());
+        let end = samples().map(|(at, _)| *at).max().unwrap_or_else(Instant::now);
+        let oldest_age = samples().map(|(at, _)| end - *at).max().unwrap_or_default();
+        let span_seconds = oldest_age.clamp(CHART_SPAN_MIN, HISTORY_MAX).as_secs_f64();
+        let value_max = round_above(samples().map(|(_, value)| *value).fold(1.0, f64::max));
+        Axes { end, span_seconds, value_max }
+    }
+
+    /// Formats a sample as an SVG point. The newest sample is at the right edge, and y grows
+    /// downwards.
+    fn point(&self, at: Instant, value: f64) -> String {
+        let x = 100.0 - 100.0 * (self.end - at).as_secs_f64() / self.span_seconds;
+        let y = 100.0 - 100.0 * value / self.value_max;
+        format!("{x:.1},{y:.1} ")
+    }
+
+    /// Returns the label at the start of the time axis.
+    fn start_label(&self) -> String {
+        if self.span_seconds < 120.0 {
+            format!("{:.0} s ago", self.span_seconds)
         } else {
-            format!("{:.0} min ago", span / 60.0)
-        };
-        Chart { lines, top: format(top), middle: format(top / 2.0), begins }
+            format!("{:.0} min ago", self.span_seconds / 60.0)
+        }
     }
 }
 
@@ -137,29 +164,31 @@ impl Bars {
 }
 
 impl Picture {
-    /// Places each waiter to the left of the holder that it waits for. The members of a deadlock
+    /// Lays out the wait-for graph, with a box for each client and an arrow from each waiter to the
+    /// holder that it waits for. The holder is to the right, except that the members of a deadlock
     /// cycle share a column.
     pub fn of(graph: &Graph) -> Picture {
-        let places = graph.layout();
+        let grid_positions = graph.layout();
         let cycle_members = &graph.circles;
 
         // The arrows of a cycle can curve around its boxes, and need a wider margin.
-        let cycle_margin = MARGIN + 3 * BEND / 2;
-        let is_in_first_column = |who| matches!(places[who], (0, _));
-        let left_margin =
-            if cycle_members.iter().any(is_in_first_column) { cycle_margin } else { MARGIN };
-        let right_margin = if cycle_members.is_empty() { MARGIN } else { cycle_margin };
+        let has_cycle_in_first_column = cycle_members.iter().any(|member| {
+            let (column, _row) = grid_positions[member];
+            column == 0
+        });
+        let left_margin = if has_cycle_in_first_column { CYCLE_MARGIN } else { MARGIN };
+        let right_margin = if cycle_members.is_empty() { MARGIN } else { CYCLE_MARGIN };
 
-        let corner = |party: &Party| {
-            let (column, row) = places[&party.id()];
+        let top_left = |party: &Party| {
+            let (column, row) = grid_positions[&party.id()];
             (left_margin + column as i64 * COLUMN_STEP, MARGIN + row as i64 * ROW_STEP)
         };
 
         let client = |party: &Party| {
-            let (x, y) = corner(party);
+            let (x, y) = top_left(party);
             let owner = format!("{:016x}", party.owner);
             let note = show::short(&show::name(&party.note), CHARS_MAX);
-            Client { x, y, owner, note, is_caught: cycle_members.contains(&party.id()) }
+            Client { x, y, owner, note, is_in_cycle: cycle_members.contains(&party.id()) }
         };
         let clients: Vec<Client> = graph.parties().into_values().map(client).collect();
 
@@ -167,8 +196,8 @@ impl Picture {
         let mut arrows = BTreeMap::new();
         for (waiter, holder, lock) in graph.waits() {
             arrows.entry((waiter.id(), holder.id())).or_insert_with(|| Arrow {
-                is_caught: graph.is_in_cycle(waiter, holder),
-                ..Arrow::between(corner(waiter), corner(holder), lock)
+                is_in_cycle: graph.is_in_cycle(waiter, holder),
+                ..Arrow::between(top_left(waiter), top_left(holder), lock)
             });
         }
 
@@ -189,7 +218,7 @@ impl Arrow {
         let label_offset = (label.chars().count() as i64 + 2) * CHAR_WIDTH / 2;
 
         let Route { path, label_x: x, label_y: y } = Route::between(from, to, label_offset);
-        Arrow { path, x, y, label, to: Page::Lock(lock.to_vec()), is_caught: false }
+        Arrow { path, x, y, label, to: Page::Lock(lock.to_vec()), is_in_cycle: false }
     }
 }
 

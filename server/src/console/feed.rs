@@ -14,31 +14,28 @@ pub struct Feed<T> {
     newest: RefCell<Option<Rc<T>>>,
     /// The number of values produced so far.
     count: Cell<u64>,
-    made: Event,
+    published: Event,
 }
 
 impl<T: 'static> Feed<T> {
-    /// Starts a task that calls `make` in a loop and publishes each result. The task ends once the
-    /// feed has had no subscriber for the time that `linger` returns. The loop never sleeps, so
-    /// `make` must do its own waiting.
+    /// Starts a task that calls `produce` in a loop and publishes each result. The task ends once
+    /// the feed has had no subscriber for the time that `linger` returns. The loop never sleeps, so
+    /// `produce` must do its own waiting.
     pub fn start(
         linger: impl Fn() -> Duration + 'static,
-        mut make: impl AsyncFnMut() -> T + 'static,
+        mut produce: impl AsyncFnMut() -> T + 'static,
     ) -> Rc<Feed<T>> {
         let feed = Rc::new(Feed {
             newest: RefCell::new(None),
             count: Cell::new(0),
-            made: Event::default(),
+            published: Event::default(),
         });
 
         let producer = Rc::clone(&feed);
         spawn(async move {
             let mut last_subscribed_at = Instant::now();
             loop {
-                let value = Rc::new(make().await);
-                producer.newest.replace(Some(value));
-                producer.count.set(producer.count.get() + 1);
-                producer.made.notify(usize::MAX);
+                producer.publish(produce().await);
 
                 // Every reference other than this task's own is a subscriber.
                 let has_subscribers = Rc::strong_count(&producer) > 1;
@@ -61,7 +58,7 @@ impl<T: 'static> Feed<T> {
     /// newest value.
     pub async fn after(&self, seen: &mut u64) -> Rc<T> {
         while self.count.get() == *seen {
-            self.made.listen().await;
+            self.published.listen().await;
         }
         *seen = self.count.get();
         self.newest.borrow().clone().expect("one was counted")
@@ -73,5 +70,12 @@ impl<T: 'static> Feed<T> {
             let value = feed.after(&mut seen).await;
             Some((value, (feed, seen)))
         })
+    }
+
+    /// Makes `value` the newest, and wakes all subscribers.
+    fn publish(&self, value: T) {
+        self.newest.replace(Some(Rc::new(value)));
+        self.count.set(self.count.get() + 1);
+        self.published.notify(usize::MAX);
     }
 }

@@ -2,8 +2,8 @@
 //! a page opens.
 
 use super::limits::{
-    DEPTHS_RECORDED_MAX, HISTORY_MAX, NAMES_LISTED_MAX, RECORD_EVERY, TOPICS_RECORDED_MAX,
-    WORK_ONE_IN,
+    DEPTHS_RECORDED_MAX, HISTORY_MAX, LISTING_INTERVAL_FACTOR, NAMES_LISTED_MAX, RECORD_EVERY,
+    TOPICS_RECORDED_MAX,
 };
 use super::overview::{Overview, Poller, Sample};
 use crate::gateway::Gateway;
@@ -65,15 +65,16 @@ impl History {
         let mut poller = Poller::new(Rc::clone(&gateway), facts, VecDeque::new());
         let mut depths_due = Instant::now();
         loop {
-            let overview = poller.take().await;
+            let overview = poller.poll().await;
             self.samples.replace(overview.history.clone());
 
-            // The longer it takes to list the queues, the later the next listing is due.
+            // Recording the depths lists all queues. To bound that load, the next listing is due
+            // after a multiple of the time that this one took.
             let began = Instant::now();
             if began >= depths_due {
                 let is_recorded = self.record_depths(&gateway, &overview).await.is_some();
                 if is_recorded {
-                    depths_due = began + began.elapsed() * WORK_ONE_IN;
+                    depths_due = began + began.elapsed() * LISTING_INTERVAL_FACTOR;
                 }
             }
             sleep(RECORD_EVERY).await;
@@ -127,13 +128,15 @@ impl History {
     /// `None` if the queues cannot be listed.
     async fn record_depths(&self, gateway: &Gateway, overview: &Overview) -> Option<()> {
         // A shard without a leader cannot list its queues.
-        let shards = overview.led_shards();
+        let shards = overview.shards_with_leader();
         if shards.len() < overview.layout.count() as usize {
             return None;
         }
 
         // If the counters show that all queues are empty, there is nothing to list.
-        let has_messages = overview.led("messages_ready") + overview.led("messages_in_flight") > 0;
+        let ready = overview.sum_over_leaders("messages_ready");
+        let in_flight = overview.sum_over_leaders("messages_in_flight");
+        let has_messages = ready + in_flight > 0;
         let listed =
             if has_messages { self.list(gateway, shards).await? } else { Listed::default() };
         let record = self.to_record(listed);

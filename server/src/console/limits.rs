@@ -17,8 +17,9 @@ pub const DETAILED_FOR: Duration = Duration::from_secs(60);
 pub const DEPTHS_RECORDED_MAX: usize = 200;
 /// The number of topics whose subscriptions are read for the history.
 pub const TOPICS_RECORDED_MAX: usize = 20;
-/// The history lists the queues for at most one in this many seconds.
-pub const WORK_ONE_IN: u32 = 100;
+/// The history lists the queues at an interval of at least this many times the duration of the last
+/// listing.
+pub const LISTING_INTERVAL_FACTOR: u32 = 100;
 /// The window over which a rate is computed.
 pub const RATE_OVER: Duration = Duration::from_secs(2);
 /// The window over which percentiles are computed.
@@ -34,7 +35,7 @@ pub const PAGE_EVERY: Duration = Duration::from_secs(1);
 /// can reuse it.
 pub const PAGE_LINGER: Duration = Duration::from_secs(1);
 /// A slow page pauses for this many times as long as its rendering took.
-pub const PAGE_REST_FACTOR: u32 = 4;
+pub const PAGE_PAUSE_FACTOR: u32 = 4;
 /// The time for which a list of the whole cluster waits for the shards.
 pub const LIST_WITHIN: Duration = Duration::from_secs(10);
 /// The maximum number of names that a list of the whole cluster fetches.

@@ -13,7 +13,7 @@ pub struct Listing {
     /// order.
     pub sort: String,
     /// The number of pages before this one.
-    pub skipped: usize,
+    pub page_index: usize,
 }
 
 impl Listing {
@@ -29,13 +29,14 @@ impl Listing {
         Some(Listing {
             search: search.unwrap_or(Listing::of_prefix(&given("prefix")?).search),
             sort: String::from_utf8_lossy(&given("sort")?).into_owned(),
-            skipped: number.unwrap_or(1).saturating_sub(1),
+            page_index: number.unwrap_or(1).saturating_sub(1),
         })
     }
 
     /// The parameters of its URL. Those with an empty value are left out.
     pub fn parameters(&self) -> Vec<(&'static str, Vec<u8>)> {
-        let number = if self.skipped > 0 { (self.skipped + 1).to_string() } else { String::new() };
+        let number =
+            if self.page_index > 0 { (self.page_index + 1).to_string() } else { String::new() };
         vec![
             ("q", self.search.clone()),
             ("sort", self.sort.clone().into()),
@@ -57,7 +58,7 @@ impl Listing {
         }
     }
 
-    pub fn field(&self, label: &'static str) -> Option<Search> {
+    pub fn search_field(&self, label: &'static str) -> Option<Search> {
         let text = String::from_utf8_lossy(&self.search).into_owned();
         Some(Search { label, parameter: "q", text, sort: self.sort.clone() })
     }
@@ -70,7 +71,7 @@ impl Listing {
     /// Returns the number of pages before this one, in a list of `total_rows` rows. A page beyond
     /// the end counts as the last one.
     fn pages_before(&self, total_rows: usize) -> usize {
-        self.skipped.min(total_rows.saturating_sub(1) / ROWS_MAX)
+        self.page_index.min(total_rows.saturating_sub(1) / ROWS_MAX)
     }
 
     /// Creates the table of this page's `rows`, out of `total_rows`. The titles of the `sortable`
@@ -83,21 +84,23 @@ impl Listing {
         // The note gives the order and, if there are several pages, this page's range of rows.
         let range =
             format!("{} to {last_row} of {}.", rows_before + 1, show::count(total_rows as u64));
-        let order = match list.sortable.contains(&&self.sort[..]) {
-            true => format!("Sorted by {}.", self.sort.to_lowercase()),
-            false => String::from(list.order),
+        let is_sorted_by_column = list.sortable.contains(&self.sort.as_str());
+        let order = if is_sorted_by_column {
+            format!("Sorted by {}.", self.sort.to_lowercase())
+        } else {
+            String::from(list.default_order_note)
         };
         let note = if total_rows > ROWS_MAX { format!("{range} {order}") } else { order };
 
         // A sortable column links to the first page of the same search, sorted by that column.
         let sort_link = |column: &&str| {
             let sorted =
-                Listing { search: self.search.clone(), sort: String::from(*column), skipped: 0 };
-            list.sortable.contains(column).then(|| (list.page)(sorted).href())
+                Listing { search: self.search.clone(), sort: String::from(*column), page_index: 0 };
+            list.sortable.contains(column).then(|| (list.to_page)(sorted).href())
         };
 
-        let page_link = |text, pages_skipped| {
-            Link::new(text, (list.page)(Listing { skipped: pages_skipped, ..self.clone() }))
+        let page_link = |text, page_index| {
+            Link::new(text, (list.to_page)(Listing { page_index, ..self.clone() }))
         };
         let previous = (pages_before > 0).then(|| page_link("Previous", pages_before - 1));
         let next = (last_row < total_rows).then(|| page_link("Next", pages_before + 1));
@@ -115,8 +118,8 @@ pub struct List<'a> {
     pub columns: &'a [&'a str],
     pub sortable: &'a [&'a str],
     /// A sentence about the list's own order.
-    pub order: &'static str,
-    pub page: fn(Listing) -> Page,
+    pub default_order_note: &'static str,
+    pub to_page: fn(Listing) -> Page,
 }
 
 #[cfg(test)]
@@ -137,7 +140,7 @@ mod tests {
     #[test]
     fn a_page_beyond_the_end_is_the_last() {
         let all: Vec<usize> = (0..250).collect();
-        let first_of = |skipped| Listing { skipped, ..Listing::default() }.rows(&all)[0];
+        let first_of = |page_index| Listing { page_index, ..Listing::default() }.rows(&all)[0];
         assert_eq!([0, 1, 2, usize::MAX].map(first_of), [0, 100, 200, 200]);
     }
 }

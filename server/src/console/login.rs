@@ -49,11 +49,13 @@ pub async fn answer(
             Ok(token) => Ok(log_in(guard, caller, head, &token)),
             Err(problem) => Err(problem),
         },
+        // The only other path is `LOGOUT`.
         (&Method::POST, _) => {
             if caller.identity().is_some() {
                 guard.audit.console(caller, "log out");
             }
-            Ok(redirect("login", browser::delete()))
+            let cookie_deletion = browser::delete();
+            Ok(redirect("login", cookie_deletion))
         }
         _ => return None,
     })

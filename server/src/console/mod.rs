@@ -46,7 +46,7 @@ pub use settings::Configured;
 
 use crate::gateway::{Gateway, Problem, Tenants, events};
 use crate::http::{Answer, nothing, respond, sleep};
-use crate::security::{Access, Caller, browser};
+use crate::security::{Access, Caller, Guard, browser};
 use askama::Template;
 use feed::Feed;
 use futures_lite::{StreamExt, future};
@@ -54,7 +54,7 @@ use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
-use limits::{LIST_WITHIN, OVERVIEW_LINGER, PAGE_EVERY, PAGE_LINGER, PAGE_REST_FACTOR, PAGES_MAX};
+use limits::{LIST_WITHIN, OVERVIEW_LINGER, PAGE_EVERY, PAGE_LINGER, PAGE_PAUSE_FACTOR, PAGES_MAX};
 use overview::{Overview, Poller};
 use pages::Renderer;
 use routes::{Page, SECTIONS};
@@ -106,14 +106,30 @@ struct Frame<'a> {
 /// The viewer's login, as the header bar shows it.
 enum Viewer<'a> {
     /// The node's security mode is open, so there is no login.
-    Anybody,
+    NoLogin,
     /// Login is available, but the viewer has not logged in.
-    Anonymous,
+    LoggedOut,
     /// The name of a principal that authenticated with a client certificate or an `Authorization`
     /// header.
-    Named(&'a str),
+    WithCredential(&'a str),
     /// The name of a principal that authenticated with the login cookie.
     LoggedIn(&'a str),
+}
+
+impl<'a> Viewer<'a> {
+    fn of(caller: &'a Caller, head: &Parts, guard: &Guard) -> Viewer<'a> {
+        let Some(identity) = caller.identity() else {
+            // An open node has no TLS, and therefore no login.
+            return if guard.tls().is_some() { Viewer::LoggedOut } else { Viewer::NoLogin };
+        };
+
+        let has_login_cookie = browser::login(&head.headers).is_some();
+        if has_login_cookie {
+            Viewer::LoggedIn(&identity.name)
+        } else {
+            Viewer::WithCredential(&identity.name)
+        }
+    }
 }
 
 impl Console {
@@ -151,20 +167,13 @@ pub async fn answer(
 ) -> Result<Answer, Problem> {
     let path = relative(head.uri.path());
     let query = head.uri.query().unwrap_or_default();
-    let viewer = match caller.identity() {
-        Some(identity) if browser::login(&head.headers).is_some() => {
-            Viewer::LoggedIn(&identity.name)
-        }
-        Some(identity) => Viewer::Named(&identity.name),
-        None if consoles.gateway.guard().tls().is_some() => Viewer::Anonymous,
-        None => Viewer::Anybody,
-    };
+    let viewer = Viewer::of(caller, head, consoles.gateway.guard());
 
     let mut answer = match path.split_once('/') {
         _ if path.is_empty() => Ok(to_first_page(head.uri.path())),
         Some(("assets", name)) => asset(name),
-        Some(("live", page)) => live(&*consoles.of(caller)?, page, query),
-        _ => whole(&*consoles.of(caller)?, path, query, viewer).await,
+        Some(("live", page)) => live_updates(&*consoles.of(caller)?, page, query),
+        _ => whole_page(&*consoles.of(caller)?, path, query, viewer).await,
     }?;
     answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     Ok(answer)
@@ -184,15 +193,15 @@ fn asset(name: &str) -> Result<Answer, Problem> {
     Ok(respond(StatusCode::OK, kind, *text))
 }
 
-async fn whole(
+async fn whole_page(
     console: &Console,
     page: &str,
     query: &str,
     viewer: Viewer<'_>,
 ) -> Result<Answer, Problem> {
     let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
-    let overview = overview(console)?;
-    let sheet = sheet(console, &page)?;
+    let overview = overview_feed(console)?;
+    let sheet = sheet_feed(console, &page)?;
 
     let sheet = sheet.newest().await;
     let overview = overview.newest().await;
@@ -204,12 +213,12 @@ async fn whole(
 
 /// Streams the cluster's health after each poll, and the page's content whenever that content
 /// changes.
-fn live(console: &Console, page: &str, query: &str) -> Result<Answer, Problem> {
+fn live_updates(console: &Console, page: &str, query: &str) -> Result<Answer, Problem> {
     let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
-    let health = overview(console)?.follow().map(|overview| overview.event.clone());
+    let health = overview_feed(console)?.follow().map(|overview| overview.event.clone());
 
     let mut sent = Bytes::new();
-    let sheets = sheet(console, &page)?.follow().filter_map(move |sheet| {
+    let sheets = sheet_feed(console, &page)?.follow().filter_map(move |sheet| {
         let previous = std::mem::replace(&mut sent, sheet.event.clone());
         (previous != sent).then(|| sent.clone())
     });
@@ -218,7 +227,7 @@ fn live(console: &Console, page: &str, query: &str) -> Result<Answer, Problem> {
 }
 
 /// Returns the feed of cluster overviews, and starts it if necessary.
-fn overview(console: &Console) -> Result<Rc<Feed<Overview>>, Problem> {
+fn overview_feed(console: &Console) -> Result<Rc<Feed<Overview>>, Problem> {
     let facts = Arc::clone(&console.gateway.serving()?.facts);
     let mut overview = console.overview.borrow_mut();
     if let Some(feed) = overview.upgrade() {
@@ -231,13 +240,13 @@ fn overview(console: &Console) -> Result<Rc<Feed<Overview>>, Problem> {
     // Stop polling at once if the principal lost its rights, or every node would keep denying and
     // auditing the polls.
     let linger = move || if gateway.is_retired() { Duration::ZERO } else { OVERVIEW_LINGER };
-    let feed = Feed::start(linger, async move || poller.take().await);
+    let feed = Feed::start(linger, async move || poller.poll().await);
     *overview = Rc::downgrade(&feed);
     Ok(feed)
 }
 
 /// Returns the feed of updates to a page's content, and starts the feed if necessary.
-fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Rendered>>, Problem> {
+fn sheet_feed(console: &Console, page: &Page) -> Result<Rc<Feed<Rendered>>, Problem> {
     let mut pages = console.pages.borrow_mut();
     if let Some(feed) = pages.get(page).and_then(Weak::upgrade) {
         return Ok(feed);
@@ -246,39 +255,46 @@ fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Rendered>>, Problem> 
     // Forget the feeds that have ended, so that they do not count towards the limit.
     pages.retain(|_, feed| feed.strong_count() > 0);
     if pages.len() >= PAGES_MAX {
-        return Err(too_many());
+        return Err(too_many_pages());
     }
 
-    let overviews = overview(console)?;
+    let overviews = overview_feed(console)?;
     let gateway = Rc::clone(&console.gateway);
     let settings = Rc::clone(&console.settings);
-    let mut renderer = Renderer::new(gateway, settings, &console.history, page.clone());
-    let asks_shards = page.asks_shards();
-
-    // The feed calls the closure once per rendering. These two variables move into the closure,
-    // and each call leaves them set for the next. The first call does not pause.
-    let mut overviews_seen = 0;
-    let mut pause = Duration::ZERO;
-    let feed = Feed::start(
-        || PAGE_LINGER,
-        async move || {
-            // Wait for both the end of the pause and a new overview.
-            future::zip(sleep(pause), overviews.after(&mut overviews_seen)).await;
-
-            // Fetch the overview again, because a newer one may have arrived during the pause.
-            let began = Instant::now();
-            let html = renderer.render(&*overviews.newest().await).await.to_string();
-
-            // The slower a page's queries are, the longer it pauses before the next rendering.
-            if asks_shards {
-                pause = (began.elapsed() * PAGE_REST_FACTOR).clamp(PAGE_EVERY, LIST_WITHIN);
-            }
-            Rendered { event: events::event("sheet", &html), html }
-        },
-    );
-
+    let renderer = Renderer::new(gateway, settings, &console.history, page.clone());
+    let feed = start_rendering(renderer, overviews, page);
     pages.insert(page.clone(), Rc::downgrade(&feed));
     Ok(feed)
+}
+
+/// Starts a feed that renders `page` again after each new overview. A page that queries the shards
+/// also pauses between renderings, to limit the load that it causes.
+fn start_rendering(
+    mut renderer: Renderer,
+    overviews: Rc<Feed<Overview>>,
+    page: &Page,
+) -> Rc<Feed<Rendered>> {
+    let queries_shards = page.queries_shards();
+
+    // Each call of `render_next` sets these two for the next call.
+    let mut overviews_seen = 0;
+    let mut pause = Duration::ZERO;
+    let render_next = async move || {
+        // Wait for both the end of the pause and a new overview.
+        future::zip(sleep(pause), overviews.after(&mut overviews_seen)).await;
+
+        // Fetch the overview again, because a newer one may have arrived during the pause.
+        let began = Instant::now();
+        let overview = overviews.newest().await;
+        let html = renderer.render(&overview).await.to_string();
+
+        // The slower a page's queries are, the longer it pauses before the next rendering.
+        if queries_shards {
+            pause = (began.elapsed() * PAGE_PAUSE_FACTOR).clamp(PAGE_EVERY, LIST_WITHIN);
+        }
+        Rendered { event: events::event("sheet", &html), html }
+    };
+    Feed::start(|| PAGE_LINGER, render_next)
 }
 
 fn unknown(what: &str) -> Problem {
@@ -288,7 +304,7 @@ fn unknown(what: &str) -> Problem {
     Problem::new(StatusCode::NOT_FOUND, Code::UnknownKind, detail)
 }
 
-fn too_many() -> Problem {
+fn too_many_pages() -> Problem {
     let detail = format!(
         "{PAGES_MAX} different pages of this node's console are open. Close some, or use another node"
     );

@@ -47,7 +47,7 @@ pub struct Overview {
 pub struct NodeDetails {
     pub version: String,
     pub uptime: Duration,
-    pub unready: Option<String>,
+    pub not_ready_because: Option<String>,
     /// The writes that the node refuses for lack of memory or disk space, and the remedy.
     shortage: Option<String>,
     /// The number of damaged files that the node has found since its start.
@@ -69,7 +69,7 @@ pub struct NodeDetails {
     pub lags: BTreeMap<(u32, u32), u64>,
     /// The counters of the state machines and of near-cache tracking (`machine` and `copies` in
     /// `/status`), by name. Each is summed over the shards that this node leads.
-    led: BTreeMap<String, u64>,
+    leader_counters: BTreeMap<String, u64>,
     counts: Counts,
 }
 
@@ -121,28 +121,33 @@ impl Poller {
 
     /// Polls all nodes and returns a new overview. Every call but the first waits for
     /// [`OVERVIEW_EVERY`] beforehand.
-    pub async fn take(&mut self) -> Overview {
+    pub async fn poll(&mut self) -> Overview {
         let has_polled = self.previous_view.is_some();
         if has_polled {
             sleep(OVERVIEW_EVERY).await;
         }
 
         let serving = self.gateway.serving().expect("a node that has started stays so");
-        let gathered = (serving.gather)().await;
-        let at = Instant::now();
-        let distributions = Distributions::of(&gathered);
-        let (view, growth, nodes) = self.probe(topology(&self.facts, &gathered)).await;
+        let local_status = (serving.gather)().await;
+        let polled_at = Instant::now();
+        let distributions = Distributions::of(&local_status);
+
+        // `view` has the nodes and their replicas, and `growth` has splits, zones and divergence.
+        let (view, growth, nodes) = self.probe(topology(&self.facts, &local_status)).await;
 
         let counts = nodes.iter().map(|(node, details)| (*node, details.counts)).collect();
-        self.record_sample(Sample { at, distributions, counts }, gathered.engines.len());
-        self.record_changes(at, &view);
+        self.record_sample(
+            Sample { at: polled_at, distributions, counts },
+            local_status.engines.len(),
+        );
+        self.record_changes(polled_at, &view);
 
         let health = Health::of(&view, &growth, &nodes);
         let health_event = events::event("health", &health.to_string());
-        let layout = gathered.layout(&self.facts);
+        let layout = local_status.layout(&self.facts);
 
-        // `gathered.nodes` is the meta shard's state, which also has the cluster's settings.
-        let meta = &gathered.nodes;
+        // `local_status.nodes` is the meta shard's state, which also has the cluster's settings.
+        let meta = &local_status.nodes;
         let cache_total_bytes = meta.has_settings().then(|| meta.settings().cache_total_bytes);
         Overview {
             facts: Arc::clone(&self.facts),
@@ -198,19 +203,19 @@ impl Poller {
 
 impl Overview {
     /// Sums the `/status` counter called `name` over the leader replicas of all shards.
-    pub fn led(&self, name: &str) -> u64 {
-        self.nodes.values().filter_map(|details| details.led.get(name)).sum()
+    pub fn sum_over_leaders(&self, name: &str) -> u64 {
+        self.nodes.values().filter_map(|details| details.leader_counters.get(name)).sum()
     }
 
     /// The shards that have a leader.
-    pub fn led_shards(&self) -> Vec<u32> {
+    pub fn shards_with_leader(&self) -> Vec<u32> {
         shards(&self.view.groups(|group| group.leader.is_some()))
     }
 
     /// Returns one time window, as `(start, end)`, for each sample but the first. The window ends
     /// at that sample. It starts at the newest sample that is at least `over` older, or at the
     /// oldest sample if the history is too short.
-    pub fn spans(&self, over: Duration) -> impl Iterator<Item = (&Sample, &Sample)> {
+    pub fn sample_windows(&self, over: Duration) -> impl Iterator<Item = (&Sample, &Sample)> {
         self.history.iter().skip(1).map(move |now| {
             let older = self.history.partition_point(|it| it.at + over <= now.at);
             (&*self.history[older.saturating_sub(1)], &**now)
@@ -225,13 +230,13 @@ impl Overview {
             });
             (now.at, more.sum::<u64>() as f64 / (now.at - before.at).as_secs_f64())
         };
-        self.spans(RATE_OVER).map(rate).collect()
+        self.sample_windows(RATE_OVER).map(rate).collect()
     }
 
     /// A node's recent CPU use, in percent of one core.
     pub fn cpu_percent(&self, node: u32) -> Option<f64> {
         self.nodes.get(&node)?.memory_bytes?;
-        let (before, now) = self.spans(RATE_OVER).last()?;
+        let (before, now) = self.sample_windows(RATE_OVER).last()?;
         let millis = |sample: &Sample| Some(sample.counts.get(&node)?[Counted::CpuMillis as usize]);
         let used = millis(now)?.checked_sub(millis(before)?)?;
         Some(used as f64 / 10.0 / (now.at - before.at).as_secs_f64())
@@ -255,7 +260,11 @@ impl Health {
     }
 
     /// Describes each problem of the nodes and the shards for display.
-    fn troubles(view: &View, growth: &Growth, nodes: &BTreeMap<u32, NodeDetails>) -> Vec<String> {
+    fn troubles(
+        view: &View,
+        diagnostics: &Growth,
+        nodes: &BTreeMap<u32, NodeDetails>,
+    ) -> Vec<String> {
         let mut troubles = Vec::new();
         for node in view.nodes.iter().filter(|node| node.error.is_some()) {
             troubles.push(format!("Node {} at {} is not responding.", node.id, node.address));
@@ -268,33 +277,34 @@ impl Health {
         ] {
             let affected = view.groups_in_state(state);
             if !affected.is_empty() {
-                troubles.push(format!("{what}: {}.", groups(&affected)));
+                troubles.push(format!("{what}: {}.", name_groups(&affected)));
             }
         }
 
-        for (group, diverged) in &growth.diverged {
+        for (group, diverged) in &diagnostics.diverged {
             let diverged = format_ranges(diverged);
-            let shard = groups(&[*group]);
+            let shard = name_groups(&[*group]);
             troubles.push(format!("The state of {shard} has diverged on nodes {diverged}."));
         }
 
-        for revert in growth.reverts(view) {
+        for revert in diagnostics.reverts(view) {
             let intact = format_ranges(&revert.intact);
             troubles.push(format!(
-                    "Nodes {} were reverted, and lack acknowledged writes of {}. Nodes {intact} have them, and must not be replaced.",
-                    format_ranges(&revert.reverted),
-                    groups(&revert.groups)
-                ));
+                "Nodes {} were reverted, and lack acknowledged writes of {}. Nodes {intact} have them, and must not be replaced.",
+                format_ranges(&revert.reverted),
+                name_groups(&revert.groups)
+            ));
         }
 
-        troubles.extend(growth.failures.iter().map(|(node, why)| format!("Node {node}: {why}.")));
+        troubles
+            .extend(diagnostics.failures.iter().map(|(node, why)| format!("Node {node}: {why}.")));
 
-        let lost = growth.lost_majorities(view);
+        let lost = diagnostics.lost_majorities(view);
         if !lost.is_empty() {
             troubles.push(format!(
-                    "All nodes respond, but too few have a replica of {}. If their logs report damage, the cluster must be recovered.",
-                    groups(&lost)
-                ));
+                "All nodes respond, but too few have a replica of {}. If their logs report damage, the cluster must be recovered.",
+                name_groups(&lost)
+            ));
         }
 
         for (node, details) in nodes {
@@ -312,7 +322,7 @@ impl Health {
 }
 
 /// Names Raft groups for display: by shard number, or as the meta shard.
-pub fn groups(groups: &[u32]) -> String {
+pub fn name_groups(groups: &[u32]) -> String {
     let own = groups.contains(&0).then(|| String::from("the meta shard"));
     let shards = match &shards(groups)[..] {
         [] => None,
@@ -358,15 +368,17 @@ fn probe_nodes(
 fn changes(before: &View, now: &View) -> Vec<String> {
     let mut changes = Vec::new();
     for node in &now.nodes {
-        let was_up = before.node(node.id).map(|it| it.error.is_none());
-        let is_up = node.error.is_none();
-        let what = match (was_up, is_up) {
-            (None, _) => "joined",
-            (Some(true), false) => "stopped responding",
-            (Some(false), true) => "is responding again",
-            _ => continue,
+        let Some(old) = before.node(node.id) else {
+            changes.push(format!("Node {} joined", node.id));
+            continue;
         };
-        changes.push(format!("Node {} {what}", node.id));
+
+        let was_up = old.error.is_none();
+        let is_up = node.error.is_none();
+        if was_up != is_up {
+            let what = if is_up { "is responding again" } else { "stopped responding" };
+            changes.push(format!("Node {} {what}", node.id));
+        }
     }
 
     let gone = before.nodes.iter().filter(|node| now.node(node.id).is_none());
@@ -380,8 +392,8 @@ fn changes(before: &View, now: &View) -> Vec<String> {
         }
     }
     changes.extend(by_new_leader.into_iter().map(|(leader, affected)| match leader {
-        Some(node) => format!("Node {node} leads {}", groups(&affected)),
-        None => format!("No leader for {}", groups(&affected)),
+        Some(node) => format!("Node {node} leads {}", name_groups(&affected)),
+        None => format!("No leader for {}", name_groups(&affected)),
     }));
     changes
 }
@@ -389,45 +401,51 @@ fn changes(before: &View, now: &View) -> Vec<String> {
 impl NodeDetails {
     /// Extracts the details from a node's `/status` document. `address` is its advertised address.
     fn of(status: &Value, address: &str) -> NodeDetails {
-        let sum = |list: &str, pointer: &str| -> u64 {
-            rows(status, list).filter_map(|row| row.pointer(pointer)).map(number).sum()
-        };
-        let wal_bytes = |journal: &Value| {
-            let segments = number(&journal["segments_live"]) + number(&journal["segments_free"]);
-            segments * number(&journal["segment_bytes"])
+        let wal_bytes = |wal: &Value| {
+            let segments = number(&wal["segments_live"]) + number(&wal["segments_free"]);
+            segments * number(&wal["segment_bytes"])
         };
         let text = |name: &str| status[name].as_str().map(String::from);
 
         NodeDetails {
             version: text("version").unwrap_or_default(),
             uptime: Duration::from_millis(number(&status["uptime_ms"])),
-            unready: text("not_ready_because"),
-            http: reached_at(&text("http").unwrap_or_default(), address),
+            not_ready_because: text("not_ready_because"),
+            http: console_address(&text("http").unwrap_or_default(), address),
             scheme: match status["security"]["mode"].as_str() {
                 None | Some("open") => "http",
                 Some(_) => "https",
             },
             damaged_files: number(&status["scrub"]["damaged_files"]),
             shortage: status["resources"]["shortage"].as_str().map(String::from),
-            connections: sum("cores", "/connections"),
+            connections: sum_over(status, "cores", "/connections"),
             wal_bytes: rows(status, "journals").map(wal_bytes).sum(),
-            queue_file_bytes: sum("groups", "/pages/file_bytes"),
+            queue_file_bytes: sum_over(status, "groups", "/pages/file_bytes"),
             disk_free_bytes: status["disk_free_bytes"].as_u64(),
             memory_bytes: status["resident_anon_bytes"].as_u64(),
             lags: follower_lags(status),
-            led: led_counters(status),
-            // The counts are in the order of the variants of `Counted`.
-            counts: [
-                sum("cores", "/frames_in/lock"),
-                sum("cores", "/frames_in/queue"),
-                sum("cores", "/frames_in/cache"),
-                sum("groups", "/machine/line_hits"),
-                sum("groups", "/machine/line_misses"),
-                sum("groups", "/copies/invalidations"),
-                number(&status["cpu_ms"]),
-            ],
+            leader_counters: led_counters(status),
+            counts: counts(status),
         }
     }
+}
+
+/// Reads a node's counters from its status document, in the order of the variants of `Counted`.
+fn counts(status: &Value) -> Counts {
+    [
+        sum_over(status, "cores", "/frames_in/lock"),
+        sum_over(status, "cores", "/frames_in/queue"),
+        sum_over(status, "cores", "/frames_in/cache"),
+        sum_over(status, "groups", "/machine/line_hits"),
+        sum_over(status, "groups", "/machine/line_misses"),
+        sum_over(status, "groups", "/copies/invalidations"),
+        number(&status["cpu_ms"]),
+    ]
+}
+
+/// Sums the number at the JSON `pointer` over the rows of the array `list` in a status document.
+fn sum_over(status: &Value, list: &str, pointer: &str) -> u64 {
+    rows(status, list).filter_map(|row| row.pointer(pointer)).map(number).sum()
 }
 
 /// Sums each counter of the state machines and of near-cache tracking over the groups that a node
@@ -472,7 +490,7 @@ fn rows<'a>(of: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<
 /// advertised `address`. A wildcard host in `http` is replaced with the advertised host. The result
 /// is empty if `http` is a loopback address and `address` is not, because other hosts cannot reach
 /// that console.
-fn reached_at(http: &str, address: &str) -> String {
+fn console_address(http: &str, address: &str) -> String {
     let is_local = address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
     match (http.parse::<SocketAddr>(), address.rsplit_once(':')) {
         (Ok(http), Some((host, _))) if http.ip().is_unspecified() => {

@@ -56,31 +56,32 @@ impl Page {
     /// browser would resolve a name such as `..` in a path.
     pub fn read(path: &str, query: &str) -> Option<Page> {
         // A missing parameter is empty. One that is too long is `None`, and makes the URL invalid.
-        let given = |key: &str| {
+        let parameter = |key: &str| {
             let value = query.split('&').find_map(|it| it.strip_prefix(key)?.strip_prefix('='));
             let value = value.unwrap_or_default().replace('+', " ");
             let value: Vec<u8> = percent_encoding::percent_decode_str(&value).collect();
             (value.len() <= NAME_BYTES_MAX).then_some(value)
         };
-        let required = |key: &str| given(key).filter(|value| !value.is_empty());
+        let required = |key: &str| parameter(key).filter(|value| !value.is_empty());
 
         Some(match path {
             "cluster" => Page::Cluster,
-            "locks" => Page::Locks(Listing::read(given)?),
+            "locks" => Page::Locks(Listing::read(parameter)?),
             "lock" => Page::Lock(required("name")?),
             "graph" => Page::Graph,
-            "queues" => Page::Queues(Listing::read(given)?),
+            "queues" => Page::Queues(Listing::read(parameter)?),
             "queue" => Page::Queue(required("name")?),
             "subscription" => Page::Subscription(required("topic")?, required("name")?),
             "message" => {
                 let queue = required("queue")?;
-                let subscription = given("subscription")?;
+                let subscription = parameter("subscription")?;
                 let subscription = (!subscription.is_empty()).then_some(subscription);
-                let id = str::from_utf8(&given("id")?).ok()?.parse().ok()?;
+                let id = str::from_utf8(&parameter("id")?).ok()?.parse().ok()?;
                 Page::Message(MessageAt { queue, subscription, id })
             }
-            "clients" => Page::Clients(Listing::read(given)?),
-            "cache" => Page::Cache(given("prefix")?),
+            "clients" => Page::Clients(Listing::read(parameter)?),
+            "cache" => Page::Cache(parameter("prefix")?),
+            // `line` is the released name of a cache key's page.
             "line" => Page::Key(required("name")?),
             "performance" => Page::Performance,
             "node" => Page::Node,
@@ -90,16 +91,16 @@ impl Page {
 
     /// The page's URL, relative to any other console page.
     pub fn href(&self) -> String {
-        let one = |key, value: &Vec<u8>| vec![(key, value.clone())];
+        let parameter = |key, value: &Vec<u8>| vec![(key, value.clone())];
         let (path, mut parameters) = match self {
             Page::Cluster => ("cluster", Vec::new()),
             Page::Locks(listing) => ("locks", listing.parameters()),
-            Page::Lock(name) => ("lock", one("name", name)),
+            Page::Lock(name) => ("lock", parameter("name", name)),
             Page::Graph => ("graph", Vec::new()),
             Page::Queues(listing) => ("queues", listing.parameters()),
-            Page::Queue(name) => ("queue", one("name", name)),
+            Page::Queue(name) => ("queue", parameter("name", name)),
             Page::Subscription(topic, name) => {
-                ("subscription", [one("topic", topic), one("name", name)].concat())
+                ("subscription", [parameter("topic", topic), parameter("name", name)].concat())
             }
             Page::Message(MessageAt { queue, subscription, id }) => {
                 let subscription = subscription.clone().unwrap_or_default();
@@ -112,8 +113,8 @@ impl Page {
                     ],
                 )
             }
-            Page::Cache(prefix) => ("cache", one("prefix", prefix)),
-            Page::Key(name) => ("line", one("name", name)),
+            Page::Cache(prefix) => ("cache", parameter("prefix", prefix)),
+            Page::Key(name) => ("line", parameter("name", name)),
             Page::Clients(listing) => ("clients", listing.parameters()),
             Page::Performance => ("performance", Vec::new()),
             Page::Node => ("node", Vec::new()),
@@ -159,7 +160,7 @@ impl Page {
     }
 
     /// True if the page queries the shards, in addition to using the cluster overview.
-    pub fn asks_shards(&self) -> bool {
+    pub fn queries_shards(&self) -> bool {
         !matches!(self, Page::Cluster | Page::Performance | Page::Node)
     }
 }
@@ -171,7 +172,7 @@ mod tests {
     #[test]
     fn a_page_is_found_again_by_its_address_whatever_the_name() {
         let name: Vec<u8> = (0..=255).step_by(2).chain(*b"+%&=#?").collect();
-        let listing = Listing { search: name.clone(), sort: "In flight".into(), skipped: 2 };
+        let listing = Listing { search: name.clone(), sort: "In flight".into(), page_index: 2 };
         let id = MessageId { partition: 3, id: 78 };
         let message = MessageAt { queue: name.clone(), subscription: Some(b"audit".into()), id };
         let others = [Page::Queues(listing), Page::Message(message), Page::Queue(b"..".into())];

@@ -239,7 +239,7 @@ impl Card {
     ) -> Card {
         let mut rest = rows.into_iter();
         let card = Card::whole_table(title, columns, rest.by_ref().take(ROWS_MAX).collect());
-        card.missing(rest.next().map(|_| format!("Only the first {ROWS_MAX} are shown.")))
+        card.warn_of_missing(rest.next().map(|_| format!("Only the first {ROWS_MAX} are shown.")))
     }
 
     /// Creates a card with a table that is never truncated. The caller must limit the number of
@@ -261,14 +261,14 @@ impl Card {
 
     /// Creates a card that reports a failed query.
     pub fn failed(title: &'static str, why: String) -> Card {
-        Card::new(title, Content::Empty("Nothing to show.")).missing([why])
+        Card::new(title, Content::Empty("Nothing to show.")).warn_of_missing([why])
     }
 
     pub fn note(self, note: impl Into<String>) -> Card {
         Card { note: note.into(), ..self }
     }
 
-    pub fn command(self, command: impl Into<String>) -> Card {
+    pub fn cli_command(self, command: impl Into<String>) -> Card {
         Card { command: command.into(), ..self }
     }
 
@@ -284,11 +284,11 @@ impl Card {
         self.column_links.get(*column)?.as_ref()
     }
 
-    pub fn half(self) -> Card {
+    pub fn half_width(self) -> Card {
         Card { is_half: true, ..self }
     }
 
-    pub fn missing(mut self, missing: impl IntoIterator<Item = String>) -> Card {
+    pub fn warn_of_missing(mut self, missing: impl IntoIterator<Item = String>) -> Card {
         self.missing.extend(missing);
         self
     }
@@ -309,21 +309,21 @@ impl Table {
 
 impl Cell {
     /// Creates a cell with the CSS class `kind`.
-    pub fn of_kind(kind: &'static str, text: impl Into<String>) -> Cell {
+    pub fn with_class(kind: &'static str, text: impl Into<String>) -> Cell {
         Cell { text: text.into(), kind, ..Cell::default() }
     }
 
     pub fn text(text: impl Into<String>) -> Cell {
-        Cell::of_kind("text", text)
+        Cell::with_class("text", text)
     }
 
     /// Creates a cell in a monospace font.
     pub fn code(text: impl Into<String>) -> Cell {
-        Cell::of_kind("code", text)
+        Cell::with_class("code", text)
     }
 
     pub fn number(text: impl ToString) -> Cell {
-        Cell::of_kind("number", text.to_string())
+        Cell::with_class("number", text.to_string())
     }
 
     pub fn count(count: impl Into<u64>) -> Cell {
@@ -336,24 +336,24 @@ impl Cell {
     }
 
     pub fn badge(text: impl Into<String>, tone: Tone) -> Cell {
-        Cell::of_kind("badge", text).tone(tone)
+        Cell::with_class("badge", text).tone(tone)
     }
 
     /// Creates a cell that shows a user-chosen name and links to the page for that name.
     pub fn name(name: &[u8], page: fn(Vec<u8>) -> Page) -> Cell {
-        Cell::of_kind("name", show::name(name)).href(page(name.to_vec()).href())
+        Cell::with_class("name", show::name(name)).href(page(name.to_vec()).href())
     }
 
     /// Creates a cell with several links.
     pub fn list(items: Vec<Cell>) -> Cell {
-        Cell { items, ..Cell::of_kind("name", "") }
+        Cell { items, ..Cell::with_class("name", "") }
     }
 
     pub fn action(action: Option<Action>) -> Cell {
-        Cell::of_kind("action", "").with(action)
+        Cell::with_class("action", "").with_action(action)
     }
 
-    pub fn with(self, action: Option<Action>) -> Cell {
+    pub fn with_action(self, action: Option<Action>) -> Cell {
         Cell { action, ..self }
     }
 

@@ -75,7 +75,8 @@ impl Gateway {
         self.subscription(name, None).await
     }
 
-    /// Like [`Gateway::topic`], for one of the topic's subscriptions if one is named.
+    /// Like [`Gateway::topic`], for one of the topic's subscriptions if one is named. The handle is
+    /// cached for later requests.
     pub async fn subscription(
         &self,
         name: &[u8],
@@ -91,7 +92,12 @@ impl Gateway {
         }
 
         let topic = match delegate {
-            Some(delegate) => delegate.leased_topic(delegate.random(), name),
+            // A new lease owns the messages that are received through this handle.
+            Some(delegate) => {
+                let lease_id = delegate.random();
+                delegate.leased_topic(lease_id, name)
+            }
+            // Below feature level 15, the session of the node's shared client owns them.
             None => self.legacy().await?.client.topic(name),
         };
 

@@ -65,7 +65,7 @@ impl Problem {
     /// Marks the request as partly applied, by changing the status to 409. A status such as 503
     /// would tell a proxy that the request had no effect and is safe to retry. An `OutcomeUnknown`
     /// problem keeps its status.
-    pub fn in_part(self) -> Problem {
+    pub fn partly_applied(self) -> Problem {
         let is_unknown = self.code == Code::OutcomeUnknown;
         Problem { status: if is_unknown { self.status } else { StatusCode::CONFLICT }, ..self }
     }
@@ -80,7 +80,7 @@ impl Problem {
 
         let code = Code::Unavailable;
         let (status, remedy) = match self.status {
-            // `in_part` has set this status.
+            // `partly_applied` has set this status.
             StatusCode::CONFLICT => {
                 (self.status, "Part of the request took effect; repeat only the rest")
             }

@@ -38,13 +38,27 @@ struct Tenant<T> {
     idle_references: usize,
     /// The identity, including its rights, with which the gateway was last used.
     identity: Arc<Identity>,
-    used: Instant,
+    last_used_at: Instant,
 }
 
 impl<T> Tenant<T> {
     /// True if a request, a stream or a console feed is using this principal's gateway.
     fn is_in_use(&self) -> bool {
         Rc::strong_count(&self.state) > 1 || Rc::strong_count(&self.gateway) > self.idle_references
+    }
+
+    /// True if `current` lacks a right that the principal had when it last used the gateway.
+    fn has_lost_permission(&self, current: &Identity) -> bool {
+        let has_changed = self.identity.generation != current.generation;
+        has_changed && !current.rights.include(&self.identity.rights)
+    }
+
+    /// Records that the principal is using the gateway with the identity `current`.
+    fn record_use(&mut self, current: &Arc<Identity>) {
+        if self.identity.generation != current.generation {
+            self.identity = Arc::clone(current);
+        }
+        self.last_used_at = Instant::now();
     }
 }
 
@@ -101,14 +115,8 @@ impl<T: 'static> Tenants<T> {
         let principal = identity.principal;
 
         if let Some(tenant) = known.get_mut(&principal) {
-            let has_changed = tenant.identity.generation != identity.generation;
-            let has_lost_permission =
-                has_changed && !identity.rights.include(&tenant.identity.rights);
-            if !has_lost_permission {
-                if has_changed {
-                    tenant.identity = Arc::clone(identity);
-                }
-                tenant.used = Instant::now();
+            if !tenant.has_lost_permission(identity) {
+                tenant.record_use(identity);
                 return Ok(Rc::clone(&tenant.state));
             }
 
@@ -120,27 +128,33 @@ impl<T: 'static> Tenants<T> {
         let principals_max = self.gateway.serving()?.principals_max;
         if known.len() >= principals_max {
             let idle = known.iter().filter(|(_, tenant)| !tenant.is_in_use());
-            let oldest = idle.min_by_key(|(_, tenant)| tenant.used).map(|(id, _)| *id);
+            let oldest = idle.min_by_key(|(_, tenant)| tenant.last_used_at).map(|(id, _)| *id);
             let oldest = oldest.ok_or_else(|| too_many(principals_max))?;
             known.remove(&oldest);
         }
 
+        let tenant = self.new_tenant(identity);
+        let state = Rc::clone(&tenant.state);
+        known.insert(principal, tenant);
+        Ok(state)
+    }
+
+    /// Creates a gateway, and its state `T`, for the principal of `identity`.
+    fn new_tenant(&self, identity: &Arc<Identity>) -> Tenant<T> {
         let site = Arc::clone(&self.gateway.site);
         let shared = Arc::clone(&self.gateway.shared);
-        let gateway = Rc::new(Gateway::new(site, shared, principal));
+        let gateway = Rc::new(Gateway::new(site, shared, identity.principal));
         let state = Rc::new((self.make)(Rc::clone(&gateway)));
 
         // `make` may have kept references to the gateway. They do not mean that it is in use.
         let idle_references = Rc::strong_count(&gateway);
-        let tenant = Tenant {
+        Tenant {
             gateway,
-            state: Rc::clone(&state),
+            state,
             idle_references,
             identity: Arc::clone(identity),
-            used: Instant::now(),
-        };
-        known.insert(principal, tenant);
-        Ok(state)
+            last_used_at: Instant::now(),
+        }
     }
 
     /// Drops the gateways of removed principals, and those that have been idle for [`IDLE_MAX`].
@@ -148,12 +162,12 @@ impl<T: 'static> Tenants<T> {
         let mut known = self.known.borrow_mut();
         for tenant in known.values_mut() {
             if tenant.is_in_use() {
-                tenant.used = now;
+                tenant.last_used_at = now;
             }
         }
 
         known.retain(|principal, tenant| {
-            now.saturating_duration_since(tenant.used) < IDLE_MAX
+            now.saturating_duration_since(tenant.last_used_at) < IDLE_MAX
                 && self.gateway.site.guard.knows(*principal)
         });
     }

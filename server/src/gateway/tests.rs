@@ -76,9 +76,13 @@ fn the_loss_of_the_gateways_own_session_is_an_outage_and_not_a_missing_name() {
         let error = client::Error::SessionLost { subject: "put".into(), why: "expired".into() };
         let lost = Problem::from(error);
         assert_eq!(status(lost.clone()), 503);
-        let partial = gateway.attribute_session_loss(lost.clone().in_part());
+        let partial = gateway.attribute_session_loss(lost.clone().partly_applied());
         assert!(partial.detail().ends_with("repeat only the rest"), "{partial}");
-        assert_eq!(status(lost.in_part()), 409, "a partly applied request must not be retried");
+        assert_eq!(
+            status(lost.partly_applied()),
+            409,
+            "a partly applied request must not be retried"
+        );
         assert_eq!(status(Problem::of(Code::SessionUnknown, "the caller's session")), 404);
     });
 }

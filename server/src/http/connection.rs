@@ -36,11 +36,11 @@ const USE_TLS: &str =
     "this node requires TLS. Use https://, with the cluster's CA file (ca.pem) and a token";
 
 /// Serves a connection until it ends or is evicted.
-pub async fn converse(
+pub async fn serve_connection(
     tcp: TcpStream,
     slot: &Arc<Slot>,
     site: &Site,
-    front: &Front,
+    handler: &Front,
     handshakes: &Handshakes,
 ) {
     // Ignore a failure, which only costs latency: a response may then wait for a delayed ACK.
@@ -51,24 +51,23 @@ pub async fn converse(
     let opened = open_unless_evicted(tcp, address, slot, guard, handshakes).await;
     let Some(stream) = opened else { return };
 
+    // `visitor` identifies the caller of each request on this connection.
+    let visitor = &Visitor::new(guard, address, stream.handshake());
+
     // hyper calls `service` for each request. Through `at_eof`, the service tells the socket
     // whether the end of input cancels the current request.
-    let visitor = &Visitor::new(guard, address, stream.handshake());
     let at_eof = &Cell::new(AtEof::Finish);
     let service = service_fn(|request: Request<Incoming>| {
         slot.on_request();
-        // The end of input always cancels a waiting request. It cancels any other only if it comes
-        // late, because an early end is a half-close by a client that still wants the response.
-        at_eof.set(if asks_to_wait(&request) { AtEof::Cancel } else { AtEof::CancelIfLate });
+        at_eof.set(at_eof_while_handling(&request));
 
         Box::pin(async move {
             let is_event_source = is_event_source(&request);
-            let response = answer(slot, site, front, visitor, request).await;
-            let response = adapt(response, visitor, is_event_source);
+            let response = answer(slot, site, handler, visitor, request).await;
+            let response = make_retryable(response, visitor, is_event_source);
 
-            // A response that is in memory is always sent. A stream ends when the client hangs up.
+            at_eof.set(at_eof_while_sending(&response));
             let whole_body = response.body().bytes();
-            at_eof.set(if whole_body.is_some() { AtEof::Finish } else { AtEof::Cancel });
             slot.set_answer_bytes(whole_body.map_or(0, Bytes::len));
             Ok::<_, Infallible>(response.map(|body| Tracked { body, slot: Arc::clone(slot) }))
         })
@@ -158,6 +157,20 @@ fn head_rejected(status: StatusCode, result: hyper::Result<()>) -> Answer {
     }
 }
 
+/// Decides what the end of input means while `request` is being handled. It always cancels a
+/// waiting request. It cancels any other only if it comes late, because an early end is a
+/// half-close by a client that still wants the response.
+fn at_eof_while_handling(request: &Request<Incoming>) -> AtEof {
+    if asks_to_wait(request) { AtEof::Cancel } else { AtEof::CancelIfLate }
+}
+
+/// Decides what the end of input means while `response` is being sent. A response that is in memory
+/// is always sent. A stream ends when the client hangs up.
+fn at_eof_while_sending(response: &Answer) -> AtEof {
+    let is_in_memory = response.body().bytes().is_some();
+    if is_in_memory { AtEof::Finish } else { AtEof::Cancel }
+}
+
 fn asks_to_wait(request: &Request<Incoming>) -> bool {
     let has_wait = |query: &str| query.split('&').any(|pair| pair.starts_with("wait="));
     request.uri().query().is_some_and(has_wait) || request.headers().contains_key("prefer")
@@ -172,11 +185,11 @@ fn is_event_source(request: &Request<Incoming>) -> bool {
 
 /// Changes an error response so that the client can retry. Two kinds of client need this: one whose
 /// TLS certificate was refused, and a browser's `EventSource`.
-fn adapt(answer: Answer, visitor: &Visitor<'_>, is_event_source: bool) -> Answer {
+fn make_retryable(answer: Answer, visitor: &Visitor<'_>, is_event_source: bool) -> Answer {
     match answer.status().as_u16() {
         // Close the connection, because a client can present a renewed certificate only on a new
         // one.
-        401 if visitor.has_certificate() => closing(answer),
+        401 if visitor.has_certificate() => with_connection_close(answer),
         // Send a temporary error as the only event of a stream. An EventSource reconnects after a
         // stream ends, but never after an error status.
         429 | 503 | 504 if is_event_source => as_last_event(answer),
@@ -185,23 +198,23 @@ fn adapt(answer: Answer, visitor: &Visitor<'_>, is_event_source: bool) -> Answer
 }
 
 /// Identifies the caller and admits one request. Monitoring requests then go to the control thread,
-/// and all others to `front`, the handler on this gateway thread.
+/// and all others to `handler`, which runs on this gateway thread.
 async fn answer(
     slot: &Slot,
     site: &Site,
-    front: &Front,
+    handler: &Front,
     visitor: &Visitor<'_>,
     request: Request<Incoming>,
 ) -> Answer {
     // The health probes need neither TLS nor a credential.
     let monitoring_access = monitoring::access(request.uri().path());
     if monitoring_access == Some(Access::Public) {
-        return site.forward(request.into_parts().0, Caller::ANONYMOUS).await;
+        return site.forward_to_control_thread(request.into_parts().0, Caller::ANONYMOUS).await;
     }
 
     if visitor.lacks_tls() {
         site.guard.on_plain_text();
-        return closing(problem(StatusCode::BAD_REQUEST, Code::CredentialMissing, USE_TLS, []));
+        return refuse_and_close(StatusCode::BAD_REQUEST, Code::CredentialMissing, USE_TLS);
     }
 
     // `identify` also limits a principal to its fair share of the connection slots, so it needs to
@@ -212,17 +225,28 @@ async fn answer(
         visitor.identify(request.method(), request.uri().path(), request.headers(), busy_slots);
     let caller = match identified {
         Ok(caller) => caller,
-        Err(refusal) => return closing(refused(&refusal)),
+        Err(refusal) => return with_connection_close(refused(&refusal)),
     };
 
-    if let Some(access) = monitoring_access {
-        return match site.guard.permit(&caller, access, request.method(), request.uri().path()) {
-            Ok(()) => site.forward(request.into_parts().0, caller).await,
-            Err(refusal) => refused(&refusal),
-        };
+    let Some(access) = monitoring_access else {
+        return answer_in_busy_slot(slot, site, handler, caller, request).await;
+    };
+    match site.guard.permit(&caller, access, request.method(), request.uri().path()) {
+        Ok(()) => site.forward_to_control_thread(request.into_parts().0, caller).await,
+        Err(refusal) => refused(&refusal),
     }
+}
 
-    let busy = |why| closing(problem(StatusCode::TOO_MANY_REQUESTS, Code::Busy, why, []));
+/// Marks the connection's slot as busy, and passes the request to `handler`. Refuses the request if
+/// the node is stopping or too many slots are busy.
+async fn answer_in_busy_slot(
+    slot: &Slot,
+    site: &Site,
+    handler: &Front,
+    caller: Caller,
+    request: Request<Incoming>,
+) -> Answer {
+    let busy = |why| refuse_and_close(StatusCode::TOO_MANY_REQUESTS, Code::Busy, why);
 
     // Mark the connection's slot busy before checking for shutdown. A stopping node waits only for
     // busy slots. In the opposite order, it could begin to stop between the two steps, and exit
@@ -230,7 +254,7 @@ async fn answer(
     let has_slot = slot.occupy(caller.principal());
     if site.is_stopping() {
         let why = Code::Stopping.advice();
-        return closing(problem(StatusCode::SERVICE_UNAVAILABLE, Code::Stopping, why, []));
+        return refuse_and_close(StatusCode::SERVICE_UNAVAILABLE, Code::Stopping, why);
     }
     if !has_slot {
         return busy(
@@ -241,9 +265,9 @@ async fn answer(
     let is_safe = request.method().is_safe();
     // A request with a credential ends early if that credential is revoked or expires.
     let answer = match caller.identity().cloned() {
-        None => front(request, caller).await,
+        None => handler(request, caller).await,
         Some(identity) => {
-            Box::pin(while_valid(&site.guard, &identity, front(request, caller))).await
+            Box::pin(while_valid(&site.guard, &identity, handler(request, caller))).await
         }
     };
 
@@ -256,11 +280,16 @@ async fn answer(
     }
 
     // The node may have begun to stop while the request ran.
-    if site.is_stopping() { closing(answer) } else { answer }
+    if site.is_stopping() { with_connection_close(answer) } else { answer }
+}
+
+/// Builds a problem document that is the last response of its connection.
+fn refuse_and_close(status: StatusCode, code: Code, detail: &str) -> Answer {
+    with_connection_close(problem(status, code, detail, []))
 }
 
 /// Marks a response as the last of its connection.
-fn closing(mut answer: Answer) -> Answer {
+fn with_connection_close(mut answer: Answer) -> Answer {
     answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     answer
 }
@@ -268,7 +297,7 @@ fn closing(mut answer: Answer) -> Answer {
 /// Writes the final response `last`, if any, directly to the stream (bypassing hyper). Then waits
 /// for the client to close.
 async fn close(mut stream: Stream, last: Option<Answer>) -> io::Result<()> {
-    if let Some(answer) = last.map(closing) {
+    if let Some(answer) = last.map(with_connection_close) {
         let body = answer.body().bytes().expect("a problem is whole");
         let mut head =
             format!("HTTP/1.1 {}\r\ncontent-length: {}\r\n", answer.status(), body.len());
@@ -308,7 +337,7 @@ impl hyper::body::Body for Tracked {
         let is_stream = self.body.bytes().is_none();
         let frame = Pin::new(&mut self.body).poll_frame(context);
         if !is_stream {
-            // `converse` has already charged the whole body.
+            // `serve_connection` has already charged the whole body.
             return frame;
         }
 

@@ -68,13 +68,16 @@ pub const CLOGGED: &str =
     "too many large responses are waiting to be read by their clients. Retry, or use another node";
 /// The pause after a failed accept, whose likely cause is a lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// The listen backlog that requests the system's maximum.
+const BACKLOG_SYSTEM_MAX: i32 = -1;
 
 /// A boxed future that stays on its thread.
 pub type Later<T> = Pin<Box<dyn Future<Output = T>>>;
 /// The handler for all paths except the monitoring paths. It runs on a gateway thread, and applies
 /// the access rules. Its future is dropped if the caller disconnects.
 pub type Front = Box<dyn Fn(Request<Incoming>, Caller) -> Later<Answer>>;
-/// The handler, on the control thread, for requests that a `Front` passes to `Site::forward`.
+/// The handler, on the control thread, for requests that a `Front` passes to
+/// `Site::forward_to_control_thread`.
 pub type Pages = Box<dyn Fn(Parts, Caller) -> Later<Answer>>;
 /// A callback that admits a connection to the Redis port, or refuses it with `None`. It runs on the
 /// control thread.
@@ -114,8 +117,10 @@ impl Port {
     ) -> io::Result<Port> {
         // Enlarge the backlog, so a burst of clients need not resend SYNs. If this fails, they are
         // only delayed.
-        let _ = rustix::net::listen(&listener, i32::try_from(connections).unwrap_or(-1));
+        let backlog = i32::try_from(connections).unwrap_or(BACKLOG_SYSTEM_MAX);
+        let _ = rustix::net::listen(&listener, backlog);
 
+        // The gateway threads forward some requests to the control thread, through this channel.
         let (forwarder, forwarded) = forward::channel();
         let site = Arc::new(Site::new(startup, guard, connections, memory, forwarder));
         let threads = Threads::start(Arc::clone(&site), front)?;
@@ -131,8 +136,7 @@ impl Port {
 
     /// Adds the Redis port's listener, whose connections are served on the same gateway threads.
     pub fn add_redis(&mut self, listener: TcpListener, admit: Admit) -> io::Result<()> {
-        // A backlog of -1 requests the system's maximum.
-        let _ = rustix::net::listen(&listener, -1);
+        let _ = rustix::net::listen(&listener, BACKLOG_SYSTEM_MAX);
         self.redis = Some((Async::new(listener)?, admit));
         Ok(())
     }
@@ -159,7 +163,7 @@ impl Port {
             accept("HTTP", &listener, threads, async |_| Some(Role::Http(slots.take().await)));
         let accept_redis = async {
             let Some((listener, admit)) = &redis else { return std::future::pending().await };
-            accept("Redis", listener, threads, async |socket| admit(socket).map(Role::Other)).await;
+            accept("Redis", listener, threads, async |socket| admit(socket).map(Role::Redis)).await;
         };
 
         // `or` runs the four loops concurrently.

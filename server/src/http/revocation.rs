@@ -33,17 +33,19 @@ pub async fn while_valid(
     // request is not cancelled when permissions shrink, because the engine rechecks them.
     let accepts_any_rights = |_: &Identity| true;
     let refusal_once_invalid = async {
-        let Refusal { code, detail } = withdrawn(guard, identity, accepts_any_rights).await;
+        let Refusal { code, detail } =
+            wait_until_refused(guard, identity, accepts_any_rights).await;
         let detail = format!("{detail}. The request was in progress, and may have had an effect");
         refused(&Refusal { code, detail })
     };
     let answer = or(answer, refusal_once_invalid).await;
 
     let is_stream = answer.body().bytes().is_none();
-    if !is_stream {
-        return answer;
-    }
+    if is_stream { end_stream_when_revoked(guard, identity, answer) } else { answer }
+}
 
+/// Makes a streamed response end once the credential is invalid, or has lost one of its rights.
+fn end_stream_when_revoked(guard: &Arc<Guard>, identity: &Arc<Identity>, answer: Answer) -> Answer {
     // An event stream can report the refusal as its last event. Any other stream is aborted.
     let is_event_stream =
         answer.headers().get(CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
@@ -51,9 +53,9 @@ pub async fn while_valid(
     let identity = Arc::clone(identity);
     answer.map(|body| {
         body.until(async move {
-            // End the stream once the credential is invalid, or has lost one of its rights.
             let has_all_rights = |current: &Identity| current.rights.include(&identity.rights);
-            let Refusal { code, detail } = withdrawn(&guard, &identity, has_all_rights).await;
+            let Refusal { code, detail } =
+                wait_until_refused(&guard, &identity, has_all_rights).await;
             if !is_event_stream {
                 return Err(io::Error::other(detail));
             }
@@ -67,7 +69,7 @@ pub async fn while_valid(
 /// Waits until the credential behind `identity` is no longer valid, or until the identity changes
 /// so that `suffices` returns false, for example by losing a permission. Returns the refusal to
 /// send to the caller.
-async fn withdrawn(
+async fn wait_until_refused(
     guard: &Guard,
     identity: &Arc<Identity>,
     suffices: impl Fn(&Identity) -> bool,

@@ -125,7 +125,7 @@ impl Site {
 
     /// Forwards a request to the control thread, and returns its response. The request must already
     /// be authorized.
-    pub async fn forward(&self, head: Parts, caller: Caller) -> Answer {
+    pub async fn forward_to_control_thread(&self, head: Parts, caller: Caller) -> Answer {
         self.control.forward(head, caller).await
     }
 }

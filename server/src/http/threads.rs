@@ -7,7 +7,7 @@
 //! The threads run until the process exits and never drop their state. Their clients are therefore
 //! not closed when the node stops, and the callers keep their locks and messages.
 
-use super::connection::converse;
+use super::connection::serve_connection;
 use super::site::Site;
 use super::slots::Slot;
 use super::stream::Handshakes;
@@ -43,7 +43,7 @@ pub type Conversation = Box<dyn FnOnce(tokio::net::TcpStream, Rc<Handshakes>) ->
 /// The protocol of an accepted connection, with the state needed to serve it.
 pub enum Role {
     Http(Arc<Slot>),
-    Other(Conversation),
+    Redis(Conversation),
 }
 
 struct Accepted {
@@ -103,12 +103,13 @@ impl Threads {
         };
         std::thread::Builder::new().name("tercet-gateway".into()).spawn(run)?;
 
-        if let Ok(why) = start_error.recv() {
-            return Err(why);
+        match start_error.recv() {
+            Ok(why) => Err(why),
+            Err(_closed_without_error) => {
+                self.running.push(Thread { queue, load: Arc::default() });
+                Ok(())
+            }
         }
-
-        self.running.push(Thread { queue, load: Arc::default() });
-        Ok(())
     }
 }
 
@@ -120,23 +121,23 @@ impl Thread {
 
 /// Runs a gateway thread's main task, which spawns a task for each assigned connection.
 async fn serve(site: Arc<Site>, make_front: MakeFront, accepted: Receiver<Accepted>) {
-    let shared = Rc::new((make_front(Arc::clone(&site)), Rc::new(Handshakes::default())));
+    // All connections of this thread share its HTTP handler, and its limiter of TLS handshakes.
+    let http_handler = Rc::new(make_front(Arc::clone(&site)));
+    let handshakes = Rc::new(Handshakes::default());
 
     while let Ok(Accepted { stream, role, load }) = accepted.recv().await {
         let site = Arc::clone(&site);
-        let shared = Rc::clone(&shared);
+        let http_handler = Rc::clone(&http_handler);
+        let handshakes = Rc::clone(&handshakes);
         spawn(async move {
             // The connection counts towards the thread's load until this task ends.
             let _load = load;
 
-            let (front, handshakes) = &*shared;
             match (tokio::net::TcpStream::from_std(stream), role) {
                 (Ok(stream), Role::Http(slot)) => {
-                    converse(stream, &slot, &site, front, handshakes).await
+                    serve_connection(stream, &slot, &site, &http_handler, &handshakes).await
                 }
-                (Ok(stream), Role::Other(conversation)) => {
-                    conversation(stream, Rc::clone(handshakes)).await
-                }
+                (Ok(stream), Role::Redis(serve_redis)) => serve_redis(stream, handshakes).await,
                 (Err(why), _) => {
                     tracing::debug!("cannot watch a connection, so it is closed: {why}")
                 }

@@ -94,7 +94,9 @@ impl Router {
         }
 
         // An open node has no TLS, and therefore no login.
-        if guard.tls().is_some() && (path == login::LOGIN || path == login::LOGOUT) {
+        let has_login = guard.tls().is_some();
+        let is_login_or_logout = path == login::LOGIN || path == login::LOGOUT;
+        if has_login && is_login_or_logout {
             let answer = Box::pin(login::answer(guard, caller, &head, body)).await;
             if let Some(answer) = answer {
                 return answer;
@@ -103,15 +105,15 @@ impl Router {
             // The path does not support the request's method.
             let supported: &[Method] =
                 if path == login::LOGIN { &[Method::POST, Method::GET] } else { &[Method::POST] };
-            return Ok(api::other_method(&head, supported));
+            return Ok(api::allowed_methods(&head, supported));
         }
 
         // The console's pages are read-only, and are computed on the control thread.
         if !matches!(head.method, Method::GET | Method::HEAD) {
-            return Ok(api::other_method(&head, [&Method::GET]));
+            return Ok(api::allowed_methods(&head, [&Method::GET]));
         }
         Ok(match guard.permit(caller, console::access(path), &head.method, "/console") {
-            Ok(()) => self.site.forward(head, caller.clone()).await,
+            Ok(()) => self.site.forward_to_control_thread(head, caller.clone()).await,
             Err(refusal) => login::refuse(&head, &refusal),
         })
     }

@@ -158,7 +158,8 @@ impl Write {
     }
 }
 
-/// Validates the writes, and takes the decoded value out of each. It is empty except for a put.
+/// Validates the writes, and takes the decoded value out of each. Returns one value per write,
+/// which is empty unless the write is a put.
 fn take_values(writes: &mut [Write]) -> Result<Vec<Vec<u8>>, Problem> {
     if !(1..=BATCH_WRITES_MAX).contains(&writes.len()) {
         let why = format!("writes must have 1 to {BATCH_WRITES_MAX} items; got {}", writes.len());
@@ -167,9 +168,10 @@ fn take_values(writes: &mut [Write]) -> Result<Vec<Vec<u8>>, Problem> {
 
     let mut keys = BTreeSet::new();
     let mut values = Vec::new();
-    for (at, write) in writes.iter_mut().enumerate() {
-        let invalid =
-            |why: String| Problem::invalid(format!("writes[{at}]: {why}")).and("write", at.into());
+    for (index, write) in writes.iter_mut().enumerate() {
+        let invalid = |why: String| {
+            Problem::invalid(format!("writes[{index}]: {why}")).and("write", index.into())
+        };
         write.validate().map_err(invalid)?;
 
         let is_new = keys.insert(write.key.clone());
@@ -188,6 +190,7 @@ fn take_values(writes: &mut [Write]) -> Result<Vec<Vec<u8>>, Problem> {
     Ok(values)
 }
 
+/// Applies a batch of cache writes atomically. With `Tercet-Lock`, that lock must be held.
 async fn batch(
     ctx: RequestContext,
     it: Conditions,
@@ -197,6 +200,7 @@ async fn batch(
     let mut guard = Guard::parse(it.lock.as_deref(), it.fence)?;
     let values = take_values(&mut writes)?;
 
+    // The lock condition is attached to one write, and then covers the whole batch.
     let can_carry_guard = |write: &Write| matches!(write.op, Op::Put | Op::Delete);
     if guard.is_some() && !writes.iter().any(can_carry_guard) {
         return Err(Problem::invalid(
@@ -206,6 +210,7 @@ async fn batch(
 
     let client = ctx.gateway.client().await?;
     let mut batch = match ctx.fingerprint {
+        // The request has an `Idempotency-Key`, so a retry must not apply the batch again.
         Some(fingerprint) => ctx.gateway.delegate().await?.batch_once(fingerprint),
         None => client.batch(),
     };

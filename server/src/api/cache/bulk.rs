@@ -142,7 +142,7 @@ async fn delete_prefix(ctx: RequestContext, it: DeletePrefix, (): ()) -> Result<
     let mut count = 0;
     match delete_pages(&cache, list, &mut count).await.map_err(Problem::from) {
         Ok(next) => Ok(Deleted { count, next }),
-        Err(problem) if count > 0 => Err(problem.in_part()),
+        Err(problem) if count > 0 => Err(problem.partly_applied()),
         Err(problem) => Err(problem),
     }
 }

@@ -51,6 +51,8 @@ struct Watch {
     last_event_id: Option<String>,
 }
 
+/// Streams the changes of the keys with a prefix, as server-sent events after an initial `ready`
+/// event. An event's id is its position in the stream, from which `Last-Event-ID` resumes.
 async fn watch(ctx: RequestContext, it: Watch, (): ()) -> Result<Stream, Problem> {
     let invalid = |_| {
         Problem::invalid("Last-Event-ID is not an id of this stream. Pass the whole id of an event")
@@ -60,15 +62,15 @@ async fn watch(ctx: RequestContext, it: Watch, (): ()) -> Result<Stream, Problem
 
     let cache = ctx.gateway.client().await?.cache();
     let prefix = it.prefix.unwrap_or_default().0;
-    let begun = match &resume_at {
+    let started = match &resume_at {
         None => cache.watch(prefix).await,
         Some(position) => cache.watch_from(prefix, position).await,
     };
-    let watch = match begun.map_err(Problem::from) {
-        // Report the error as an event, because an EventSource never reconnects after an HTTP error
-        // status.
+    let watch = match started.map_err(Problem::from) {
+        // The changes since `resume_at` are no longer retained. Report that as an event, because an
+        // EventSource never reconnects after an HTTP error status.
         Err(why) if why.code == Code::ChangesForgotten && ctx.accepts(MEDIA_TYPE) => {
-            return Stream::new(&ctx.gateway, stream::once(last_event(&why)), it.within);
+            return Stream::new(&ctx.gateway, stream::once(final_problem_event(&why)), it.within);
         }
         watch => watch?,
     };
@@ -81,7 +83,7 @@ async fn watch(ctx: RequestContext, it: Watch, (): ()) -> Result<Stream, Problem
         let mut watch = watch?;
         Some(match next_event(&mut watch).await {
             Ok(event) => (event, Some(watch)),
-            Err(why) => (last_event(&why), None),
+            Err(why) => (final_problem_event(&why), None),
         })
     });
     Stream::new(&ctx.gateway, stream::once(ready).chain(changes), it.within)
@@ -117,7 +119,7 @@ fn change_event(Change { key, became, number, value }: &Change) -> Bytes {
 /// Builds the `problem` event that ends a failed stream. If the shards no longer retain the
 /// requested changes, the event has an empty id, which clears the client's `Last-Event-ID`. The
 /// client then reconnects with a new watch, instead of asking for the lost changes again.
-fn last_event(why: &Problem) -> Bytes {
+fn final_problem_event(why: &Problem) -> Bytes {
     let event = events::problem(why);
     if why.code == Code::ChangesForgotten { with_id(&event, "") } else { event }
 }

@@ -176,23 +176,26 @@ struct Watch {
     within: Option<Span>,
 }
 
+/// Streams a lock's state: at once, and then whenever a poll finds that it has changed.
 async fn watch(
     ctx: RequestContext,
     Watch { name, within }: Watch,
     (): (),
 ) -> Result<Stream, Problem> {
     let locks = ctx.gateway.client().await?.locks();
-    let seen = locks.show(&name.0).await?;
-    let first = lock_event(&name, &seen);
+    let current = locks.show(&name.0).await?;
+    let first = lock_event(&name, &current);
 
     // The state becomes `None` after an error, which ends the stream.
-    let later = stream::unfold(Some((locks, name, seen)), async |state| {
-        let (locks, name, sent) = state?;
+    let later = stream::unfold(Some((locks, name, current)), async |state| {
+        let (locks, name, last_sent) = state?;
         loop {
             sleep(WATCH_EVERY).await;
             match locks.show(&name.0).await {
-                Ok(seen) if !has_changed(&sent, &seen) => {}
-                Ok(seen) => return Some((lock_event(&name, &seen), Some((locks, name, seen)))),
+                Ok(current) if !has_changed(&last_sent, &current) => {}
+                Ok(current) => {
+                    return Some((lock_event(&name, &current), Some((locks, name, current))));
+                }
                 Err(error) => return Some((events::problem(&error.into()), None)),
             }
         }
@@ -318,6 +321,8 @@ struct Why {
 
 impl Document for Why {}
 
+/// Explains why a lock is not free: its holders, the locks that they wait for, and any deadlock
+/// cycles (`circles` in the response).
 async fn why(ctx: RequestContext, Which { name }: Which, (): ()) -> Result<Why, Problem> {
     let explanation = ctx.gateway.client().await?.locks().explain(&name.0).await?;
 
@@ -381,13 +386,13 @@ struct Locks {
 
 impl Document for Locks {}
 
-async fn list(ctx: RequestContext, asked: List, (): ()) -> Result<Locks, Problem> {
+async fn list(ctx: RequestContext, params: List, (): ()) -> Result<Locks, Problem> {
     let mut list =
-        ctx.gateway.client().await?.locks().list().prefix(asked.prefix.unwrap_or_default().0);
-    if asked.awaited == Some(true) {
+        ctx.gateway.client().await?.locks().list().prefix(params.prefix.unwrap_or_default().0);
+    if params.awaited == Some(true) {
         list = list.contended();
     }
-    if let Some(cursor) = asked.cursor {
+    if let Some(cursor) = params.cursor {
         list = list.from(cursor.0);
     }
 

@@ -24,10 +24,10 @@ const BEGUN_MS_FOR_ONE_LOCK: u64 = 0;
 
 pub async fn acquire(
     ctx: &RequestContext,
-    asked: &Acquire,
+    params: &Acquire,
     owner: SessionId,
 ) -> Result<Granted, Problem> {
-    if asked.transaction.is_some() && ctx.fingerprint.is_some() {
+    if params.transaction.is_some() && ctx.has_idempotency_key() {
         return Err(Problem::invalid(
             "a transaction's acquire can be retried only from feature level 15 on. Remove the \
              Idempotency-Key, or finish the cluster's upgrade",
@@ -35,9 +35,11 @@ pub async fn acquire(
     }
 
     let session = owner.borrowed(ctx).await?;
-    match asked.lease_ttl() {
-        Some(ttl) => acquire_in_own_session(ctx, asked, session.only_for(&asked.name.0), ttl).await,
-        None => Ok(Granted { fence: wait(ctx, asked, &session).await?, held_for: None }),
+    match params.lease_ttl() {
+        Some(ttl) => {
+            acquire_in_own_session(ctx, params, session.only_for(&params.name.0), ttl).await
+        }
+        None => Ok(Granted { fence: wait(ctx, params, &session).await?, held_for: None }),
     }
 }
 
@@ -45,12 +47,12 @@ pub async fn acquire(
 /// so this function renews the session during the wait.
 async fn acquire_in_own_session(
     ctx: &RequestContext,
-    asked: &Acquire,
+    params: &Acquire,
     session: ProxiedSession,
     ttl: Duration,
 ) -> Result<Granted, Problem> {
     let started_at = Instant::now();
-    sessions::begin(ctx, || session.open(ttl)).await?;
+    sessions::open_rate_limited(ctx, || session.open(ttl)).await?;
 
     let renewed_at = Cell::new(started_at);
     let keep_renewing = async {
@@ -65,11 +67,11 @@ async fn acquire_in_own_session(
             }
         }
     };
-    let acquired = futures_lite::future::or(wait(ctx, asked, &session), keep_renewing).await;
+    let acquired = futures_lite::future::or(wait(ctx, params, &session), keep_renewing).await;
 
     // After a failure, close the session, unless a retry with the same `Idempotency-Key` needs it.
     // If closing fails, the session expires.
-    if acquired.is_err() && ctx.fingerprint.is_none() {
+    if acquired.is_err() && !ctx.has_idempotency_key() {
         let closes = session.close();
         spawn(async move { drop(closes.await) });
     }
@@ -84,11 +86,11 @@ async fn acquire_in_own_session(
 /// Waits for the lock, and returns its fencing token.
 async fn wait(
     ctx: &RequestContext,
-    asked: &Acquire,
+    params: &Acquire,
     session: &ProxiedSession,
 ) -> Result<u64, Problem> {
-    let name = &asked.name.0;
-    let mut lock = match (asked.transaction, ctx.fingerprint) {
+    let name = &params.name.0;
+    let mut lock = match (params.transaction, ctx.fingerprint) {
         (Some(transaction), _) => session.lock_in(name, transaction.number, transaction.begun_ms),
         // A request with an `Idempotency-Key` has a fingerprint. Derive the transaction from it, so
         // that a retry reacquires the same grant, with the same fencing token.
@@ -100,27 +102,27 @@ async fn wait(
         (None, None) => session.lock(name),
     };
 
-    if asked.shared == Some(true) {
+    if params.shared == Some(true) {
         lock = lock.shared();
     }
-    if let Some(permits) = asked.permits {
-        lock = lock.permits(asked.weight.map_or(1, |it| it.0), permits.0);
+    if let Some(permits) = params.permits {
+        lock = lock.permits(params.weight.map_or(1, |it| it.0), permits.0);
     }
-    if let Some(lease) = asked.lease {
+    if let Some(lease) = params.lease {
         lock = lock.lease(lease.0);
     }
-    if let Some(time) = asked.hold_at_least {
+    if let Some(time) = params.hold_at_least {
         lock = lock.hold_at_least(time.0);
     }
 
-    match lock.on_behalf_of(caller(ctx)).note(asked.note()).wait(asked.wait()).acquire().await {
+    match lock.on_behalf_of(caller(ctx)).note(params.note()).wait(params.wait()).acquire().await {
         Ok(guard) => {
             // The HTTP caller releases the lock later, so dropping the guard must not release it.
             let fence = guard.fence();
             guard.detach();
             Ok(fence)
         }
-        Err(error) => Err(inspect::refusal(ctx, &asked.name, asked.session, error).await),
+        Err(error) => Err(inspect::refusal(ctx, &params.name, params.session, error).await),
     }
 }
 

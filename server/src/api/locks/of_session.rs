@@ -94,28 +94,32 @@ struct SessionLocks {
 
 impl Document for SessionLocks {}
 
+/// Lists one page of the locks that a session holds, shard by shard. The cursor is a shard and a
+/// position (`place`) within it.
 async fn list(ctx: RequestContext, it: List, (): ()) -> Result<SessionLocks, Problem> {
     let delegate = ctx.gateway.delegate().await?;
     let session = it.session;
-    let client::Cursor { mut shard, mut place } =
-        it.cursor.map_or(client::Cursor { shard: 0, place: 0 }, |it| it.0);
-    if shard >= delegate.shards() {
+    let mut cursor = it.cursor.map_or(client::Cursor { shard: 0, place: 0 }, |it| it.0);
+    if cursor.shard >= delegate.shards() {
         return Err(Problem::invalid("invalid cursor. Pass the previous page's next value"));
     }
 
     let mut locks = Vec::new();
     let mut listed = std::collections::HashSet::new();
-    while shard < delegate.shards() && locks.len() < PAGE_ROWS {
-        let (page, next_place) = delegate.locks(session.owner()?, shard, place).await?;
+    while cursor.shard < delegate.shards() && locks.len() < PAGE_ROWS {
+        let (page, next_place) =
+            delegate.locks(session.owner()?, cursor.shard, cursor.place).await?;
         for Listed { name, party, .. } in page {
+            let fence = party.number;
+
             // Skip duplicates: if a shard splits during the listing, the new shard lists the moved
             // locks again.
-            let is_new = listed.insert((name.clone(), party.number));
+            let is_new = listed.insert((name.clone(), fence));
             if is_new {
                 locks.push(SessionLock {
                     name: Name::of(&name),
-                    fence: Decimal(party.number),
-                    token: Token { session, fence: party.number, holder: Holder::Session },
+                    fence: Decimal(fence),
+                    token: Token { session, fence, holder: Holder::Session },
                     transaction: Decimal(party.transaction),
                     acquires: party.acquires,
                     since_ms: party.since.map(millis),
@@ -124,12 +128,13 @@ async fn list(ctx: RequestContext, it: List, (): ()) -> Result<SessionLocks, Pro
         }
 
         // After a shard's last page, `next_place` is 0, which is also where the next shard starts.
-        if next_place == 0 {
-            shard += 1;
+        let is_shard_finished = next_place == 0;
+        if is_shard_finished {
+            cursor.shard += 1;
         }
-        place = next_place;
+        cursor.place = next_place;
     }
 
-    let next = (shard < delegate.shards()).then_some(Cursor(client::Cursor { shard, place }));
+    let next = (cursor.shard < delegate.shards()).then_some(Cursor(cursor));
     Ok(SessionLocks { locks, next })
 }

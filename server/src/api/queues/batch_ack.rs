@@ -38,6 +38,8 @@ struct Receipts {
     receipts: Vec<Receipt>,
 }
 
+/// Acknowledges several deliveries, each independently. If any fails, the response is one of the
+/// errors, and its `failed` member lists every receipt that failed.
 async fn ack_batch(
     ctx: RequestContext,
     it: Which,
@@ -51,7 +53,10 @@ async fn ack_batch(
     }
 
     let client = ctx.gateway.client().await?;
-    let send = |one: &Receipt| client.queue(one.queue(&it.topic)).ack(one.id.0.id, one.delivery);
+    let send = |receipt: &Receipt| {
+        let id_in_partition = receipt.id.0.id;
+        client.queue(receipt.partition_name(&it.topic)).ack(id_in_partition, receipt.delivery)
+    };
     // All calls are sent before the first is awaited, so that they share log writes.
     let calls: Vec<_> = body.receipts.iter().map(send).collect();
 
@@ -67,7 +72,7 @@ async fn ack_batch(
     let Some((_, worst)) = worst else { return Ok(()) };
     let problem = Problem::from(worst.clone());
     let is_partly_acked = failures.len() < count;
-    let problem = if is_partly_acked { problem.in_part() } else { problem };
+    let problem = if is_partly_acked { problem.partly_applied() } else { problem };
 
     let failed = failures.into_iter().map(|(receipt, error)| {
         let code = ctx.gateway.attribute_session_loss(error.into()).code;

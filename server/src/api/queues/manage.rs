@@ -63,14 +63,14 @@ fn of_topics() -> [Route; 6] {
             "pause",
             Access::Engine,
             "Pauses delivery. Pushes are still accepted.",
-            async |ctx, it, ()| pause(ctx, it, true).await,
+            pause,
         ),
         Route::new(
             "POST /v1/queues/{topic}/resume",
             "resume",
             Access::Engine,
             "Resumes delivery.",
-            async |ctx, it, ()| pause(ctx, it, false).await,
+            resume,
         ),
     ]
 }
@@ -291,15 +291,18 @@ impl Document for Queue {}
 
 impl From<&topic::Summary> for Queue {
     fn from(summary: &topic::Summary) -> Queue {
+        // `own` covers only the default subscription, and `total` all subscriptions.
         let topic::Summary { own, total, .. } = summary;
-        let halt =
+
+        // Only a topic has a policy. A plain queue reports the policy version 0.
+        let is_topic = own.version > 0;
+        let halt_reason =
             |it: &QueueState<'_>| (it.halt != Halt::No).then(|| client::text::kebab_case(it.halt));
 
         Queue {
             name: Name::of(&summary.name),
-            // A plain queue has version 0.
-            policy: (own.version > 0).then(|| Policy::of(&own.policy)),
-            halt: halt(own),
+            policy: is_topic.then(|| Policy::of(&own.policy)),
+            halt: halt_reason(own),
             ready: own.ready,
             in_flight: own.in_flight,
             delayed: own.delayed,
@@ -319,7 +322,7 @@ impl From<&topic::Summary> for Queue {
             oldest_ms_total: total.oldest_ms,
             acked_total: total.totals.acked,
             redelivered_total: total.totals.redelivered,
-            halt_total: halt(total),
+            halt_total: halt_reason(total),
             subscriptions: summary.subscriptions,
             default_unread: summary.is_default_unread(),
         }
@@ -412,6 +415,7 @@ fn check_used(name: &Name, it: &QueueState<'_>) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Applies `change` to the policy of a topic, and creates the topic if there is none.
 async fn configure(
     ctx: RequestContext,
     it: Which,
@@ -443,6 +447,7 @@ async fn configure(
         Err(error) => return Err(error.into()),
     };
 
+    // The gateway's handles of the topic have cached the old policy.
     ctx.gateway.forget_topic(&it.topic.0);
     Ok(Policy::of(&policy))
 }
@@ -490,14 +495,28 @@ struct Paused {
     all_subscriptions: Option<bool>,
 }
 
-async fn pause(ctx: RequestContext, it: Paused, paused: bool) -> Result<Covering<Policy>, Problem> {
+async fn pause(ctx: RequestContext, it: Paused, (): ()) -> Result<Covering<Policy>, Problem> {
+    set_paused(ctx, it, true).await
+}
+
+async fn resume(ctx: RequestContext, it: Paused, (): ()) -> Result<Covering<Policy>, Problem> {
+    set_paused(ctx, it, false).await
+}
+
+async fn set_paused(
+    ctx: RequestContext,
+    it: Paused,
+    paused: bool,
+) -> Result<Covering<Policy>, Problem> {
     let coverage = coverage(&ctx, &it.topic, &it.subscription, it.all_subscriptions).await?;
 
     let mut policies = Vec::new();
     for topic in &coverage.handles {
         let policy =
             topic.configure(move |policy| policy.paused = paused).await.map_err(Problem::from);
-        policies.push(policy.map_err(|why| if policies.is_empty() { why } else { why.in_part() })?);
+        policies.push(
+            policy.map_err(|why| if policies.is_empty() { why } else { why.partly_applied() })?,
+        );
     }
 
     Ok(Covering(Policy::of(&policies[0]), coverage))
@@ -570,6 +589,8 @@ struct ListSchedules {
     cursor: Option<After>,
 }
 
+/// Lists one page of a queue's schedules, in the order of their labels. The cursor is the last
+/// label of the previous page.
 async fn schedules(ctx: RequestContext, it: ListSchedules, (): ()) -> Result<Schedules, Problem> {
     let to_json = |topic::Scheduled { label, schedule, next, pushed, skipped }| {
         let topic::Schedule { when, zone, missed, priority, payload } = schedule;

@@ -260,7 +260,9 @@ async fn change_each(
 ) -> Result<Covering<Changed>, Problem> {
     let mut count = 0;
     for topic in &coverage.handles {
-        count += change(topic).await.map_err(|why| if count > 0 { why.in_part() } else { why })?;
+        count += change(topic)
+            .await
+            .map_err(|why| if count > 0 { why.partly_applied() } else { why })?;
     }
     Ok(Covering(Changed { count }, coverage))
 }
@@ -376,6 +378,7 @@ struct Reschedule {
     state: Option<Stage>,
 }
 
+/// Changes the priority and then the delay of the selected messages. The two steps are not atomic.
 async fn reschedule(ctx: RequestContext, it: Reschedule, (): ()) -> Result<Changed, Problem> {
     let Reschedule { topic, subscription, delay, priority, id, group, tag, state } = it;
     if delay.is_none() && priority.is_none() {
@@ -389,16 +392,17 @@ async fn reschedule(ctx: RequestContext, it: Reschedule, (): ()) -> Result<Chang
     }
 
     let topic = handle(&ctx, &topic, &subscription).await?;
-    let which = Filter { id, group, tag, state }.select_some(&topic).await?;
+    let selection = Filter { id, group, tag, state }.select_some(&topic).await?;
 
     let mut count = 0;
     if let Some(priority) = priority {
-        count = topic.reprioritize(which.clone(), priority.0 as u8).await?;
+        count = topic.reprioritize(selection.clone(), priority.0 as u8).await?;
     }
     if let Some(delay) = delay {
-        let delayed = topic.reschedule(which, delay.0).await.map_err(Problem::from);
+        let delayed = topic.reschedule(selection, delay.0).await.map_err(Problem::from);
         let is_partly_applied = count > 0;
-        let delayed = delayed.map_err(|why| if is_partly_applied { why.in_part() } else { why })?;
+        let delayed =
+            delayed.map_err(|why| if is_partly_applied { why.partly_applied() } else { why })?;
 
         // Both steps use the same selection, so their sum would count messages twice.
         count = count.max(delayed);

@@ -8,6 +8,7 @@ use crate::http::{Answer, respond};
 use crate::security::Access;
 use crate::telemetry::metrics::Exposition;
 use crate::telemetry::metrics::topics::{ScrapedSubscription, ScrapedTopic, TopicScrape};
+use client::topic::Stats;
 use hyper::StatusCode;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Deserialize;
@@ -54,13 +55,9 @@ async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape,
     let topics_api = ctx.gateway.client().await?.topics();
     let prefix = it.prefix.unwrap_or_default().0;
 
-    // Find the shards that this node leads. `serves` is true for a confirmed leader, and `shard`
-    // is `None` for the meta shard's group.
     let node_status = (ctx.gateway.serving()?.gather)().await;
     let replicas = node_status.engines.iter().flat_map(|engine| &engine.groups);
-    let leaders = replicas.filter(|replica| replica.serves());
-    let led_shards =
-        leaders.filter_map(|leader| Some((leader.group, leader.term, leader.group.shard()?)));
+    let confirmed_leaders = replicas.filter(|replica| replica.serves());
 
     // List each shard's topics, and then its subscriptions. The two kinds have separate limits on
     // their partitions, and each limit applies to all shards together.
@@ -68,13 +65,20 @@ async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape,
     let mut scraped_subscriptions = Vec::new();
     let mut topic_partitions_left = SCRAPED_PARTITIONS_MAX;
     let mut subscription_partitions_left = SCRAPED_SUBSCRIPTION_PARTITIONS_MAX;
-    for (group, term, shard) in led_shards {
-        for stats in
-            topics_api.list_some(prefix.clone(), vec![shard], topic_partitions_left).await?
-        {
+    for leader in confirmed_leaders {
+        // Skip the meta shard's Raft group, which has no queues.
+        let Some(shard) = leader.group.shard() else { continue };
+        let scraped_topic = |stats: Stats| ScrapedTopic {
+            name: Name::of(&stats.name).to_string(),
+            group: leader.group,
+            term: leader.term,
+            total: stats.total,
+        };
+
+        let shard_topics = topics_api.list_some(prefix.clone(), vec![shard], topic_partitions_left);
+        for stats in shard_topics.await? {
             topic_partitions_left = topic_partitions_left.saturating_sub(stats.partitions.len());
-            let name = Name::of(&stats.name).to_string();
-            scraped_topics.push(ScrapedTopic { name, group, term, total: stats.total });
+            scraped_topics.push(scraped_topic(stats));
         }
 
         let listing =
@@ -89,10 +93,9 @@ async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape,
             let stats = subscription.stats;
             subscription_partitions_left =
                 subscription_partitions_left.saturating_sub(stats.partitions.len());
-            let topic = Name::of(&stats.name).to_string();
             scraped_subscriptions.push(ScrapedSubscription {
                 name: Name::of(&subscription.name).to_string(),
-                of: ScrapedTopic { name: topic, group, term, total: stats.total },
+                of: scraped_topic(stats),
                 dropped: subscription.dropped,
                 refused: subscription.refused,
             });

@@ -18,20 +18,27 @@ const MAP: &str = "Keys by near cache";
 /// The maximum number of characters of a key that are shown with its square in the map.
 const SQUARE_CHARS_MAX: usize = 24;
 
+/// Builds the cache page: the statistics of the whole cache, and the keys with this prefix.
 pub async fn list(cx: &Sources<'_>, prefix: &[u8]) -> Sheet {
-    let ((map, entries), namespaces) = zip(entries(cx, prefix), namespaces(cx)).await;
+    let ((map_card, keys_card), namespaces_card) =
+        zip(entry_cards(cx, prefix), namespaces(cx)).await;
 
+    // Each is a time series of `(time, events per second)`.
     let overview = cx.overview;
     let hits = overview.rates(Counted::Hits);
     let misses = overview.rates(Counted::Misses);
     let reads = hits.iter().zip(&misses).map(|((at, hit), (_, miss))| (*at, hit + miss));
     let reads: Vec<_> = reads.collect();
-    let hit_rate = match (hits.last(), reads.last()) {
-        (Some((_, latest_hits)), Some((_, latest_reads))) => {
-            Some(show::percent(*latest_hits, *latest_reads))
-        }
-        _ => None,
-    };
+
+    let latest = hits.last().zip(reads.last());
+    let hit_rate = latest.map(|((_, hits), (_, reads))| show::percent(*hits, *reads));
+
+    // The counters have their released names: a line is a key, and a copy a near cache's entry.
+    let key_count = overview.sum_over_leaders("lines");
+    let key_bytes = overview.sum_over_leaders("line_bytes");
+    let evictions = overview.sum_over_leaders("evictions");
+    let near_cache_entries = overview.sum_over_leaders("copies");
+    let owned_keys = overview.sum_over_leaders("lines_owned");
 
     Sheet {
         lead: String::from(
@@ -39,22 +46,22 @@ pub async fn list(cx: &Sources<'_>, prefix: &[u8]) -> Sheet {
         ),
         search: Search::new("Key prefix", prefix),
         tiles: vec![
-            Tile::count("Keys", overview.led("lines")).note(format!(
+            Tile::count("Keys", key_count).note(format!(
                 "{}, {} evicted",
-                show::bytes(overview.led("line_bytes") as f64),
-                show::count(overview.led("evictions"))
+                show::bytes(key_bytes as f64),
+                show::count(evictions)
             )),
-            Tile::count("Entries in near caches", overview.led("copies"))
-                .note(format!("{} owned for write-back", show::count(overview.led("lines_owned")))),
+            Tile::count("Entries in near caches", near_cache_entries)
+                .note(format!("{} owned for write-back", show::count(owned_keys))),
             Tile::new("Hit rate", show::or_nothing(hit_rate)).note("of recent reads"),
             Tile::series("Reads", &reads, show::rate),
             Tile::series("Invalidations", &overview.rates(Counted::Invalidations), show::rate),
         ],
         cards: vec![
-            map,
+            map_card,
             staleness(overview),
-            namespaces,
-            entries.command(with_prefix("cache ls", prefix)),
+            namespaces_card,
+            keys_card.cli_command(with_prefix("cache ls", prefix)),
         ],
         ..Sheet::default()
     }
@@ -64,63 +71,76 @@ pub async fn list(cx: &Sources<'_>, prefix: &[u8]) -> Sheet {
 /// only when the version increases, because each read counts as a hit in the cache statistics.
 #[derive(Default)]
 pub struct Value {
-    last_read: Option<(u64, String)>,
+    last_read: Option<ReadValue>,
+}
+
+struct ReadValue {
+    version: u64,
+    text: String,
 }
 
 impl Value {
-    /// Builds the card with the key's value. Reads the value only if `state` has a newer version.
+    /// Builds the card with the key's value. Reads the value only if `state` has a newer version
+    /// than the last read, because each read counts as a hit in the cache statistics.
     async fn card(&mut self, cx: &Sources<'_>, key: &[u8], state: &CacheState) -> Card {
-        if state.owned_ms > 0 {
+        let is_owned = state.owned_ms > 0;
+        if is_owned {
             let why = "A near cache owns this key for write-back. Reading it would revoke that ownership.";
             return Card::new("Value", Content::Empty(why));
         }
 
-        let exists = state.version > 0;
-        let is_outdated =
-            self.last_read.as_ref().is_none_or(|(version, _)| *version < state.version);
-        if !exists {
+        let is_outdated = self.last_read.as_ref().is_none_or(|read| read.version < state.version);
+        if !exists(state) {
             self.last_read = None;
         } else if is_outdated {
-            self.last_read = match cx.ask(async |client| client.cache().get(key).await).await {
-                Ok(read) => read.map(|entry| {
-                    (entry.version, show::value_up_to(&entry.value, KEY_VALUE_BYTES_MAX))
-                }),
+            let entry = match cx.query(async |client| client.cache().get(key).await).await {
+                Ok(entry) => entry,
                 Err(why) => return Card::failed("Value", why),
             };
+            self.last_read = entry.map(|entry| ReadValue {
+                version: entry.version,
+                text: show::value_up_to(&entry.value, KEY_VALUE_BYTES_MAX),
+            });
         }
 
         let content = match &self.last_read {
             None => Content::Empty("There is no value."),
-            Some((_, text)) if text.is_empty() => Content::Empty("The value is empty."),
-            Some((_, text)) => Content::Text(text.clone()),
+            Some(read) if read.text.is_empty() => Content::Empty("The value is empty."),
+            Some(read) => Content::Text(read.text.clone()),
         };
-        Card::new("Value", content).command(format!("cache get {}", show::argument(key)))
+        Card::new("Value", content).cli_command(format!("cache get {}", show::argument(key)))
     }
+}
+
+/// True if the key has a value. A shard reports version 0 for a missing key.
+fn exists(state: &CacheState) -> bool {
+    state.version > 0
 }
 
 /// Builds the page for one key. `remembered_value` keeps the last value read between renderings.
 pub async fn one(cx: &Sources<'_>, key: &[u8], remembered_value: &mut Value) -> Sheet {
     let shard = cx.overview.layout.shard(key);
     let sheet = Sheet { kind: Some("Key"), ..Sheet::default() };
-    let query = cx.ask(async |client| client.cache().show_state(key).await);
+    let query = cx.query(async |client| client.cache().show_state(key).await);
     let (key_state, mesi) = match query.await {
         Ok(shown) => shown,
         Err(why) => return Sheet { cards: vec![Card::failed("State", why)], ..sheet },
     };
 
+    let is_write_hot = key_state.restless > 0;
     let time = |ms| Cell::text(show::millis(ms));
     let facts = vec![
-        ("State", state(&key_state, mesi)),
-        ("Owner, or one near cache that holds it", near_cache(&key_state)),
+        ("State", state_badge(&key_state, mesi)),
+        ("Owner, or one near cache that holds it", near_cache_id(&key_state)),
         ("Ownership lease expires in", time(key_state.owned_ms)),
         ("Write waiting for invalidations", time(key_state.waited_ms)),
         ("Sharing mode", Cell::text(show::term(key_state.sharing))),
-        ("Write-hot, so not cached", Cell::text(if key_state.restless > 0 { "yes" } else { "no" })),
+        ("Write-hot, so not cached", Cell::text(if is_write_hot { "yes" } else { "no" })),
     ];
 
-    let exists = key_state.version > 0;
+    let exists = exists(&key_state);
     let subject = if exists { "It is" } else { "The key does not exist. It would be" };
-    let actions = match delete(key) {
+    let actions = match delete_button(key) {
         Some(delete) if exists => vec![delete],
         _ => Vec::new(),
     };
@@ -136,7 +156,7 @@ pub async fn one(cx: &Sources<'_>, key: &[u8], remembered_value: &mut Value) -> 
         ],
         cards: vec![
             remembered_value.card(cx, key, &key_state).await,
-            Card::new("State", Content::Facts(facts)).command(why_command),
+            Card::new("State", Content::Facts(facts)).cli_command(why_command),
         ],
         ..sheet
     }
@@ -144,19 +164,20 @@ pub async fn one(cx: &Sources<'_>, key: &[u8], remembered_value: &mut Value) -> 
 
 /// Returns two cards for the keys with this prefix: a map of the near caches that hold them, and a
 /// table.
-async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
+async fn entry_cards(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
     // List the keys of each shard. A page gives its keys, and the request for the next page.
     let first_request =
         |client: &client::Client, shard| client.cache().list().prefix(prefix).shard(shard);
     let read_page = async |list: List| list.page().await.map(|page| (page.lines, page.rest));
-    let mut found = cx.list(LIST_ROWS_MAX, first_request, read_page).await;
+    let mut found = cx.list_all_shards(LIST_ROWS_MAX, first_request, read_page).await;
     found.rows.sort_by(|a, b| a.key.cmp(&b.key));
 
     let (states, states_error) = read_states(cx, &found.rows).await;
 
-    let row = |(at, entry): (usize, &Listed)| {
-        let [state_cell, near_cache_cell] = match states.get(at) {
-            Some((known, mesi)) => [state(known, *mesi), near_cache(known)],
+    // `states` is in the order of the rows, but ends early if its query failed.
+    let row = |(index, entry): (usize, &Listed)| {
+        let [state_cell, near_cache_cell] = match states.get(index) {
+            Some((known, mesi)) => [state_badge(known, *mesi), near_cache_id(known)],
             None => [Cell::badge("unknown", Tone::Plain), Cell::text(show::NOTHING)],
         };
         vec![
@@ -166,17 +187,18 @@ async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
             Cell::number(entry.version),
             Cell::number(show::bytes(entry.value_bytes.into())),
             Cell::number(show::span(entry.left)),
-            Cell::action(delete(&entry.key)),
+            Cell::action(delete_button(&entry.key)),
         ]
     };
     let columns = ["Key", "State", "Near cache", "Version", "Size", "Expires in", "Action"];
     let table = Card::table("Keys", &columns, found.rows.iter().enumerate().map(row));
-    let table = table.missing(found.missing).or_empty(match prefix {
+    let table = table.warn_of_missing(found.missing).or_empty(match prefix {
         [] => "The cache is empty. Try tercet cache put config/colour blue",
         _ => "No key has this prefix.",
     });
 
-    (near_cache_map(&found.rows, &states).missing(states_error), table)
+    let map = near_cache_map(&found.rows, &states).warn_of_missing(states_error);
+    (map, table)
 }
 
 /// Reads the states of the entries that fit in the table, in order. If the query fails midway,
@@ -186,7 +208,7 @@ async fn read_states(
     entries: &[Listed],
 ) -> (Vec<(CacheState, Option<MesiState>)>, Option<String>) {
     let mut states = Vec::new();
-    let query = cx.ask(async |client| {
+    let query = cx.query(async |client| {
         let shown = entries.iter().take(ROWS_MAX);
         let calls: Vec<_> = shown.map(|entry| client.cache().show_state(&entry.key)).collect();
         for call in calls {
@@ -203,7 +225,7 @@ async fn read_states(
 fn near_cache_map(entries: &[Listed], states: &[(CacheState, Option<MesiState>)]) -> Card {
     let mut rows = BTreeMap::<_, Vec<Square>>::new();
     for (entry, (state, mesi)) in entries.iter().zip(states) {
-        let Copies { symbol, class, what, .. } = copies(state, *mesi);
+        let StateDisplay { symbol, class, what, .. } = state_display(state, *mesi);
         let title = format!("{}: {what}", show::name(&entry.key));
         let square = Square {
             symbol,
@@ -213,28 +235,44 @@ fn near_cache_map(entries: &[Listed], states: &[(CacheState, Option<MesiState>)]
             to: Page::Key(entry.key.clone()),
         };
 
-        // `agent` is the near cache's number, or 0 for none. The flag sorts the row for none last.
-        let is_uncached = state.agent == 0;
-        rows.entry((is_uncached, state.agent)).or_default().push(square);
+        rows.entry(MapRow::of(state)).or_default().push(square);
     }
 
-    let row = |((is_uncached, near_cache), squares): ((bool, u64), _)| match is_uncached {
-        true => (String::from("in no near cache"), squares),
-        false => (format!("{near_cache:016x}"), squares),
-    };
-    let content = match rows.is_empty() {
-        true => {
-            Content::Empty("Each key appears here, in the row of the near cache that holds it.")
-        }
-        false => Content::Squares(rows.into_iter().map(row).collect()),
+    let content = if rows.is_empty() {
+        Content::Empty("Each key appears here, in the row of the near cache that holds it.")
+    } else {
+        Content::Squares(rows.into_iter().map(|(row, squares)| (row.label(), squares)).collect())
     };
     Card::new(MAP, content).note(
         "The keys of the table below. A key in several near caches appears under one of them.",
     )
 }
 
+/// A row of [`near_cache_map`]. The rows are shown in the order of the variants.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum MapRow {
+    NearCache(u64),
+    Uncached,
+}
+
+impl MapRow {
+    fn of(state: &CacheState) -> MapRow {
+        match state.agent {
+            0 => MapRow::Uncached,
+            id => MapRow::NearCache(id),
+        }
+    }
+
+    fn label(&self) -> String {
+        match self {
+            MapRow::NearCache(id) => format!("{id:016x}"),
+            MapRow::Uncached => String::from("in no near cache"),
+        }
+    }
+}
+
 /// The display form of a key's near-cache state.
-struct Copies {
+struct StateDisplay {
     /// The symbol of the key's square in `map`.
     symbol: &'static str,
     /// The CSS class of that square.
@@ -245,8 +283,10 @@ struct Copies {
     tone: Tone,
 }
 
-fn copies(entry: &CacheState, mesi: Option<MesiState>) -> Copies {
-    let owned = |symbol, what: &str| Copies {
+/// Describes a key's state in the MESI protocol of the near caches. `mesi` is `None` if a near
+/// cache owns the key, but did not report whether it has modified it.
+fn state_display(entry: &CacheState, mesi: Option<MesiState>) -> StateDisplay {
+    let owned = |symbol, what: &str| StateDisplay {
         symbol,
         class: "owned",
         what: String::from(what),
@@ -258,25 +298,25 @@ fn copies(entry: &CacheState, mesi: Option<MesiState>) -> Copies {
         None => owned("?", "Modified or Exclusive: its owner did not say"),
         Some(MesiState::Shared) => {
             let what = format!("Shared: cached by {}", entry.copies);
-            Copies { symbol: "S", class: "shared", what, tone: Tone::Info }
+            StateDisplay { symbol: "S", class: "shared", what, tone: Tone::Info }
         }
         Some(MesiState::Invalid) => {
             let what = String::from("Invalid: only in the cluster");
-            Copies { symbol: "", class: "none", what, tone: Tone::Plain }
+            StateDisplay { symbol: "", class: "none", what, tone: Tone::Plain }
         }
     }
 }
 
-fn state(entry: &CacheState, mesi: Option<MesiState>) -> Cell {
-    let Copies { what, tone, .. } = copies(entry, mesi);
+fn state_badge(entry: &CacheState, mesi: Option<MesiState>) -> Cell {
+    let StateDisplay { what, tone, .. } = state_display(entry, mesi);
     Cell::badge(what, tone)
 }
 
-fn near_cache(entry: &CacheState) -> Cell {
+fn near_cache_id(entry: &CacheState) -> Cell {
     Cell::code(show::or_nothing((entry.agent > 0).then(|| format!("{:016x}", entry.agent))))
 }
 
-fn delete(key: &[u8]) -> Option<Action> {
+fn delete_button(key: &[u8]) -> Option<Action> {
     Some(Action {
         verb: "Delete",
         title: format!("Delete key {}", show::name(key)),
@@ -289,45 +329,46 @@ fn delete(key: &[u8]) -> Option<Action> {
     })
 }
 
+/// Builds the card that shows the cost of invalidating near caches, and how far replicas lag.
 fn staleness(overview: &Overview) -> Card {
     let lag_max = overview.nodes.values().flat_map(|details| details.lags.values()).max().copied();
 
-    // `drops` counts the invalidations that a leader had to wait for.
-    let waited_us = overview.led("waited_ms") as f64 * 1e3;
-    let mean_wait_us = waited_us / overview.led("drops").max(1) as f64;
+    let awaited_invalidations = overview.sum_over_leaders("drops");
+    let waited_us = overview.sum_over_leaders("waited_ms") as f64 * 1e3;
+    let mean_wait_us = waited_us / awaited_invalidations.max(1) as f64;
 
     let facts = vec![
-        ("Invalidations", Cell::count(overview.led("invalidations"))),
+        ("Invalidations", Cell::count(overview.sum_over_leaders("invalidations"))),
         (
             "Invalidations that waited for a lease to expire",
-            Cell::alarm(overview.led("timed_out"), Tone::Warn),
+            Cell::alarm(overview.sum_over_leaders("timed_out"), Tone::Warn),
         ),
         ("Mean wait of a write for invalidations", Cell::number(show::micros(mean_wait_us))),
         (
             "Write-back keys lost with their owners",
-            Cell::alarm(overview.led("lines_lost"), Tone::Bad),
+            Cell::alarm(overview.sum_over_leaders("lines_lost"), Tone::Bad),
         ),
         ("Log entries that the slowest replica lacks", Cell::count(lag_max.unwrap_or(0))),
     ];
 
     Card::new("Staleness", Content::Facts(facts))
         .note("A write waits until all cached entries are invalidated. Only follower reads can see a replica's lag.")
-        .command("cache stats")
-        .half()
+        .cli_command("cache stats")
+        .half_width()
 }
 
 async fn namespaces(cx: &Sources<'_>) -> Card {
     let row = |Namespace { name, policy, hits, misses, .. }: &Namespace| {
         let keys_page = Page::Cache([&name[..], b"/"].concat());
         vec![
-            Cell::of_kind("name", show::name(name)).href(keys_page.href()),
+            Cell::with_class("name", show::name(name)).href(keys_page.href()),
             Cell::text(show::term(policy.sharing)),
             Cell::number(show::millis(policy.ttl_ms.into())),
             Cell::number(show::percent(*hits as f64, (hits + misses) as f64)),
         ]
     };
 
-    let card = match cx.ask(async |client| client.cache().namespaces().list().await).await {
+    let card = match cx.query(async |client| client.cache().namespaces().list().await).await {
         Err(why) => Card::failed("Namespaces", why),
         Ok(all) => Card::table(
             "Namespaces",
@@ -336,5 +377,5 @@ async fn namespaces(cx: &Sources<'_>) -> Card {
         )
         .or_empty("No namespace has a policy. A key's namespace is the part before its first /."),
     };
-    card.command("cache namespace ls").half()
+    card.cli_command("cache namespace ls").half_width()
 }

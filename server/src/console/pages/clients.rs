@@ -16,8 +16,8 @@ const LIST: List<'static> = List {
     title: "Connected clients",
     columns: &["Name", "Address", "Principal", "Connections", "Sessions", "Locks", "Consumes"],
     sortable: &["Name", "Address", "Principal", "Connections"],
-    order: "Those with locks or queues come first.",
-    page: Page::Clients,
+    default_order_note: "Those with locks or queues come first.",
+    to_page: Page::Clients,
 };
 
 /// A client's name, address and principal. The processes of one host that share these share a row.
@@ -26,24 +26,25 @@ type Identity = [Vec<u8>; 3];
 #[derive(Default)]
 struct Holdings {
     connections: u64,
-    owners: BTreeSet<u64>,
+    sessions: BTreeSet<u64>,
     locks: BTreeSet<Vec<u8>>,
     /// The name of each queue or topic, with the subscription if it is a named one.
     queues: BTreeSet<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
+/// Builds the page of connected clients, from the connections that each shard's leader reports.
 pub async fn sheet(cx: &Sources<'_>, listing: &Listing) -> Sheet {
     let sheet = Sheet {
         lead: String::from(
             "The clients of the shards' leaders. Those of HTTP and Redis appear as their node's gateway.",
         ),
-        search: listing.field("Name, address, principal, lock or queue"),
+        search: listing.search_field("Name, address, principal, lock or queue"),
         ..Sheet::default()
     };
 
-    let connections = cx.ask_for_list(async |client| {
+    let connections = cx.query_all_shards(async |client| {
         let mut all = Vec::new();
-        for shard in cx.overview.led_shards() {
+        for shard in cx.overview.shards_with_leader() {
             let room = CONNECTIONS_LISTED_MAX.saturating_sub(all.len());
             all.extend(client.connected(shard, room).await?);
         }
@@ -55,21 +56,26 @@ pub async fn sheet(cx: &Sources<'_>, listing: &Listing) -> Sheet {
     };
 
     let connection_count = connections.len();
-    let mut clients = by_client(connections);
+    let mut clients = group_by_client(connections);
     let tiles = vec![
         Tile::count("Clients", clients.len() as u64).note("by name, address and principal"),
         Tile::count("Connections", connection_count as u64),
-        Tile::count("Sessions", clients.iter().map(|(_, it)| it.owners.len() as u64).sum::<u64>()),
+        Tile::count(
+            "Sessions",
+            clients.iter().map(|(_, it)| it.sessions.len() as u64).sum::<u64>(),
+        ),
     ];
 
     // The tiles count all clients, but the table shows only those that the search finds.
-    clients.retain(|(identity, holdings)| is_found(listing, identity, holdings));
+    clients.retain(|(identity, holdings)| matches_search(listing, identity, holdings));
     sort(&mut clients, &listing.sort);
     let rows = listing.rows(&clients).iter().map(row).collect();
-    let cut = (connection_count >= CONNECTIONS_LISTED_MAX)
+    let truncation_note = (connection_count >= CONNECTIONS_LISTED_MAX)
         .then(|| format!("Only the first {connection_count} connections are included."));
-    let card =
-        listing.table(&LIST, rows, clients.len()).missing(cx.leaderless().into_iter().chain(cut));
+    let card = listing
+        .table(&LIST, rows, clients.len())
+        .warn_of_missing(cx.leaderless_note())
+        .warn_of_missing(truncation_note);
     Sheet { tiles, cards: vec![card.or_empty("No client matches.")], ..sheet }
 }
 
@@ -80,13 +86,13 @@ pub fn link(owner: u64) -> Cell {
     Cell::code(number).href(page.href())
 }
 
-fn by_client(connections: Vec<Connected>) -> Vec<(Identity, Holdings)> {
+fn group_by_client(connections: Vec<Connected>) -> Vec<(Identity, Holdings)> {
     let mut clients = BTreeMap::<Identity, Holdings>::new();
     for Connected { name, address, principal, owner, locks, queues, .. } in connections {
         let holdings = clients.entry([name, address, principal]).or_default();
         holdings.connections += 1;
         if owner > 0 {
-            holdings.owners.insert(owner);
+            holdings.sessions.insert(owner);
         }
         holdings.locks.extend(locks);
         holdings.queues.extend(queues.iter().map(|name| queue_of(name)));
@@ -105,14 +111,14 @@ fn queue_of(name: &[u8]) -> (Vec<u8>, Option<Vec<u8>>) {
     (topic.unwrap_or(name).to_vec(), None)
 }
 
-fn is_found(listing: &Listing, identity: &Identity, holdings: &Holdings) -> bool {
+fn matches_search(listing: &Listing, identity: &Identity, holdings: &Holdings) -> bool {
     let queues = holdings
         .queues
         .iter()
         .flat_map(|(queue, subscription)| std::iter::once(queue).chain(subscription));
     let is_owner = |owner: &u64| listing.finds(format!("{owner:016x}").as_bytes());
     identity.iter().chain(&holdings.locks).chain(queues).any(|it| listing.finds(it))
-        || holdings.owners.iter().any(is_owner)
+        || holdings.sessions.iter().any(is_owner)
 }
 
 /// The clients are sorted by name already.
@@ -127,20 +133,20 @@ fn sort(clients: &mut [(Identity, Holdings)], column: &str) {
 }
 
 fn row(([name, address, principal], holdings): &(Identity, Holdings)) -> Vec<Cell> {
-    let only_owner = holdings.owners.first().filter(|_| holdings.owners.len() == 1);
+    let only_owner = holdings.sessions.first().filter(|_| holdings.sessions.len() == 1);
     let locks = holdings.locks.iter().map(|it| Cell::name(it, Page::Lock));
     let queues = holdings.queues.iter().map(|(queue, subscription)| {
         let page = Page::of_queue(queue, subscription.as_deref());
-        Cell::of_kind("name", page.title()).href(page.href())
+        Cell::with_class("name", page.title()).href(page.href())
     });
 
     vec![
-        Cell::of_kind("name", show::name(name))
+        Cell::with_class("name", show::name(name))
             .note(only_owner.map(|it| format!("{it:016x}")).unwrap_or_default()),
         Cell::code(show::name(address)),
         Cell::text(show::name(principal)),
         Cell::count(holdings.connections),
-        Cell::count(holdings.owners.len() as u64),
+        Cell::count(holdings.sessions.len() as u64),
         first_of(locks),
         first_of(queues),
     ]

@@ -26,21 +26,22 @@ pub fn sheet(overview: &Overview) -> Sheet {
     // The groups include the meta shard.
     let shard_count = view.groups.len() - 1;
 
-    let of_all = |label, some: usize, all: usize| {
-        let tone = if some < all { Tone::Bad } else { Tone::Plain };
-        Tile::new(label, format!("{some} of {all}")).tone(tone)
+    let fraction_tile = |label, part: usize, total: usize| {
+        let tone = if part < total { Tone::Bad } else { Tone::Plain };
+        Tile::new(label, format!("{part} of {total}")).tone(tone)
     };
-    let requests = |label, counted| Tile::series(label, &overview.rates(counted), show::rate);
+    let rate_tile = |label, counted| Tile::series(label, &overview.rates(counted), show::rate);
 
     Sheet {
         lead: format!("Cluster {}, as reported by all nodes.", view.cluster),
         tiles: vec![
-            of_all("Nodes up", up, view.nodes.len()).note(format!("at feature level {level}")),
-            of_all("Shards with a leader", overview.led_shards().len(), shard_count)
+            fraction_tile("Nodes up", up, view.nodes.len())
+                .note(format!("at feature level {level}")),
+            fraction_tile("Shards with a leader", overview.shards_with_leader().len(), shard_count)
                 .note(shards_note),
-            requests("Lock requests", Counted::LockRequests),
-            requests("Queue requests", Counted::QueueRequests),
-            requests("Cache requests", Counted::CacheRequests),
+            rate_tile("Lock requests", Counted::LockRequests),
+            rate_tile("Queue requests", Counted::QueueRequests),
+            rate_tile("Cache requests", Counted::CacheRequests),
         ],
         cards: vec![nodes(overview), map(overview), moves(overview), changes(overview)],
         ..Sheet::default()
@@ -72,39 +73,45 @@ fn nodes(overview: &Overview) -> Card {
     let rows = overview.view.nodes.iter().map(|node| node_row(overview, node));
     Card::table("Nodes", &columns, rows)
         .note("Phi is the failure detector's suspicion level. At 8 a node counts as down. CPU is in percent of one core.")
-        .command("status")
+        .cli_command("status")
 }
 
+/// Renders one node's row in the table of nodes.
 fn node_row(overview: &Overview, node: &Node) -> Vec<Cell> {
     // A node that did not report its status has no details.
     let details = overview.nodes.get(&node.id);
 
     let marker = if node.id == overview.facts.node.0 { " (this node)" } else { "" };
-    let place = match overview.growth.zones.get(&node.id) {
+    let location = match overview.growth.zones.get(&node.id) {
         Some(zone) => format!("{}, zone {zone}", node.address),
         None => node.address.clone(),
     };
-    let mut name = Cell::of_kind("title", format!("Node {}{marker}", node.id)).note(place);
+    let mut name = Cell::with_class("title", format!("Node {}{marker}", node.id)).note(location);
     if let Some(details) = details.filter(|it| !it.http.is_empty()) {
         name = name.href(format!("{}://{}/console/node", details.scheme, details.http));
     }
 
-    let state = match (&node.error, details.and_then(|it| it.unready.as_ref())) {
-        (Some(_), _) => Cell::badge("down", Tone::Bad),
-        (_, Some(why)) => Cell::badge("not ready", Tone::Warn).note(why),
-        _ if node.standing.as_deref() == Some("drained") => Cell::badge("drained", Tone::Info),
-        _ => Cell::badge("up", Tone::Good),
+    let not_ready_because = details.and_then(|it| it.not_ready_because.as_ref());
+    let state = if node.error.is_some() {
+        Cell::badge("down", Tone::Bad)
+    } else if let Some(why) = not_ready_because {
+        Cell::badge("not ready", Tone::Warn).note(why)
+    } else if node.standing.as_deref() == Some("drained") {
+        Cell::badge("drained", Tone::Info)
+    } else {
+        Cell::badge("up", Tone::Good)
     };
 
     let number = |text: Option<String>| Cell::number(show::or_nothing(text));
     let size = |bytes: Option<u64>| number(bytes.map(|it| show::bytes(it as f64)));
-    let leads = overview.view.groups(|it| is_data_shard(it) && it.leader == Some(node.id)).len();
+    let shards_led =
+        overview.view.groups(|it| is_data_shard(it) && it.leader == Some(node.id)).len();
     vec![
         name,
         state,
         number(node.phi.map(show::number)),
         number(node.round_trip_us.map(show::micros)),
-        Cell::number(leads).meter(leads as f64, f64::from(overview.layout.count())),
+        Cell::number(shards_led).meter(shards_led as f64, f64::from(overview.layout.count())),
         number(details.map(|it| show::count(it.connections))),
         number(overview.cpu_percent(node.id).map(|it| format!("{} %", show::number(it)))),
         size(details.and_then(|it| it.memory_bytes)),
@@ -142,28 +149,28 @@ fn map(overview: &Overview) -> Card {
     let table = Table { columns, rows: overview.view.nodes.iter().map(row).collect() };
     Card::new("Leaders and replicas", Content::Map(table))
         .note("Click a follower to make it the leader. The meta shard stores the cluster's membership.")
-        .command("cluster status")
-        .missing(cut_note)
+        .cli_command("cluster status")
+        .warn_of_missing(cut_note)
 }
 
 /// Renders one cell of the replica map: the role of `node` in `group`, and its lag if that is
 /// large.
 fn replica(overview: &Overview, group: &Group, node: &Node) -> Cell {
-    let is_wanted = group.wanted.as_ref().is_some_and(|wanted| wanted.contains(&node.id));
+    let is_planned = group.wanted.as_ref().is_some_and(|wanted| wanted.contains(&node.id));
+    let is_observer = overview.growth.observers(group.group).contains(&node.id);
     let cell = match group.member(node.id) {
-        None if overview.growth.observers(group.group).contains(&node.id) => {
-            Cell::of_kind("coming", "non-voting")
-        }
-        None if is_wanted => Cell::of_kind("coming", "planned"),
-        None => Cell::of_kind("none", "none"),
-        Some(_) if group.leader == Some(node.id) => Cell::of_kind("leader", "leader"),
+        None if is_observer => Cell::with_class("coming", "non-voting"),
+        None if is_planned => Cell::with_class("coming", "planned"),
+        None => Cell::with_class("none", "none"),
+        Some(_) if group.leader == Some(node.id) => Cell::with_class("leader", "leader"),
         Some(_) if node.error.is_some() || group.missing.contains(&node.id) => {
-            Cell::of_kind("missing", "missing")
+            Cell::with_class("missing", "missing")
         }
-        Some(member) if !member.voter => Cell::of_kind("coming", "learner"),
-        Some(_) if group.leader.is_none() => Cell::of_kind("unled", "no leader"),
+        Some(member) if !member.voter => Cell::with_class("coming", "learner"),
+        Some(_) if group.leader.is_none() => Cell::with_class("unled", "no leader"),
         // A healthy follower's cell is a button that transfers leadership to it.
-        Some(_) => Cell::of_kind("follower", "").with(Some(transfer(group.group, node.id))),
+        Some(_) => Cell::with_class("follower", "")
+            .with_action(Some(transfer_button(group.group, node.id))),
     };
 
     // Only the leader knows a follower's lag.
@@ -173,10 +180,10 @@ fn replica(overview: &Overview, group: &Group, node: &Node) -> Cell {
     cell.note(lag.map(|lag| format!("{} behind", show::count(lag))).unwrap_or_default())
 }
 
-fn transfer(group: u32, node: u32) -> Action {
+fn transfer_button(group: u32, node: u32) -> Action {
     Action {
         verb: "follower",
-        title: format!("Make node {node} the leader of {}", overview::groups(&[group])),
+        title: format!("Make node {node} the leader of {}", overview::name_groups(&[group])),
         consequence: "Requests pause briefly, and nothing is lost. Leadership later returns to the shard's preferred node.",
         method: "POST",
         url: format!("../v1/cluster/moves?group={group}&to={node}"),
@@ -192,14 +199,14 @@ fn moves(overview: &Overview) -> Card {
         voters.sort_unstable();
         let wanted: Vec<u32> = group.wanted.iter().flatten().copied().collect();
         let cells =
-            [overview::groups(&[group.group]), format_ranges(&voters), format_ranges(&wanted)];
+            [overview::name_groups(&[group.group]), format_ranges(&voters), format_ranges(&wanted)];
         cells.map(Cell::text).into()
     };
 
     let moving = overview.view.groups.iter().filter(|it| it.leader.is_some() && !it.is_placed());
     Card::table("Moves", &["Shard", "Current nodes", "Target nodes"], moving.map(row))
         .or_empty("No replica is moving. Replicas move when a node is added or removed.")
-        .half()
+        .half_width()
 }
 
 fn changes(overview: &Overview) -> Card {
@@ -207,6 +214,6 @@ fn changes(overview: &Overview) -> Card {
     let rows = rows.map(|(at, what)| vec![Cell::text(what), Cell::number(show::ago(at.elapsed()))]);
     Card::table("Changes", &["Event", "When"], rows)
         .or_empty("No election or node failure since the console was opened.")
-        .command("status --watch")
-        .half()
+        .cli_command("status --watch")
+        .half_width()
 }

@@ -11,10 +11,11 @@ use futures_lite::future::zip;
 
 const WHY: &str = "Why it is unavailable";
 
+/// Builds the page of one lock: its holders, its waiters, why it is not free, and its history.
 pub async fn sheet(cx: &Sources<'_>, name: &[u8]) -> Sheet {
-    let seen = cx.ask(async |client| client.locks().show(name).await);
-    let history = cx.ask(async |client| client.locks().history(name).await);
-    let (seen, history) = zip(seen, history).await;
+    let info = cx.query(async |client| client.locks().show(name).await);
+    let history = cx.query(async |client| client.locks().history(name).await);
+    let (info, history) = zip(info, history).await;
 
     let command = |verb: &str| format!("lock {verb} {}", show::argument(name));
     let shard = cx.overview.layout.shard(name);
@@ -25,18 +26,19 @@ pub async fn sheet(cx: &Sources<'_>, name: &[u8]) -> Sheet {
         ..Sheet::default()
     };
 
-    match seen {
+    match info {
         Err(why) => sheet.cards.push(Card::failed("Holders", why)),
-        Ok(seen) => {
-            sheet.lead = format!("It is {}. {}", lock_state(&seen), sheet.lead);
-            sheet.tiles = tiles(&seen, history.as_ref().ok());
-            sheet.cards = vec![holders(name, &seen).command(command("show")), wait_queue(&seen)];
-            if !seen.is_free() {
-                let card = match cx.ask(async |client| client.locks().explain(name).await).await {
+        Ok(info) => {
+            sheet.lead = format!("It is {}. {}", lock_state(&info), sheet.lead);
+            sheet.tiles = tiles(&info, history.as_ref().ok());
+            sheet.cards =
+                vec![holders(name, &info).cli_command(command("show")), wait_queue(&info)];
+            if !info.is_free() {
+                let card = match cx.query(async |client| client.locks().explain(name).await).await {
                     Ok(explanation) => steps(&explanation),
                     Err(why) => Card::failed(WHY, why),
                 };
-                sheet.cards.push(card.command(command("why")));
+                sheet.cards.push(card.cli_command(command("why")));
             }
         }
     }
@@ -45,7 +47,7 @@ pub async fn sheet(cx: &Sources<'_>, name: &[u8]) -> Sheet {
         Ok(history) => history_card(&history),
         Err(why) => Card::failed("History", why),
     };
-    sheet.cards.push(history.command(command("history")));
+    sheet.cards.push(history.cli_command(command("history")));
     sheet
 }
 
@@ -54,39 +56,41 @@ pub fn client(party: &Party) -> Cell {
     super::clients::link(party.owner).note(show::name(&party.note))
 }
 
-fn tiles(seen: &LockInfo, history: Option<&History>) -> Vec<Tile> {
+fn tiles(info: &LockInfo, history: Option<&History>) -> Vec<Tile> {
     let pace = history.and_then(|history| history.expected_wait(1));
     let mut tiles = vec![
-        Tile::count("Holders", seen.holders),
-        Tile::alarm("Waiting", seen.waiters.into(), Tone::Warn),
-        Tile::new("Held for", show::span(seen.held.first().and_then(|it| it.since))),
+        Tile::count("Holders", info.holders),
+        Tile::alarm("Waiting", info.waiters.into(), Tone::Warn),
+        Tile::new("Held for", show::span(info.held.first().and_then(|it| it.since))),
         Tile::new("Usually held for", show::span(pace)).note("from recent grants"),
     ];
-    if seen.permits > 0 {
-        tiles.push(Tile::new("Permits taken", format!("{} of {}", seen.taken, seen.permits)));
+    if info.permits > 0 {
+        tiles.push(Tile::new("Permits taken", format!("{} of {}", info.taken, info.permits)));
     }
     tiles
 }
 
-fn holders(name: &[u8], seen: &LockInfo) -> Card {
+/// Renders the table of a lock's holders.
+fn holders(name: &[u8], info: &LockInfo) -> Card {
     let row = |party: &Party| {
+        let fence = party.number;
         let expires =
             party.left.map_or(String::from("with its session"), |left| show::span(Some(left)));
         vec![
             client(party),
             Cell::badge(party_mode(party), Tone::Plain),
-            Cell::number(party.number),
+            Cell::number(fence),
             Cell::number(show::span(party.since)),
             Cell::number(expires),
-            Cell::action(revoke(name, party.number)),
+            Cell::action(revoke(name, fence)),
         ]
     };
 
     let columns = ["Client", "Mode", "Fence", "Held for", "Expires", "Action"];
     let value =
-        (!seen.value.is_empty()).then(|| format!("Stored value: {}", show::value(&seen.value)));
-    Card::table("Holders", &columns, seen.held.iter().map(row))
-        .missing(more(seen.holders, &seen.held))
+        (!info.value.is_empty()).then(|| format!("Stored value: {}", show::value(&info.value)));
+    Card::table("Holders", &columns, info.held.iter().map(row))
+        .warn_of_missing(more(info.holders, &info.held))
         .or_empty("The lock has no holder.")
         .note(value.unwrap_or_default())
 }
@@ -104,7 +108,7 @@ fn revoke(name: &[u8], fence: u64) -> Option<Action> {
     })
 }
 
-fn wait_queue(seen: &LockInfo) -> Card {
+fn wait_queue(info: &LockInfo) -> Card {
     let row = |(place, party): (u32, &Party)| {
         let [since, left] = [party.since, party.left].map(|it| Cell::number(show::span(it)));
         vec![
@@ -117,8 +121,8 @@ fn wait_queue(seen: &LockInfo) -> Card {
     };
 
     let columns = ["Client", "Mode", "Position", "Waiting for", "Times out in"];
-    Card::table("Waiters", &columns, (1..).zip(&seen.line).map(row))
-        .missing(more(seen.waiters, &seen.line))
+    Card::table("Waiters", &columns, (1..).zip(&info.line).map(row))
+        .warn_of_missing(more(info.waiters, &info.line))
         .or_empty("The lock has no waiter.")
 }
 
@@ -131,8 +135,8 @@ fn more(all: u32, shown: &[Party]) -> Option<String> {
 fn steps(explanation: &Explanation) -> Card {
     let lock = |name: &[u8]| Cell::name(name, Page::Lock);
     let words = |found: &Finding| match found {
-        Finding::Lock(name, seen) => {
-            vec![lock(name), Cell::text(format!("is {}", lock_state(seen)))]
+        Finding::Lock(name, info) => {
+            vec![lock(name), Cell::text(format!("is {}", lock_state(info)))]
         }
         Finding::Holder(party) => {
             let note = Cell::text(show::name(&party.note));
@@ -161,29 +165,32 @@ fn steps(explanation: &Explanation) -> Card {
     Card::new(WHY, Content::Steps(steps.collect()))
 }
 
+/// Renders the table of a lock's recently ended grants and waits.
 fn history_card(history: &History) -> Card {
-    let row = |stay: &HistoryRecord| {
-        let tone = match stay.end {
+    let row = |record: &HistoryRecord| {
+        let tone = match record.end {
             EndReason::Taken | EndReason::Deadlocked => Tone::Bad,
             EndReason::Lapsed | EndReason::Orphaned | EndReason::TimedOut | EndReason::LeftLine => {
                 Tone::Warn
             }
             _ => Tone::Plain,
         };
-        let activity = match stay.end.is_of_wait() {
-            true => String::from("waited"),
-            false => format!("held fence {}", stay.number),
+        let was_granted = !record.end.is_of_wait();
+        let activity = if was_granted {
+            format!("held fence {}", record.number)
+        } else {
+            String::from("waited")
         };
         vec![
-            Cell::code(format!("{:016x}", stay.owner)).note(show::name(&stay.note)),
+            Cell::code(format!("{:016x}", record.owner)).note(show::name(&record.note)),
             Cell::text(activity),
-            Cell::badge(end_reason(stay.end), tone),
-            Cell::number(show::span(stay.lasted)),
-            Cell::number(show::ago(stay.ended)),
+            Cell::badge(end_reason(record.end), tone),
+            Cell::number(show::span(record.lasted)),
+            Cell::number(show::ago(record.ended)),
         ]
     };
 
-    let start_note = history.reaches.map(|it| format!("The history starts {}.", show::ago(it)));
+    let start_note = history.reaches.map(|age| format!("The history starts {}.", show::ago(age)));
     Card::table(
         "History",
         &["Client", "Activity", "Outcome", "Duration", "When"],

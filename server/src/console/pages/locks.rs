@@ -20,8 +20,8 @@ const HELD: listing::List<'static> = listing::List {
     title: "Held locks",
     columns: &["Lock", "Mode", "Oldest holder", "Fence", "Held for", "Waiters"],
     sortable: &["Lock", "Held for", "Waiters"],
-    order: "Sorted by the number of waiters.",
-    page: Page::Locks,
+    default_order_note: "Sorted by the number of waiters.",
+    to_page: Page::Locks,
 };
 
 pub async fn list(cx: &Sources<'_>, listing: &Listing) -> Sheet {
@@ -29,15 +29,15 @@ pub async fn list(cx: &Sources<'_>, listing: &Listing) -> Sheet {
     Sheet {
         lead: String::from("Held locks and their waiters."),
         links: vec![Link::new("Wait-for graph", Page::Graph)],
-        search: listing.field("Part of a name, or ^prefix"),
+        search: listing.search_field("Part of a name, or ^prefix"),
         tiles: tiles(cx.overview),
-        cards: vec![held, busiest, broken.half()],
+        cards: vec![held, busiest, broken.half_width()],
         ..Sheet::default()
     }
 }
 
 pub async fn graph(cx: &Sources<'_>) -> Sheet {
-    let graph = cx.ask(async |client| client.locks().graph(WAITS_MAX).await);
+    let graph = cx.query(async |client| client.locks().graph(WAITS_MAX).await);
     let (graph, broken) = zip(graph, broken(cx)).await;
     let mut cards = graph.map_or_else(|why| vec![Card::failed(WAITS, why)], |it| waits(&it));
     cards.push(broken);
@@ -51,15 +51,17 @@ pub async fn graph(cx: &Sources<'_>) -> Sheet {
 }
 
 fn tiles(overview: &Overview) -> Vec<Tile> {
-    let mean = |sum, count| show::millis(overview.led(sum) / overview.led(count).max(1));
+    let mean = |sum, count| {
+        show::millis(overview.sum_over_leaders(sum) / overview.sum_over_leaders(count).max(1))
+    };
     vec![
-        Tile::count("Grants", overview.led("lock_grants"))
+        Tile::count("Grants", overview.sum_over_leaders("lock_grants"))
             .note(format!("mean hold {}", mean("lock_held_ms", "lock_holds"))),
-        Tile::alarm("Waiting", overview.led("lock_waiters"), Tone::Warn)
+        Tile::alarm("Waiting", overview.sum_over_leaders("lock_waiters"), Tone::Warn)
             .note(format!("mean wait {}", mean("lock_waited_ms", "lock_waits"))),
-        Tile::count("Deadlocks broken", overview.led("lock_deadlocks"))
+        Tile::count("Deadlocks broken", overview.sum_over_leaders("lock_deadlocks"))
             .note("since the leaders started"),
-        Tile::count("Leases expired", overview.led("lock_leases_expired"))
+        Tile::count("Leases expired", overview.sum_over_leaders("lock_leases_expired"))
             .note("since the leaders started"),
         Tile::series("Requests", &overview.rates(Counted::LockRequests), show::rate),
     ]
@@ -76,19 +78,19 @@ async fn held(cx: &Sources<'_>, listing: &Listing) -> Card {
     };
     let list_of_shard =
         |client: &client::Client, shard| client.locks().list().prefix(prefix).shard(shard);
-    let mut found = cx.list(NAMES_LISTED_MAX, list_of_shard, fetch_page).await;
+    let mut found = cx.list_all_shards(NAMES_LISTED_MAX, list_of_shard, fetch_page).await;
 
     sort_held(&mut found.rows, listing);
 
     let rows = listing.rows(&found.rows).iter().map(held_row).collect();
     listing
         .table(&HELD, rows, found.rows.len())
-        .missing(found.missing)
+        .warn_of_missing(found.missing)
         .or_empty(match listing.search[..] {
             [] => "No lock is held. Try tercet lock run nightly -- sleep 60",
             _ => "No held lock matches.",
         })
-        .command(list_command(prefix))
+        .cli_command(list_command(prefix))
 }
 
 /// Sorts locks by the listing's chosen column, which is "Waiters" by default. Names break ties.
@@ -147,10 +149,10 @@ async fn busiest(cx: &Sources<'_>) -> Card {
 
     let rows = found.rows.iter().take(SECONDARY_ROWS_MAX).map(row);
     Card::table("Busiest", &["Lock", "Grants", "Mean wait"], rows)
-        .missing(found.missing)
+        .warn_of_missing(found.missing)
         .or_empty("No grant has ended recently.")
-        .command("lock top")
-        .half()
+        .cli_command("lock top")
+        .half_width()
 }
 
 /// Renders the deadlocks that the cluster has broken, most recent first.
@@ -171,9 +173,9 @@ async fn broken(cx: &Sources<'_>) -> Card {
 
     let rows = found.rows.iter().take(SECONDARY_ROWS_MAX).filter_map(row);
     Card::table("Deadlocks broken", &["Refused at", "Members", "When"], rows)
-        .missing(found.missing)
+        .warn_of_missing(found.missing)
         .or_empty("None recently. When transactions wait for each other, the youngest is refused.")
-        .command("lock history --deadlocks")
+        .cli_command("lock history --deadlocks")
 }
 
 /// Renders the wait-for graph as a diagram of clients and as a table of waits.
@@ -210,9 +212,9 @@ fn waits_table(graph: &Graph, client_graph: &Graph) -> Card {
         &["Lock", "Waiter", "Holder", "State", "Waiting for"],
         graph.waits().map(row),
     )
-    .missing(graph.is_cut.then(|| format!("Only {WAITS_MAX} waits are included.")))
+    .warn_of_missing(graph.is_cut.then(|| format!("Only {WAITS_MAX} waits are included.")))
     .or_empty("No client is waiting for a held lock.")
-    .command("lock graph")
+    .cli_command("lock graph")
 }
 
 /// True if the wait of the transaction `waiter` for the transaction `holder` is part of a cycle

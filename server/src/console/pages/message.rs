@@ -7,8 +7,9 @@ use crate::console::sheet::{Card, Cell, Content, Link, Sheet, Tile, Tone};
 use crate::console::show;
 use client::topic::{NewMessage, Selection, SubQueue};
 
-pub async fn sheet(cx: &Sources<'_>, at: &MessageAt) -> Sheet {
-    let queue = Shown { name: &at.queue, subscription: at.subscription.as_deref() };
+/// Builds the page of one message, which it reads without consuming it.
+pub async fn sheet(cx: &Sources<'_>, location: &MessageAt) -> Sheet {
+    let queue = Shown { name: &location.queue, subscription: location.subscription.as_deref() };
     let sheet = Sheet {
         kind: Some("Message"),
         links: vec![Link::new("Its queue", Page::of_queue(queue.name, queue.subscription))],
@@ -16,9 +17,9 @@ pub async fn sheet(cx: &Sources<'_>, at: &MessageAt) -> Sheet {
     };
 
     // The URL does not say whether the message is live or dead, so try both.
-    let found = cx.ask(async |client| {
+    let found = cx.query(async |client| {
         for sub_queue in [SubQueue::Live, SubQueue::Dead] {
-            let mut reader = queue.handle(&client).peek(Selection::of(sub_queue).id(at.id));
+            let mut reader = queue.handle(&client).peek(Selection::of(sub_queue).id(location.id));
             if let Some(message) = reader.next(1).await?.pop() {
                 return Ok(Some((sub_queue, message)));
             }
@@ -34,22 +35,23 @@ pub async fn sheet(cx: &Sources<'_>, at: &MessageAt) -> Sheet {
         Err(why) => return Sheet { cards: vec![Card::failed("Payload", why)], ..sheet },
     };
 
+    let id_at_push = message.first;
     let is_dead = sub_queue == SubQueue::Dead;
     let command = format!(
         "queue {} --id {} --json {}",
         if is_dead { "dlq" } else { "peek" },
-        at.id,
+        location.id,
         queue.arguments()
     );
     let payload = Card::new("Payload", Content::Text(show::text(&message.payload)))
         .note(show::bytes(message.payload.len() as f64))
-        .command(command);
+        .cli_command(command);
 
     Sheet {
         lead: format!(
             "A {} whose push returned the id {}.",
             if is_dead { "dead letter" } else { "message" },
-            message.first
+            id_at_push
         ),
         tiles: tiles(&message),
         cards: vec![payload, headers(&message), failures(&message)],
@@ -69,7 +71,7 @@ fn tiles(message: &NewMessage) -> Vec<Tile> {
 
 fn headers(message: &NewMessage) -> Card {
     let row = |name: String, value: &[u8]| {
-        vec![Cell::of_kind("name", name), Cell::of_kind("name", show::name(value))]
+        vec![Cell::with_class("name", name), Cell::with_class("name", show::name(value))]
     };
 
     let labels = [("(group)", &message.group), ("(tag)", &message.tag)];
@@ -81,7 +83,7 @@ fn headers(message: &NewMessage) -> Card {
     let headers = message.headers.iter().map(|(name, value)| row(show::name(name), value));
     Card::whole_table("Headers", &["Name", "Value"], labels.chain(headers).collect())
         .or_empty("It has none.")
-        .half()
+        .half_width()
 }
 
 fn failures(message: &NewMessage) -> Card {
@@ -95,5 +97,5 @@ fn failures(message: &NewMessage) -> Card {
     });
     Card::table("Last failures", &["Cause", "After the push", "Client"], rows)
         .or_empty("It has not failed.")
-        .half()
+        .half_width()
 }

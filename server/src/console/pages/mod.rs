@@ -106,19 +106,22 @@ impl Renderer {
 
 impl Sources<'_> {
     /// Runs a query on the cluster. The query is cancelled if it exceeds a short timeout.
-    async fn ask<T>(&self, ask: impl AsyncFnOnce(Client) -> Result<T, Error>) -> Result<T, String> {
-        self.ask_within(ASK_WITHIN, ask).await
-    }
-
-    /// Like `ask`, for a query that reads every shard.
-    async fn ask_for_list<T>(
+    async fn query<T>(
         &self,
         ask: impl AsyncFnOnce(Client) -> Result<T, Error>,
     ) -> Result<T, String> {
-        self.ask_within(LIST_WITHIN, ask).await
+        self.query_within(ASK_WITHIN, ask).await
     }
 
-    async fn ask_within<T>(
+    /// Like `query`, for a query that reads every shard.
+    async fn query_all_shards<T>(
+        &self,
+        ask: impl AsyncFnOnce(Client) -> Result<T, Error>,
+    ) -> Result<T, String> {
+        self.query_within(LIST_WITHIN, ask).await
+    }
+
+    async fn query_within<T>(
         &self,
         limit: Duration,
         ask: impl AsyncFnOnce(Client) -> Result<T, Error>,
@@ -130,7 +133,7 @@ impl Sources<'_> {
 
         let too_late = async {
             sleep(limit).await;
-            let leaderless = self.leaderless().map(|it| format!(" {it}")).unwrap_or_default();
+            let leaderless = self.leaderless_note().map(|it| format!(" {it}")).unwrap_or_default();
             Err(format!(
                 "The cluster did not respond within {}.{leaderless}",
                 client::text::format_duration(limit)
@@ -140,30 +143,31 @@ impl Sources<'_> {
     }
 
     /// Collects rows from each shard that has a leader, until it reaches `rows_max` rows or
-    /// `LIST_PAGES_MAX` requests. `of_shard` builds a shard's first list request. `page` sends a
-    /// request, and returns its rows and the request for the next page, if any.
-    async fn list<L, T>(
+    /// `LIST_PAGES_MAX` requests. `first_request` builds a shard's first list request. `fetch_page`
+    /// sends a request, and returns its rows and the request for the next page, if any. The result
+    /// also has a note for each reason why rows may be missing.
+    async fn list_all_shards<Request, Row>(
         &self,
         rows_max: usize,
-        of_shard: impl Fn(&Client, u32) -> L,
-        page: impl AsyncFn(L) -> Result<(Vec<T>, Option<L>), Error>,
-    ) -> Found<T> {
+        first_request: impl Fn(&Client, u32) -> Request,
+        fetch_page: impl AsyncFn(Request) -> Result<(Vec<Row>, Option<Request>), Error>,
+    ) -> Found<Row> {
         let mut rows = Vec::new();
 
         // The query appends to `rows`, so the rows so far are kept if it fails.
-        let query = self.ask_for_list(async |client| {
-            let mut pages = 0;
-            for shard in self.overview.led_shards() {
-                let mut rest = Some(of_shard(&client, shard));
-                while let Some(list) = rest {
-                    if pages == LIST_PAGES_MAX || rows.len() >= rows_max {
+        let query = self.query_all_shards(async |client| {
+            let mut requests_sent = 0;
+            for shard in self.overview.shards_with_leader() {
+                let mut next_request = Some(first_request(&client, shard));
+                while let Some(request) = next_request {
+                    if requests_sent == LIST_PAGES_MAX || rows.len() >= rows_max {
                         return Ok(ListEnd::AtLimit);
                     }
 
-                    let (page_rows, next) = page(list).await?;
+                    let (page_rows, next) = fetch_page(request).await?;
                     rows.extend(page_rows);
-                    rest = next;
-                    pages += 1;
+                    next_request = next;
+                    requests_sent += 1;
                 }
             }
             Ok(ListEnd::Finished)
@@ -172,9 +176,9 @@ impl Sources<'_> {
         let cut = "The list is incomplete. Search by a longer prefix, or use the command.";
         let mut missing = Vec::new();
         match query.await {
-            Ok(ListEnd::Finished) => missing.extend(self.leaderless()),
+            Ok(ListEnd::Finished) => missing.extend(self.leaderless_note()),
             Ok(ListEnd::AtLimit) => {
-                missing.extend(self.leaderless());
+                missing.extend(self.leaderless_note());
                 missing.push(cut.into());
             }
             Err(why) => missing.push(why),
@@ -186,8 +190,8 @@ impl Sources<'_> {
     /// shard, in shard order.
     async fn each_shard<T>(&self, ask: impl FnOnce(Client) -> Vec<Pending<Vec<T>>>) -> Found<T> {
         let mut rows = Vec::new();
-        let led = self.overview.led_shards();
-        let asked = self.ask(async |client| {
+        let led = self.overview.shards_with_leader();
+        let asked = self.query(async |client| {
             let asked = (0..).zip(ask(client));
             for (_, details) in asked.filter(|(shard, _)| led.binary_search(shard).is_ok()) {
                 rows.extend(details.await?);
@@ -195,15 +199,15 @@ impl Sources<'_> {
             Ok(())
         });
 
-        let missing = asked.await.err().or_else(|| self.leaderless()).into_iter().collect();
+        let missing = asked.await.err().or_else(|| self.leaderless_note()).into_iter().collect();
         Found { rows, missing }
     }
 
     /// Returns a note that names the shards without a leader, if there are any.
-    fn leaderless(&self) -> Option<String> {
+    fn leaderless_note(&self) -> Option<String> {
         let leaderless =
             self.overview.view.groups(|group| group.group > 0 && group.leader.is_none());
-        let those = (!leaderless.is_empty()).then(|| overview::groups(&leaderless))?;
+        let those = (!leaderless.is_empty()).then(|| overview::name_groups(&leaderless))?;
         Some(format!("No leader for {those}: that data is missing."))
     }
 }

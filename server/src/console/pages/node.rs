@@ -6,11 +6,12 @@ use crate::console::sheet::{Card, Cell, Content, Sheet, Tile, Tone};
 use crate::console::show;
 use crate::telemetry::logs;
 
+/// Builds the page about this node: its state, how it runs, its log and its configuration.
 pub fn sheet(overview: &Overview, configured: &Configured) -> Sheet {
     let facts = &overview.facts;
     let details = overview.nodes.get(&facts.node.0);
     let (state, tone, why) = match details {
-        Some(details) => match &details.unready {
+        Some(details) => match &details.not_ready_because {
             None => ("ready", Tone::Good, "according to /readyz"),
             Some(why) => ("not ready", Tone::Warn, &why[..]),
         },
@@ -48,6 +49,8 @@ pub fn sheet(overview: &Overview, configured: &Configured) -> Sheet {
     }
 }
 
+/// Renders each setting with its source. If the value in effect differs from the configured one,
+/// both are shown.
 fn configuration(configured: &Configured, overview: &Overview) -> Card {
     let row = |setting: &Setting| {
         let source = match &setting.source {
@@ -58,10 +61,10 @@ fn configuration(configured: &Configured, overview: &Overview) -> Card {
         };
         let value = match (configured.effective(&setting.key, overview), &setting.value) {
             (Some(effective), Some(given)) if effective != *given => {
-                Cell::of_kind("name", effective).note(format!("configured as {given}"))
+                Cell::with_class("name", effective).note(format!("configured as {given}"))
             }
-            (Some(value), _) => Cell::of_kind("name", value),
-            (None, Some(value)) => Cell::of_kind("name", value),
+            (Some(value), _) => Cell::with_class("name", value),
+            (None, Some(value)) => Cell::with_class("name", value),
             (None, None) => Cell::text("not set"),
         };
         vec![Cell::code(&setting.key), value, source]

@@ -10,15 +10,15 @@ use std::cmp::Reverse;
 use std::time::Instant;
 
 /// The histograms of a time window that ends at `at`.
-struct Slice {
+struct Window {
     at: Instant,
     seconds: f64,
     distributions: Distributions,
 }
 
-impl Slice {
-    fn between((start, end): (&Sample, &Sample)) -> Slice {
-        Slice {
+impl Window {
+    fn between((start, end): (&Sample, &Sample)) -> Window {
+        Window {
             at: end.at,
             seconds: (end.at - start.at).as_secs_f64(),
             distributions: end.distributions.since(&start.distributions),
@@ -27,10 +27,10 @@ impl Slice {
 
     /// Returns the most recent window for percentiles. Until there are two samples, it returns the
     /// totals since the node started.
-    fn recent(overview: &Overview) -> Slice {
-        match overview.spans(PERCENTILES_OVER).last() {
-            Some(span) => Slice::between(span),
-            None => Slice {
+    fn recent(overview: &Overview) -> Window {
+        match overview.sample_windows(PERCENTILES_OVER).last() {
+            Some(span) => Window::between(span),
+            None => Window {
                 at: Instant::now(),
                 seconds: overview.facts.started.elapsed().as_secs_f64(),
                 distributions: overview.history[0].distributions.clone(),
@@ -40,15 +40,17 @@ impl Slice {
 }
 
 /// A function that selects one histogram, such as that of request latencies.
-type Select = fn(&Distributions) -> Distribution;
+type HistogramSelector = fn(&Distributions) -> Distribution;
 
+/// Builds the page of this node's request latencies, WAL syncs and batch sizes.
 pub fn sheet(overview: &Overview) -> Sheet {
-    // Charts have one point for each of `slices`. Everything else shows `recent`.
-    let slices: Vec<Slice> = overview.spans(RATE_OVER).map(Slice::between).collect();
-    let recent = Slice::recent(overview);
+    // A window has the histograms of one time interval. Rates and charts have a point for each of
+    // `windows`, and everything else shows only the `recent` one.
+    let windows: Vec<Window> = overview.sample_windows(RATE_OVER).map(Window::between).collect();
+    let recent = Window::recent(overview);
 
-    let requests: Select = Distributions::all_requests;
-    let syncs: Select = |it| it.sync_us;
+    let requests: HistogramSelector = Distributions::all_requests;
+    let syncs: HistogramSelector = |it| it.sync_us;
 
     Sheet {
         lead: format!(
@@ -56,15 +58,15 @@ pub fn sheet(overview: &Overview) -> Sheet {
             overview.facts.node
         ),
         tiles: vec![
-            rate_tile("Requests", &slices, requests),
+            rate_tile("Requests", &windows, requests),
             percentile_tile("Latency, p50", &recent, requests, 50.0),
             percentile_tile("Latency, p99", &recent, requests, 99.0),
-            rate_tile("Syncs", &slices, syncs),
+            rate_tile("Syncs", &windows, syncs),
             percentile_tile("Sync, p99", &recent, syncs, 99.0),
         ],
         cards: vec![
-            percentile_chart("Request latency", &slices, requests),
-            percentile_chart("Sync duration", &slices, syncs),
+            percentile_chart("Request latency", &windows, requests),
+            percentile_chart("Sync duration", &windows, syncs),
             kinds(&recent),
             bars("Frames per batch", &recent.distributions.batch_frames, show::number),
             bars("Bytes per WAL write", &recent.distributions.write_bytes, show::bytes),
@@ -74,31 +76,36 @@ pub fn sheet(overview: &Overview) -> Sheet {
 }
 
 /// Shows a histogram's number of events per second, over time.
-fn rate_tile(label: &'static str, slices: &[Slice], select: Select) -> Tile {
-    let rate = |slice: &Slice| select(&slice.distributions).count() as f64 / slice.seconds;
-    let series: Vec<_> = slices.iter().map(|slice| (slice.at, rate(slice))).collect();
+fn rate_tile(label: &'static str, windows: &[Window], select: HistogramSelector) -> Tile {
+    let rate = |window: &Window| select(&window.distributions).count() as f64 / window.seconds;
+    let series: Vec<_> = windows.iter().map(|window| (window.at, rate(window))).collect();
     Tile::series(label, &series, show::rate)
 }
 
-fn percentile_tile(label: &'static str, slice: &Slice, select: Select, percent: f64) -> Tile {
-    let duration = select(&slice.distributions).percentile(percent).map(show::micros);
-    let within = format!("in the last {:.0} s", slice.seconds.max(1.0));
+fn percentile_tile(
+    label: &'static str,
+    window: &Window,
+    select: HistogramSelector,
+    percent: f64,
+) -> Tile {
+    let duration = select(&window.distributions).percentile(percent).map(show::micros);
+    let within = format!("in the last {:.0} s", window.seconds.max(1.0));
     Tile::new(label, show::or_nothing(duration)).note(within)
 }
 
-/// Plots a histogram's p50 and p99 over time. A slice without events has no point.
-fn percentile_chart(title: &'static str, slices: &[Slice], select: Select) -> Card {
+/// Plots a histogram's p50 and p99 over time. A window without events has no point.
+fn percentile_chart(title: &'static str, windows: &[Window], select: HistogramSelector) -> Card {
     let series = |percent| -> Vec<(Instant, f64)> {
         let point =
-            |slice: &Slice| Some((slice.at, select(&slice.distributions).percentile(percent)?));
-        slices.iter().filter_map(point).collect()
+            |window: &Window| Some((window.at, select(&window.distributions).percentile(percent)?));
+        windows.iter().filter_map(point).collect()
     };
 
     let chart = Chart::new(&[("p50", &series(50.0)), ("p99", &series(99.0))], show::micros);
-    Card::new(title, Content::Chart(chart)).half()
+    Card::new(title, Content::Chart(chart)).half_width()
 }
 
-fn kinds(last: &Slice) -> Card {
+fn kinds(last: &Window) -> Card {
     let mut kinds: Vec<_> =
         last.distributions.requests.iter().filter(|(_, it)| it.count() > 0).collect();
     kinds.sort_by_key(|(_, distribution)| Reverse(distribution.count()));
@@ -125,5 +132,5 @@ fn bars(title: &'static str, distribution: &Distribution, format: fn(f64) -> Str
     let mean = distribution.mean().map(|mean| {
         format!("The mean is {}. Each label is the lower bound of its bucket.", format(mean))
     });
-    Card::new(title, content).note(mean.unwrap_or_default()).half()
+    Card::new(title, content).note(mean.unwrap_or_default()).half_width()
 }

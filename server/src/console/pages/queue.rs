@@ -24,14 +24,14 @@ use std::time::{Instant, SystemTime};
 pub struct Depths(pub VecDeque<(Instant, Depth)>);
 
 impl Depths {
-    fn card(&mut self, total: &QueueState<'_>) -> Card {
+    fn record_and_chart(&mut self, total: &QueueState<'_>) -> Card {
         thin(&mut self.0, Instant::now(), |(at, _)| *at);
         self.0.push_back((Instant::now(), [total.ready, total.in_flight]));
 
         let series = |nth: usize| self.0.iter().map(|(at, it)| (*at, it[nth] as f64)).collect();
         let [ready, in_flight]: [Vec<_>; 2] = [0, 1].map(series);
         let chart = Chart::new(&[("Ready", &ready), ("In flight", &in_flight)], show::number);
-        Card::new("Depth", Content::Chart(chart)).half()
+        Card::new("Depth", Content::Chart(chart)).half_width()
     }
 }
 
@@ -73,7 +73,8 @@ impl Shown<'_> {
     }
 }
 
-/// Renders the page. `rates` and `depths` keep samples from one rendering to the next.
+/// Builds the page of a queue, a topic or a subscription. `rates` and `depths` keep samples from
+/// one rendering to the next.
 pub async fn sheet(
     cx: &Sources<'_>,
     shown: Shown<'_>,
@@ -83,16 +84,17 @@ pub async fn sheet(
     let kind = if shown.subscription.is_some() { "Subscription" } else { "Queue" };
     let mut sheet = Sheet { kind: Some(kind), ..Sheet::default() };
 
-    let stats = match cx.ask(async |client| shown.handle(&client).stats().await).await {
+    let stats = match cx.query(async |client| shown.handle(&client).stats().await).await {
         Ok(stats) => stats,
         Err(why) => return Sheet { cards: without_stats(cx, shown, why).await, ..sheet },
     };
 
-    // Only a topic has subscriptions. A plain queue has version 0.
-    let is_topic = stats.total.version > 0 && shown.subscription.is_none();
-    let subscriptions_or_error = match is_topic {
-        true => cx.ask(async |client| shown.handle(&client).subscriptions().await).await,
-        false => Ok(Vec::new()),
+    // Only the page of a whole topic lists subscriptions and schedules.
+    let is_topic_page = !is_plain_queue(&stats.total) && shown.subscription.is_none();
+    let subscriptions_or_error = if is_topic_page {
+        cx.query(async |client| shown.handle(&client).subscriptions().await).await
+    } else {
+        Ok(Vec::new())
     };
 
     // If the subscriptions cannot be read, their card shows the error, and the rest omits them.
@@ -121,33 +123,36 @@ pub async fn sheet(
 
     let command = |verb| format!("queue {verb} {}", shown.arguments());
     sheet.cards = vec![
-        depths.card(total),
-        consumers_card.command(command("stats")).half(),
-        dead_card.missing(omitted_dead_note).command(command("dlq")),
-        live_card.missing(omitted_live_note).command(command("peek")),
-        partitions(&stats).command(command("stats")),
+        depths.record_and_chart(total),
+        consumers_card.cli_command(command("stats")).half_width(),
+        dead_card.warn_of_missing(omitted_dead_note).cli_command(command("dlq")),
+        live_card.warn_of_missing(omitted_live_note).cli_command(command("peek")),
+        partitions(&stats).cli_command(command("stats")),
         policy(total),
     ];
-    if is_topic {
-        // The card of subscriptions comes first only if the topic has named ones.
-        let place = if summary.subscriptions > 0 { 0 } else { sheet.cards.len() };
-        sheet.cards.insert(
-            place,
-            subscriptions(shown, subscriptions_or_error).command(command("subscriptions")),
-        );
-        sheet.cards.push(schedules(cx, shown.name).await.command(command("schedule ls")));
+    if is_topic_page {
+        let card =
+            subscriptions(shown, subscriptions_or_error).cli_command(command("subscriptions"));
+        let has_named_subscriptions = summary.subscriptions > 0;
+        if has_named_subscriptions {
+            sheet.cards.insert(0, card);
+        } else {
+            sheet.cards.push(card);
+        }
+        sheet.cards.push(schedules(cx, shown.name).await.cli_command(command("schedule ls")));
     }
     sheet
 }
 
 /// A viewer who may not read the topic may still have rights on some of its subscriptions.
-async fn without_stats(cx: &Sources<'_>, of: Shown<'_>, why: String) -> Vec<Card> {
+async fn without_stats(cx: &Sources<'_>, shown: Shown<'_>, why: String) -> Vec<Card> {
     let mut cards = vec![Card::failed("Partitions", why)];
-    if of.subscription.is_none()
-        && let Ok(visible) = cx.ask(async |client| of.handle(&client).subscriptions().await).await
+    if shown.subscription.is_none()
+        && let Ok(visible) =
+            cx.query(async |client| shown.handle(&client).subscriptions().await).await
         && !visible.is_empty()
     {
-        cards.insert(0, subscriptions(of, Ok(visible)));
+        cards.insert(0, subscriptions(shown, Ok(visible)));
     }
     cards
 }
@@ -164,14 +169,21 @@ fn named_subscriptions_note(
     (others > 0).then(text)
 }
 
+/// True for a queue that is not a topic. It has no policy, and therefore the policy version 0.
+fn is_plain_queue(state: &QueueState<'_>) -> bool {
+    state.version == 0
+}
+
 fn live_count(state: &QueueState<'_>) -> u64 {
     state.ready + state.in_flight + state.delayed
 }
 
-fn lead(of: Shown<'_>, summary: &Summary) -> String {
+fn lead(shown: Shown<'_>, summary: &Summary) -> String {
     let lead = match (summary.own.version, summary.total.halt) {
-        (_, Halt::No) if of.subscription.is_some() => "A subscription that is delivering messages.",
-        _ if of.subscription.is_some() => {
+        (_, Halt::No) if shown.subscription.is_some() => {
+            "A subscription that is delivering messages."
+        }
+        _ if shown.subscription.is_some() => {
             "A subscription that is paused, halted or loading: it delivers nothing."
         }
         _ if summary.subscriptions > 0 => {
@@ -203,7 +215,7 @@ fn tiles(total: &QueueState<'_>, [pushed, acked]: [String; 2]) -> Vec<Tile> {
 /// Returns the page's buttons. They apply to the subscription that the page shows, or else to the
 /// queue or topic with all its `subscriptions`.
 fn scoped_actions(
-    of: Shown<'_>,
+    shown: Shown<'_>,
     summary: &Summary,
     subscriptions: &[SubscriptionStats],
 ) -> Vec<Action> {
@@ -212,20 +224,20 @@ fn scoped_actions(
         _ => subscriptions.iter().map(|it| it.stats.total.policy.paused).collect(),
     };
 
-    let unscoped = actions(of.name, &summary.total, &paused);
+    let unscoped = actions(shown.name, &summary.total, &paused);
     let mut scoped: Vec<_> =
-        unscoped.into_iter().map(|action| for_all(of.narrow(action), summary)).collect();
+        unscoped.into_iter().map(|action| for_all(shown.narrow(action), summary)).collect();
 
     // Messages are pushed to a topic, not to one of its subscriptions.
-    if of.subscription.is_none() {
-        scoped.extend(push(of.name));
+    if shown.subscription.is_none() {
+        scoped.extend(push(shown.name));
     }
     scoped
 }
 
 /// `paused` says for each subscription whether it is paused.
 fn actions(name: &[u8], total: &QueueState<'_>, paused: &[bool]) -> Vec<Action> {
-    let is_topic = total.version > 0;
+    let is_topic = !is_plain_queue(total);
     let pause = "Nothing is delivered until it is resumed. New messages are still accepted.";
     let pause = action(name, "Pause", pause).filter(|_| is_topic && paused.contains(&false));
     let resume =
@@ -245,6 +257,7 @@ fn push(name: &[u8]) -> Option<Action> {
     action(name, "Push", consequence).map(|it| Action { care: Care::NeedsPayload, ..it })
 }
 
+/// Renders the table of a topic's subscriptions, or the error of the query for them.
 fn subscriptions(topic: Shown<'_>, subscribed: Result<Vec<SubscriptionStats>, String>) -> Card {
     let row = |subscription: &SubscriptionStats| {
         let total = &subscription.stats.total;
@@ -252,7 +265,9 @@ fn subscriptions(topic: Shown<'_>, subscribed: Result<Vec<SubscriptionStats>, St
         let filter: Vec<_> = subscription.filter.iter().map(ToString::to_string).collect();
         let lifetime = if subscription.is_temporary { "ends with its session" } else { "" };
         vec![
-            Cell::of_kind("name", show::name(&subscription.name)).href(page.href()).note(lifetime),
+            Cell::with_class("name", show::name(&subscription.name))
+                .href(page.href())
+                .note(lifetime),
             state(total),
             Cell::code(filter.join(" ")),
             Cell::count(total.ready),
@@ -268,7 +283,9 @@ fn subscriptions(topic: Shown<'_>, subscribed: Result<Vec<SubscriptionStats>, St
         Ok(mut all) => {
             all.sort_by_key(|subscription| {
                 let total = &subscription.stats.total;
-                Reverse((total.halt != Halt::No, total.dead, total.ready + total.in_flight))
+                let is_halted = total.halt != Halt::No;
+                let backlog = total.ready + total.in_flight;
+                Reverse((is_halted, total.dead, backlog))
             });
             Card::table("Subscriptions", &columns, all.iter().map(row))
                 .or_empty("The topic has no subscription, so nobody gets its messages.")
@@ -280,20 +297,20 @@ fn subscriptions(topic: Shown<'_>, subscribed: Result<Vec<SubscriptionStats>, St
 
 /// Renders the first messages of a sub-queue from every non-empty partition, without consuming
 /// them.
-async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: SubQueue) -> Card {
-    let (title, if_empty) = match sub_queue == SubQueue::Dead {
-        true => (
-            "Dead letters",
-            "There are none. A message is dead-lettered when it is rejected, expires or fails too often.",
-        ),
-        false => ("Messages", "There are none."),
+async fn messages(cx: &Sources<'_>, shown: Shown<'_>, stats: &Stats, sub_queue: SubQueue) -> Card {
+    let is_dead = sub_queue == SubQueue::Dead;
+    let title = if is_dead { "Dead letters" } else { "Messages" };
+    let if_empty = if is_dead {
+        "There are none. A message is dead-lettered when it is rejected, expires or fails too often."
+    } else {
+        "There are none."
     };
 
     let plan = PeekPlan::new(stats, sub_queue);
 
     // If the query fails, the rows so far are kept.
     let mut rows = Vec::new();
-    let query = cx.ask(async |client| peek_rows(&client, of, &plan, &mut rows).await);
+    let query = cx.query(async |client| peek_rows(&client, shown, &plan, &mut rows).await);
     let missing = match query.await {
         Ok(PeekEnd::Finished) => None,
         Ok(PeekEnd::AtSizeLimit) => {
@@ -304,7 +321,7 @@ async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: Sub
 
     let rows_each = plan.rows_per_partition;
     Card::whole_table(title, &["Payload", "State", "Id", "Failures", "Age"], rows)
-        .missing(missing)
+        .warn_of_missing(missing)
         .or_empty(if_empty)
         .note(format!("Up to {rows_each} from each partition. An id opens the whole message."))
 }
@@ -350,11 +367,11 @@ enum PeekEnd {
 /// Reads messages according to `plan`, and appends a row to `rows` for each one that is shown.
 async fn peek_rows(
     client: &client::Client,
-    of: Shown<'_>,
+    shown: Shown<'_>,
     plan: &PeekPlan,
     rows: &mut Vec<Vec<Cell>>,
 ) -> Result<PeekEnd, client::Error> {
-    let mut reader = of.handle(client).peek(Selection::of(plan.sub_queue));
+    let mut reader = shown.handle(client).peek(Selection::of(plan.sub_queue));
     let mut rows_by_partition = BTreeMap::<u32, usize>::new();
     let mut payload_bytes = 0;
     for _ in 0..plan.reads_max {
@@ -369,29 +386,33 @@ async fn peek_rows(
         let Some(first) = batch.first() else { break };
         payload_bytes += batch.iter().map(|it| it.payload.len()).sum::<usize>();
 
-        // A batch comes from one partition, which earlier batches may have given rows already.
+        // A batch comes from one partition. Show only as many of its messages as that partition has
+        // rows left.
         let rows_used = rows_by_partition.entry(first.id.partition).or_default();
-        let added = batch.len().min(plan.rows_per_partition - *rows_used);
+        let rows_left = plan.rows_per_partition - *rows_used;
+        let added = batch.len().min(rows_left);
         *rows_used += added;
-        rows.extend(batch[..added].iter().map(|message| message_row(of, plan.sub_queue, message)));
+        rows.extend(
+            batch[..added].iter().map(|message| message_row(shown, plan.sub_queue, message)),
+        );
     }
     Ok(PeekEnd::Finished)
 }
 
-fn message_row(of: Shown<'_>, sub_queue: SubQueue, message: &NewMessage) -> Vec<Cell> {
+fn message_row(shown: Shown<'_>, sub_queue: SubQueue, message: &NewMessage) -> Vec<Cell> {
     // The last failure of a dead letter is the reason that it was dead-lettered.
     let state = match message.history.last().filter(|_| sub_queue == SubQueue::Dead) {
         Some(last) => Cell::badge(show::term(last.event), Tone::Bad),
         None => Cell::badge(show::term(message.stage), Tone::Plain),
     };
     let at = MessageAt {
-        queue: of.name.into(),
-        subscription: of.subscription.map(Vec::from),
+        queue: shown.name.into(),
+        subscription: shown.subscription.map(Vec::from),
         id: message.id,
     };
 
     vec![
-        Cell::of_kind("name", show::value(&message.payload)).note(show::name(&message.group)),
+        Cell::with_class("name", show::value(&message.payload)).note(show::name(&message.group)),
         state,
         Cell::number(message.id).href(Page::Message(at).href()),
         Cell::count(message.failures),
@@ -399,8 +420,8 @@ fn message_row(of: Shown<'_>, sub_queue: SubQueue, message: &NewMessage) -> Vec<
     ]
 }
 
-async fn consumers(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats) -> Card {
-    let all = cx.ask(async |client| of.handle(&client).consumers().await).await;
+async fn consumers(cx: &Sources<'_>, shown: Shown<'_>, stats: &Stats) -> Card {
+    let all = cx.query(async |client| shown.handle(&client).consumers().await).await;
     let mut all: Vec<(u64, Breakdown)> = match all {
         Ok(all) => all.into_iter().collect(),
         Err(why) => return Card::failed("Consumers", why),
@@ -420,7 +441,7 @@ async fn schedules(cx: &Sources<'_>, name: &[u8]) -> Card {
     let row = |Scheduled { label, schedule, next, pushed, skipped }: &Scheduled| {
         let next = next.map(|at| at.duration_since(SystemTime::now()).unwrap_or_default());
         vec![
-            Cell::of_kind("name", show::name(label)),
+            Cell::with_class("name", show::name(label)),
             Cell::code(show::name(schedule.when.as_bytes()))
                 .note(show::name(schedule.zone.as_bytes())),
             Cell::number(show::span(next)),
@@ -430,7 +451,7 @@ async fn schedules(cx: &Sources<'_>, name: &[u8]) -> Card {
     };
 
     let columns = ["Name", "When", "Next tick in", "Sent", "Skipped"];
-    match cx.ask(async |client| client.topic(name).without_creating().schedules().await).await {
+    match cx.query(async |client| client.topic(name).without_creating().schedules().await).await {
         Ok(all) => Card::table("Schedules", &columns, all.iter().map(row))
             .or_empty("The topic has no schedule."),
         Err(why) => Card::failed("Schedules", why),
@@ -451,7 +472,7 @@ fn partitions(stats: &Stats) -> Card {
 
     let columns = ["Partition", "State", "Ready", "In flight", "Dead", "Oldest"];
     Card::whole_table("Partitions", &columns, (0..).zip(&stats.partitions).map(row).collect())
-        .half()
+        .half_width()
 }
 
 fn policy(total: &QueueState<'_>) -> Card {
@@ -469,5 +490,5 @@ fn policy(total: &QueueState<'_>) -> Card {
         ("Maximum messages per partition", limit(policy.messages_max)),
     ];
     Card::new("Policy", Content::Facts(facts.map(|(name, it)| (name, Cell::text(it))).into()))
-        .half()
+        .half_width()
 }

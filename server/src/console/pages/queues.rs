@@ -27,8 +27,8 @@ const LIST: List<'static> = List {
         "Action",
     ],
     sortable: &["Queue", "Ready", "In flight", "Delayed", "Dead", "Oldest"],
-    order: "Sorted by backlog, with the messages of all subscriptions.",
-    page: Page::Queues,
+    default_order_note: "Sorted by backlog, with the messages of all subscriptions.",
+    to_page: Page::Queues,
 };
 
 /// Each topic's sample from the page's previous rendering, by topic name.
@@ -103,8 +103,8 @@ impl Rates {
 pub async fn list(cx: &Sources<'_>, listing: &Listing, rates: &mut Rates) -> Sheet {
     let overview = cx.overview;
     let prefix = listing.prefix();
-    let all = cx.ask_for_list(async |client| {
-        client.topics().summaries_in(prefix, overview.led_shards(), NAMES_LISTED_MAX).await
+    let all = cx.query_all_shards(async |client| {
+        client.topics().summaries_in(prefix, overview.shards_with_leader(), NAMES_LISTED_MAX).await
     });
     let card = match all.await {
         Ok(all) => table(cx, listing, all, rates),
@@ -117,20 +117,21 @@ pub async fn list(cx: &Sources<'_>, listing: &Listing, rates: &mut Rates) -> She
 
     Sheet {
         lead: String::from("Ready, in-flight, delayed and dead-lettered messages."),
-        search: listing.field("Part of a name, or ^prefix"),
+        search: listing.search_field("Part of a name, or ^prefix"),
         tiles: vec![
-            Tile::count("Ready", overview.led("messages_ready")).note(format!(
+            Tile::count("Ready", overview.sum_over_leaders("messages_ready")).note(format!(
                 "{} of bodies in total",
-                show::bytes(overview.led("message_bytes") as f64)
+                show::bytes(overview.sum_over_leaders("message_bytes") as f64)
             )),
-            Tile::count("In flight", overview.led("messages_in_flight"))
+            Tile::count("In flight", overview.sum_over_leaders("messages_in_flight"))
                 .note("delivered, not yet acked"),
-            Tile::count("Delayed", overview.led("messages_delayed")).note("not yet due"),
-            Tile::alarm("Dead letters", overview.led("messages_dead"), Tone::Bad)
+            Tile::count("Delayed", overview.sum_over_leaders("messages_delayed"))
+                .note("not yet due"),
+            Tile::alarm("Dead letters", overview.sum_over_leaders("messages_dead"), Tone::Bad)
                 .note("no longer retried"),
             Tile::series("Requests", &overview.rates(Counted::QueueRequests), show::rate),
         ],
-        cards: vec![card.command(with_prefix("queue ls", prefix))],
+        cards: vec![card.cli_command(with_prefix("queue ls", prefix))],
         ..Sheet::default()
     }
 }
@@ -166,8 +167,8 @@ fn table(cx: &Sources<'_>, listing: &Listing, mut all: Vec<Summary>, rates: &mut
     let with_rates = shown.iter().zip(rates.of(cx, shown));
     let rows = with_rates.map(|(summary, rates)| row(summary, rates, deepest)).collect();
 
-    let omissions = cx.leaderless().into_iter().chain(cut_note);
-    listing.table(&LIST, rows, all.len()).missing(omissions)
+    let omissions = cx.leaderless_note().into_iter().chain(cut_note);
+    listing.table(&LIST, rows, all.len()).warn_of_missing(omissions)
 }
 
 /// Renders one queue's cells. The bar in the Ready column is full at `deepest` messages.

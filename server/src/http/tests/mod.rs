@@ -411,7 +411,7 @@ fn forwarding(site: Arc<Site>) -> Front {
         Box::pin(async move {
             match request.uri().path() {
                 "/api" => nothing(hyper::StatusCode::NO_CONTENT),
-                _ => site.forward(request.into_parts().0, caller).await,
+                _ => site.forward_to_control_thread(request.into_parts().0, caller).await,
             }
         })
     })
