@@ -213,16 +213,18 @@ fn shard_json(group: &Group, messages_lost: &BTreeMap<u32, u64>) -> Value {
     })
 }
 
-/// Describes where a node's memory is, and warns of a shortage. Older releases report neither.
+/// Describes a node's use of memory and disk space, and warns of a shortage. Returns `None` for a
+/// node of an older release, which does not report them.
 fn resources(node: u32, status: &Value, output: &Output) -> Option<String> {
     let resources = &status["resources"];
     let mib = |bytes: &Value| bytes.as_u64().unwrap_or(0) >> 20;
 
-    // List the largest use first, and "other" last.
-    let bytes_by_use = resources["memory_bytes"].as_object()?;
-    let mut uses = Vec::from_iter(bytes_by_use.iter().filter(|(_, bytes)| mib(bytes) > 0));
-    uses.sort_by_key(|(name, bytes)| (*name == "other", std::cmp::Reverse(mib(bytes))));
-    let use_texts = uses
+    // List the categories of at least 1 MiB: the largest first, and "other" last.
+    let bytes_by_category = resources["memory_bytes"].as_object()?;
+    let mut categories =
+        Vec::from_iter(bytes_by_category.iter().filter(|(_, bytes)| mib(bytes) > 0));
+    categories.sort_by_key(|(name, bytes)| (*name == "other", std::cmp::Reverse(mib(bytes))));
+    let breakdown = categories
         .iter()
         .map(|(name, bytes)| format!("{} {}", name.replace('_', " ").readable(), mib(bytes)));
 
@@ -230,7 +232,7 @@ fn resources(node: u32, status: &Value, output: &Output) -> Option<String> {
         "memory of node {node}: {} of {} MiB ({}); disk: {} MiB free, {} reserved\n",
         mib(&status["resident_anon_bytes"]),
         mib(&resources["memory_budget_bytes"]),
-        Vec::from_iter(use_texts).join(", "),
+        Vec::from_iter(breakdown).join(", "),
         mib(&status["disk_free_bytes"]),
         mib(&resources["disk_reserve_bytes"])
     );
@@ -269,7 +271,7 @@ fn table(
     options: &Status,
     output: &Output,
 ) -> String {
-    let mut out = format!("cluster {}, {} shards\n", view.cluster, view.groups.len() - 1);
+    let mut out = format!("cluster {}, {} shards\n", view.cluster, table::shard_count(view));
     let statuses = statuses(probes);
     out.push_str(&node_table(nodes, view, probes, &statuses, output));
 
@@ -431,7 +433,7 @@ fn fetch(url: &str, transport: &Transport) -> Result<String, String> {
     let no_ca = "https needs the cluster's CA. Pass a connection string as --servers @FILE";
 
     // A URL without a scheme uses TLS if the transport does.
-    let (tls_parts, rest) = match url.split_once("://") {
+    let (connector_and_token, rest) = match url.split_once("://") {
         Some(("http", rest)) => (None, rest),
         Some(("https", rest)) => (Some(transport.tls_parts().ok_or(no_ca)?), rest),
         Some(_) => return Err(String::from("unsupported URL scheme. Use http:// or https://")),
@@ -444,7 +446,7 @@ fn fetch(url: &str, transport: &Transport) -> Result<String, String> {
 
     let socket = TcpStream::connect(&host).map_err(|e| e.to_string())?;
     let mut head = format!("GET /{path} HTTP/1.0\r\nHost: {host}\r\nAccept: application/json\r\n");
-    let answer = match tls_parts {
+    let answer = match connector_and_token {
         None => exchange(socket, head),
         Some((connector, token)) => {
             if !token.is_empty() {

@@ -356,7 +356,7 @@ pub struct PolicyChange {
 
 impl Filter {
     /// Converts this filter into a selection of messages in the sub-queue `side`.
-    pub fn of(self, side: SubQueue) -> Selection {
+    pub fn selection_in(self, side: SubQueue) -> Selection {
         let mut which = Selection::of(side);
         if let Some(id) = self.id {
             which = which.id(id);
@@ -376,7 +376,7 @@ impl Filter {
 
 impl PolicyChange {
     /// Returns `before` with the given options applied.
-    pub fn of(&self, before: Policy) -> Policy {
+    pub fn applied_to(&self, before: Policy) -> Policy {
         Policy {
             partitions: self.partitions.unwrap_or(before.partitions),
             deliveries_max: self.deliveries_max.unwrap_or(before.deliveries_max),

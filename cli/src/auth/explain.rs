@@ -8,15 +8,17 @@ use wire::auth::{ADMIN, ANONYMOUS, Permission, Policy, Principal, PrincipalId, V
 use wire::queues::subscription::{Address, DEFAULT};
 use wire::text::Readable;
 
-/// Decides whether `principal` may do `verb` on `name`. An empty name means all names.
+/// Decides whether `principal` may do `verb` on `name`. An empty name means all names. Returns
+/// true if it may, and the answer to print.
 pub fn explain(
     policy: &Policy,
     principal: &str,
     verb: Verb,
     name: &[u8],
 ) -> Result<(bool, Shown), Failure> {
-    // A permission for another verb or name may imply the action, so decide by that verb and name.
-    let (deciding_verb, deciding_name) = deciding(policy, principal, verb, name);
+    // Some permissions imply others: a right to use a queue, for example, allows inspecting it. If
+    // the principal has such a permission, decide and explain by its verb and name.
+    let (deciding_verb, deciding_name) = implying_verb_and_name(policy, principal, verb, name);
     let (id, why) = id_and_reason(policy, principal, deciding_verb, &deciding_name)?;
     let allowed = policy.rights(id).allows(deciding_verb, &deciding_name);
 
@@ -70,7 +72,12 @@ fn id_and_reason(
 ///
 /// Some verbs include others. And `TOPIC@SUBSCRIPTION` stands for the queues of a subscription,
 /// whose names are longer.
-fn deciding(policy: &Policy, principal: &str, verb: Verb, name: &[u8]) -> (Verb, Vec<u8>) {
+fn implying_verb_and_name(
+    policy: &Policy,
+    principal: &str,
+    verb: Verb,
+    name: &[u8],
+) -> (Verb, Vec<u8>) {
     let including = match verb {
         Verb::QueueInspect => rules::QUEUE_VISIBLE,
         Verb::QueueSubscribe => rules::TOPIC_SUBSCRIBED,

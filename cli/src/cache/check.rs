@@ -51,12 +51,15 @@ pub fn check(common: &Common, rounds: &Rounds, near_caches: u8, output: &Output)
                 Err(Stop::Stale(what)) => {
                     return report_stale_read(&readers.cache, checker, what, output);
                 }
-                Err(Stop::Gone) => round.unchecked.push(format!("\"{}\" is gone", checker.key)),
+                // The key may have been evicted, which is not a stale read.
+                Err(Stop::KeyMissing) => {
+                    round.skip_reasons.push(format!("\"{}\" is gone", checker.key))
+                }
                 // An invalid request would fail in every round.
                 Err(Stop::Failed(error @ Error::Invalid { .. })) => return Err(error.into()),
                 Err(Stop::Failed(error)) => {
-                    checker.note(&error.to_string());
-                    round.unchecked.push(error.to_string());
+                    checker.record_event(&error.to_string());
+                    round.skip_reasons.push(error.to_string());
                 }
             }
         }
@@ -90,7 +93,7 @@ fn checker_per_shard(client: &Client) -> Vec<KeyChecker> {
 #[derive(PartialEq, Debug)]
 enum Stop {
     Stale(String),
-    Gone,
+    KeyMissing,
     Failed(Error),
 }
 
@@ -199,14 +202,17 @@ impl Readers {
 
         while written_at.elapsed() < LAG_MAX {
             let lag = written_at.elapsed();
+
+            // Accept any version, so that a lagging replica answers with the one that it has.
             let reads = self.read_replicas(key, ANY_VERSION).into_iter();
             let entries = reads.map(|read| read.wait()).collect::<Result<Vec<_>, _>>()?;
             if entries.iter().flatten().all(is_current) {
                 break;
             }
 
-            // The pause grows with the lag, so that a long lag takes few polls.
             *lag_max = lag.max(*lag_max);
+
+            // The pause grows with the lag, so that a long lag takes few polls.
             std::thread::sleep(LAG_STEP.max(lag / 4));
         }
         Ok(())
@@ -250,16 +256,16 @@ impl KeyChecker {
     }
 
     fn on_written(&mut self, entry: Entry) {
-        self.note(&format!("{} was acknowledged", shown(&entry)));
+        self.record_event(&format!("{} was acknowledged", shown(&entry)));
         self.written = Some(entry);
     }
 
     /// Checks the result of a read that began after the last write.
     fn on_read(&mut self, who: &str, entry: Option<Entry>) -> Result<(), Stop> {
         let event = format!("{who} showed {}", entry.as_ref().map_or("no entry".into(), shown));
-        self.note(&event);
+        self.record_event(&event);
 
-        let entry = entry.ok_or(Stop::Gone)?;
+        let entry = entry.ok_or(Stop::KeyMissing)?;
         match &self.written {
             // Accept a version above the last acknowledged one: it comes from an unacknowledged
             // write that was applied late.
@@ -270,7 +276,7 @@ impl KeyChecker {
         }
     }
 
-    fn note(&mut self, event: &str) {
+    fn record_event(&mut self, event: &str) {
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();
         }
@@ -307,26 +313,26 @@ struct Round {
     write_max: Duration,
     lag_max: Duration,
     /// For each shard that was not checked, the reason.
-    unchecked: Vec<String>,
+    skip_reasons: Vec<String>,
 }
 
 impl Round {
     fn print(&self, output: &Output) -> Result<(), Failure> {
-        let Round { number, reads, copies, write_max, lag_max, unchecked } = self;
+        let Round { number, reads, copies, write_max, lag_max, skip_reasons } = self;
         let document = json!({
             "round": number,
             "reads": reads,
             "copies": copies,
             "write_us_max": write_max.as_micros(),
             "lag_us_max": lag_max.as_micros(),
-            "unchecked": unchecked,
+            "unchecked": skip_reasons,
         });
 
         let mut text = format!(
             "round {number}: {reads} reads, none stale; {copies} near-cache entries invalidated; \
             slowest write {write_max:.1?}; replica lag {lag_max:.1?}"
         );
-        text.extend(unchecked.iter().map(|why| format!("\n  not checked: {why}")));
+        text.extend(skip_reasons.iter().map(|why| format!("\n  not checked: {why}")));
         output.result(&document, &text)
     }
 }
@@ -344,7 +350,7 @@ mod tests {
             assert_eq!(checker.on_read("a", Some(entry(version))), Ok(()));
         }
         assert_eq!(checker.on_read("a", Some(entry(101))), Ok(()));
-        assert_eq!(checker.on_read("a", None), Err(Stop::Gone));
+        assert_eq!(checker.on_read("a", None), Err(Stop::KeyMissing));
         for planted in [Entry { version: 100, ..entry(99) }, entry(99)] {
             assert!(matches!(checker.on_read("b", Some(planted)), Err(Stop::Stale(_))));
         }

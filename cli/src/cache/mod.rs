@@ -41,14 +41,14 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
 
             let version = put.wait()?;
             client.close();
-            written(&key, version, output)
+            print_version(&key, version, output)
         }
         Cache::Append { key, value } => {
             let value = argument(&value)?;
             let client = common.connect()?;
             let version = client.cache().append(key.as_bytes(), value).wait()?;
             client.close();
-            written(&key, version, output)
+            print_version(&key, version, output)
         }
         Cache::Del { key, if_version } => {
             let client = common.connect()?;
@@ -59,7 +59,7 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
             let deleted = delete.wait()?;
             client.close();
 
-            let version = deleted.ok_or_else(|| absent(&key))?;
+            let version = deleted.ok_or_else(|| no_such_key(&key))?;
             let document =
                 json!({ "key": name(key.as_bytes()), "version": version, "deleted": true });
             output.result(&document, &version.to_string())?;
@@ -69,8 +69,8 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
             let client = common.connect()?;
             let version = client.cache().touch(key.as_bytes(), ttl).wait()?;
             client.close();
-            let version = version.ok_or_else(|| absent(&key))?;
-            written(&key, version, output)
+            let version = version.ok_or_else(|| no_such_key(&key))?;
+            print_version(&key, version, output)
         }
         Cache::Incr { key, by, ttl } => {
             let client = common.connect()?;
@@ -93,7 +93,7 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
 }
 
 /// Prints a key's version after a write.
-fn written(key: &OsStr, version: u64, output: &Output) -> Done {
+fn print_version(key: &OsStr, version: u64, output: &Output) -> Done {
     let document = json!({ "key": name(key.as_bytes()), "version": version });
     output.result(&document, &version.to_string())?;
     Ok(ExitCode::SUCCESS)
@@ -178,12 +178,12 @@ fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output
     }
 
     match entries.iter().position(Option::is_none) {
-        Some(place) => Err(absent(&keys[place])),
+        Some(first_missing) => Err(no_such_key(&keys[first_missing])),
         None => Ok(ExitCode::SUCCESS),
     }
 }
 
-fn absent(key: &OsStr) -> Failure {
+fn no_such_key(key: &OsStr) -> Failure {
     let what = format!("the cache has no key \"{}\"", key.as_bytes().readable());
     Failure::Other(exit::NOT_THERE, what)
 }

@@ -10,28 +10,32 @@ use std::process::ExitCode;
 use std::time::Duration;
 use wire::text::Readable;
 
+/// Lists the cache's namespaces, or changes the policy of one and prints the result.
 pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> Done {
     let client = common.connect()?;
     let namespaces = client.cache().namespaces();
     let all = namespaces.list_with_on_full().wait()?;
 
     let rows = match command {
-        args::Namespace::Ls => all.iter().map(listed).collect(),
+        args::Namespace::Ls => all.iter().map(usage_row).collect(),
         args::Namespace::Set { name, change } => {
             let existing = all.iter().find(|(it, _)| it.name == name.as_bytes());
             let (old_policy, old_on_full) = match existing {
                 Some((namespace, on_full)) => (namespace.policy, *on_full),
                 None => (Policy::DEFAULT, OnFull::Evict),
             };
-            let policy = changed(old_policy, &change);
+            let policy = apply_change(old_policy, &change);
             let on_full = change.eviction.map_or(old_on_full, |(_, on_full)| on_full);
 
-            match (old_on_full, on_full) {
-                // Unlike `set_with`, `set` also works below feature level 14.
-                (OnFull::Evict, OnFull::Evict) => namespaces.set(name.as_bytes(), policy).wait()?,
-                _ => namespaces.set_with(name.as_bytes(), policy, on_full).wait()?,
+            // `set_with` also sets the action for a full budget, but needs feature level 14. So use
+            // `set` if that action is the default and stays so.
+            let keeps_default_action = old_on_full == OnFull::Evict && on_full == OnFull::Evict;
+            if keeps_default_action {
+                namespaces.set(name.as_bytes(), policy).wait()?;
+            } else {
+                namespaces.set_with(name.as_bytes(), policy, on_full).wait()?;
             }
-            vec![shown(name.as_bytes(), policy, on_full)]
+            vec![policy_row(name.as_bytes(), policy, on_full)]
         }
     };
 
@@ -40,9 +44,9 @@ pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> 
     Ok(ExitCode::SUCCESS)
 }
 
-fn listed((namespace, on_full): &(Namespace, OnFull)) -> (Value, String) {
+fn usage_row((namespace, on_full): &(Namespace, OnFull)) -> (Value, String) {
     let &Namespace { policy, shards_apart, bytes, hits, misses, .. } = namespace;
-    let (mut document, mut text) = shown(&namespace.name, policy, *on_full);
+    let (mut document, mut text) = policy_row(&namespace.name, policy, *on_full);
     document["hits"] = json!(hits);
     document["misses"] = json!(misses);
     document["bytes"] = json!(bytes);
@@ -57,7 +61,7 @@ fn listed((namespace, on_full): &(Namespace, OnFull)) -> (Value, String) {
     (document, text)
 }
 
-fn changed(before: Policy, change: &PolicyChange) -> Policy {
+fn apply_change(before: Policy, change: &PolicyChange) -> Policy {
     Policy {
         bytes_max: change.budget.unwrap_or(before.bytes_max),
         ttl_ms: change.ttl.unwrap_or(before.ttl_ms),
@@ -76,7 +80,7 @@ pub fn json_name(sharing: NearCacheMode) -> &'static str {
 }
 
 /// Formats a namespace's policy, as JSON and as text. The text omits a TTL, jitter or budget of 0.
-fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
+fn policy_row(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
     let document = json!({
         "namespace": name(namespace),
         "sharing": json_name(policy.sharing),

@@ -23,42 +23,29 @@ pub fn why(common: &Common, key: &OsStr, output: &Output) -> Done {
 
 /// Describes a key's coherence state, as JSON and as text.
 pub fn explain(key: &[u8], entry: &CacheState, mesi: Option<MesiState>) -> (Value, String) {
-    let &CacheState { version, left_ms: ttl_left_ms, owned_ms: ownership_left_ms, copies, .. } =
-        entry;
+    // The reply has 0 for a missing entry, for an entry without a TTL, and for no near cache.
+    let version = (entry.version > 0).then_some(entry.version);
+    let ttl_left_ms = (entry.left_ms > 0).then_some(entry.left_ms);
+    let near_cache = (entry.agent > 0).then(|| near_cache_id(entry));
 
-    // Version 0 means that there is no entry, and a TTL of 0 that the entry never expires.
-    let ttl_left = Duration::from_millis(ttl_left_ms);
-    let presence = match (version, ttl_left_ms) {
-        (0, _) => String::from("is not in the cache"),
-        (_, 0) => format!("has version {version}"),
-        _ => format!("has version {version}, and expires in {ttl_left:.0?}"),
-    };
-
-    // `agent` identifies the near cache that owns the entry, or else one that has a copy. It is 0
-    // if there is none.
-    let near_cache = format!("{:016x}", entry.agent);
-    let is_owned = ownership_left_ms > 0;
-    let (state, holders) = match (is_owned, copies) {
-        (false, 0) => (
-            "invalid",
-            String::from("Invalid (not cached): no near cache holds it from this leader"),
-        ),
-        (false, 1) => ("shared", format!("Shared: near cache {near_cache} holds it")),
-        (false, _) => {
-            ("shared", format!("Shared: {copies} near caches hold it, including {near_cache}"))
+    let presence = match (version, ttl_left_ms.map(Duration::from_millis)) {
+        (None, _) => String::from("is not in the cache"),
+        (Some(version), None) => format!("has version {version}"),
+        (Some(version), Some(ttl_left)) => {
+            format!("has version {version}, and expires in {ttl_left:.0?}")
         }
-        (true, _) => ("owned", describe_owner(&near_cache, mesi)),
     };
 
+    let coherence = Coherence::of(entry);
     let document = json!({
         "key": name(key),
-        "version": (version > 0).then_some(version),
-        "left_ms": (ttl_left_ms > 0).then_some(ttl_left_ms),
-        "state": state,
+        "version": version,
+        "left_ms": ttl_left_ms,
+        "state": coherence.name(),
         "mesi": mesi.map(MesiState::as_str),
-        "agent": (entry.agent > 0).then_some(near_cache),
-        "copies": copies,
-        "owned_ms": ownership_left_ms,
+        "agent": near_cache,
+        "copies": entry.copies,
+        "owned_ms": entry.owned_ms,
         "waited_ms": entry.waited_ms,
         "closed_ms": entry.closed_ms,
         "restless": entry.restless > 0,
@@ -66,9 +53,55 @@ pub fn explain(key: &[u8], entry: &CacheState, mesi: Option<MesiState>) -> (Valu
     });
 
     let key = key.readable();
+    let holders = describe_holders(entry, mesi);
     let caching = describe_caching(entry);
     let write = describe_write(entry);
     (document, format!("\"{key}\" {presence}.\n{holders}.\n{caching}.\nA write {write}."))
+}
+
+/// The relation of the near caches to a key, as the shard's leader knows it.
+enum Coherence {
+    Invalid,
+    Shared,
+    Owned,
+}
+
+impl Coherence {
+    fn of(entry: &CacheState) -> Coherence {
+        match entry {
+            CacheState { owned_ms: 1.., .. } => Coherence::Owned,
+            CacheState { copies: 1.., .. } => Coherence::Shared,
+            _ => Coherence::Invalid,
+        }
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            Coherence::Invalid => "invalid",
+            Coherence::Shared => "shared",
+            Coherence::Owned => "owned",
+        }
+    }
+}
+
+/// Formats the ID of the near cache that owns the entry, or else of one that has a copy.
+fn near_cache_id(entry: &CacheState) -> String {
+    format!("{:016x}", entry.agent)
+}
+
+fn describe_holders(entry: &CacheState, mesi: Option<MesiState>) -> String {
+    let near_cache = near_cache_id(entry);
+    let copies = entry.copies;
+    match Coherence::of(entry) {
+        Coherence::Invalid => {
+            String::from("Invalid (not cached): no near cache holds it from this leader")
+        }
+        Coherence::Shared if copies == 1 => format!("Shared: near cache {near_cache} holds it"),
+        Coherence::Shared => {
+            format!("Shared: {copies} near caches hold it, including {near_cache}")
+        }
+        Coherence::Owned => describe_owner(&near_cache, mesi),
+    }
 }
 
 fn describe_owner(near_cache: &str, mesi: Option<MesiState>) -> String {

@@ -1,7 +1,7 @@
 //! `tercet cluster move-node`, and the check that all nodes can reach an address before the cluster
 //! adopts it.
 
-use super::{Candidate, Outcome, Tool, candidate, check_member, no_stable_time};
+use super::{Candidate, Outcome, Tool, check_member, identify_candidate, no_stable_time};
 use crate::output::{Failure, exit};
 use client::admin::{JoinMode, NodeIdentity, Reachability, Topology};
 use client::survey::{self, Group, View};
@@ -32,7 +32,7 @@ impl Tool<'_> {
             ));
         }
 
-        let candidate = candidate(self.transport, address, &self.topology()?, &view)?;
+        let candidate = identify_candidate(self.transport, address, &self.topology()?, &view)?;
         if candidate.node != id {
             return refuse(format!("node {} is at {address}, not node {id}", candidate.node));
         }
@@ -51,8 +51,10 @@ impl Tool<'_> {
         // Adding a member again, with the same data directory, changes only its address.
         self.join(&candidate, address, JoinMode::New)?;
 
-        let what = format!("node {id} is registered at {address}");
-        self.watch(&what, timeout, no_stable_time, |view, _| is_reached(view, id, address))?;
+        let already_done = format!("node {id} is registered at {address}");
+        self.poll_until(&already_done, timeout, no_stable_time, |view, _| {
+            is_reached(view, id, address)
+        })?;
         Ok(Outcome {
             document: json!({ "node": id, "address": address }),
             text: format!("node {id} is at {address}"),

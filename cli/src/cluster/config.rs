@@ -35,7 +35,7 @@ impl Tool<'_> {
         }
 
         // Only the warnings matter here. The cluster itself refuses what a node cannot afford.
-        let _why_unaffordable = self.warn_of_cost(planned)?;
+        let _why_unaffordable = self.preview_cost_and_warn(planned)?;
 
         let configured = self.transport.cluster_configure(&self.servers, changes);
         self.add_cause_to_error(configured)?;

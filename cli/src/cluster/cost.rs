@@ -10,7 +10,10 @@ use wire::cluster::{Cost, NodeCost};
 impl Tool<'_> {
     /// Prints the warnings about a change, and returns the reason why a node cannot afford it. An
     /// older cluster is not checked, and an invalid change is left to the request that makes it.
-    pub(super) fn warn_of_cost(&mut self, change: Planned<'_>) -> Result<Option<String>, Failure> {
+    pub(super) fn preview_cost_and_warn(
+        &mut self,
+        change: Planned<'_>,
+    ) -> Result<Option<String>, Failure> {
         let cost = match self.transport.cluster_preview(&self.servers, change) {
             Ok(cost) => cost,
             Err(Error::Refused { .. }) => return Ok(None),

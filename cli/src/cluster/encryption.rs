@@ -58,7 +58,7 @@ impl Encrypted<'_> {
         let mut tries = 1;
         loop {
             let mut staged = Staged::new(&files::followed(path), PRIVATE).map_err(failed)?;
-            match self.attempt(&mut staged, progress) {
+            match self.write_once(&mut staged, progress) {
                 Ok(summary) => {
                     staged.replace().map_err(failed)?;
                     return Ok(summary);
@@ -80,10 +80,13 @@ impl Encrypted<'_> {
         out: &mut dyn Write,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Summary, Failure> {
-        Ok(self.attempt(out, progress)?)
+        Ok(self.write_once(out, progress)?)
     }
 
-    fn attempt(
+    /// Streams a backup from the cluster to `out`, encrypted, without a retry. Its integrity is
+    /// checked on the way, because it cannot be read back without a private key. `progress` gets
+    /// the number of unencrypted bytes so far.
+    fn write_once(
         &self,
         out: &mut dyn Write,
         progress: &mut dyn FnMut(u64),
@@ -94,13 +97,18 @@ impl Encrypted<'_> {
         let mut cipher = encryptor.wrap_output(out).map_err(backup::Failure::Stream)?;
 
         let mut checker = Checker::default();
-        let put = &mut |bytes: &[u8]| {
+        let check_and_encrypt = &mut |bytes: &[u8]| {
             checker.feed(bytes).map_err(|why| io::Error::other(why.to_string()))?;
             progress(checker.bytes);
             cipher.write_all(bytes)
         };
-        self.common.transport.stream_backup(&self.common.servers, put, self.timeout)?;
+        self.common.transport.stream_backup(
+            &self.common.servers,
+            check_and_encrypt,
+            self.timeout,
+        )?;
 
+        // Write the end of the ciphertext only if the backup is complete and intact.
         let checked = checker.finish().map_err(|why| io::Error::other(why.to_string()));
         let summary = checked.map_err(backup::Failure::Stream)?;
         cipher.finish().map_err(backup::Failure::Stream)?;

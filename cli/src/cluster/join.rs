@@ -35,9 +35,17 @@ pub(super) fn check_id(candidate: &Candidate, topology: &Topology) -> Result<(),
 }
 
 impl Tool<'_> {
+    /// Waits until the new node `id` has announced itself, and prints all warnings about the
+    /// resulting placement. Returns one of them for the JSON output, which has room for only one.
+    pub(super) fn warn_of_placement(&mut self, id: u32) -> Result<Option<String>, Failure> {
+        let idle_warning = self.warn_if_idle(id)?;
+        let overload_warning = self.warn_of_overloads()?.pop();
+        Ok(idle_warning.or(overload_warning))
+    }
+
     /// Waits until the new node `id` has announced itself. Prints and returns a warning if the
     /// resulting placement gives it no replica of a data shard.
-    pub(super) fn warn_if_idle(&mut self, id: u32) -> Result<Option<String>, Failure> {
+    fn warn_if_idle(&mut self, id: u32) -> Result<Option<String>, Failure> {
         let Some(state) = self.await_announcement(id)? else { return Ok(None) };
         if !plan::is_idle(&state, id) {
             return Ok(None);
@@ -63,7 +71,7 @@ impl Tool<'_> {
             }
 
             // Stop waiting if the cluster has found the node too small for its replicas.
-            let why_unaffordable = self.warn_of_cost(Planned::Join(id))?;
+            let why_unaffordable = self.preview_cost_and_warn(Planned::Join(id))?;
             if let Some(why) = why_unaffordable {
                 let text = format!(
                     "node {id} is added, but gets no replicas: {why}. Restart it with more room, or run `tercet cluster remove-node {id}`"

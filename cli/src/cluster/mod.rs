@@ -213,15 +213,17 @@ impl Tool<'_> {
         check_meta_majority(&view)?;
 
         let topology = self.topology()?;
-        let candidate = candidate(self.transport, address, &topology, &view)?;
+        let candidate = identify_candidate(self.transport, address, &topology, &view)?;
         join::check_id(&candidate, &topology)?;
         self.check_sole_member_reachable(&topology, address)?;
 
         // An existing member keeps its registered address.
         let id = candidate.node;
-        let member = topology.nodes.iter().find(|node| candidate.is_in_cluster && node.id == id);
-        let address = member.map_or(address, |member| member.address.as_str());
-        if member.is_some() {
+        let mut address = address;
+        if candidate.is_in_cluster
+            && let Some(member) = topology.nodes.iter().find(|node| node.id == id)
+        {
+            address = &member.address;
             self.output.note(&format!(
                 "node {id} is already a member of this cluster, at {address}. Use move-node to change its address"
             ))?;
@@ -230,14 +232,11 @@ impl Tool<'_> {
         self.join(&candidate, address, JoinMode::New)?;
         self.recommend_peers_option(&topology, id, address)?;
 
-        // All warnings are printed, but the JSON output has room for only one.
-        let idle_warning = self.warn_if_idle(id)?;
-        let overload_warning = self.warn_of_overloads()?.pop();
-        let warning = idle_warning.or(overload_warning);
+        let warning = self.warn_of_placement(id)?;
 
         // Unlike a replacement, an added node need not become a voter in any particular group.
         let required_groups = &[];
-        let mut outcome = self.await_node(id, address, &candidate, required_groups, wait)?;
+        let mut outcome = self.await_joined(&candidate, address, required_groups, wait)?;
         outcome.document["warning"] = json!(warning);
         Ok(outcome)
     }
@@ -289,16 +288,16 @@ impl Tool<'_> {
         Err(Failure::Other(failure.status(), format!("{failure}. {why}")))
     }
 
-    /// Waits until the new node `id` responds, all shards have their intended replicas, and the
-    /// node is a voter in each Raft group in `groups`. With `Wait::No`, returns immediately.
-    fn await_node(
+    /// Waits until the new node responds, all shards have their intended replicas, and the node is
+    /// a voter in each of `required_groups`. With `Wait::No`, returns immediately.
+    fn await_joined(
         &mut self,
-        id: u32,
-        address: &str,
         candidate: &Candidate,
-        groups: &[u32],
+        address: &str,
+        required_groups: &[u32],
         wait: Wait,
     ) -> Result<Outcome, Failure> {
+        let id = candidate.node;
         let Wait::AtMost(timeout) = wait else {
             return Ok(Outcome {
                 document: json!({ "node": id, "address": address, "settled": false }),
@@ -310,8 +309,8 @@ impl Tool<'_> {
 
         let expected_incarnation = hex(&candidate.incarnation);
 
-        // A node without replicas may be finished, or may still be about to get some. Unless the
-        // nodes report the intended placement, only a longer wait can distinguish the two.
+        // A node without replicas may be meant to have none, or may be about to get some. Unless
+        // the nodes report the intended placement, only a longer wait can distinguish the two.
         let stable_for = |view: &View| {
             let has_replicas = !view.groups_of(id).is_empty();
             let is_placement_reported = view.is_exact();
@@ -322,9 +321,9 @@ impl Tool<'_> {
             }
         };
 
-        let what = format!("node {id} was added");
-        let (view, growth) = self.watch(&what, timeout, stable_for, |view, _| {
-            has_joined(view, id, address, &expected_incarnation, groups)
+        let already_done = format!("node {id} was added");
+        let (view, growth) = self.poll_until(&already_done, timeout, stable_for, |view, _| {
+            has_joined(view, id, address, &expected_incarnation, required_groups)
         })?;
 
         let replicas = table::replicas_of(id, &view, &growth);
@@ -344,7 +343,7 @@ impl Tool<'_> {
         check_meta_majority(&view)?;
 
         let topology = self.topology()?;
-        let candidate = candidate(self.transport, address, &topology, &view)?;
+        let candidate = identify_candidate(self.transport, address, &topology, &view)?;
 
         // A node with another ID is added first, and the old node is then removed.
         if candidate.node != id {
@@ -363,7 +362,7 @@ impl Tool<'_> {
         // A node with the same ID takes the old one's place, and must rejoin all of its groups.
         let groups = view.groups_of(id);
         self.join(&candidate, address, JoinMode::InPlace)?;
-        self.await_node(id, address, &candidate, &groups, Wait::AtMost(timeout))
+        self.await_joined(&candidate, address, &groups, Wait::AtMost(timeout))
     }
 
     /// Transfers the leadership of `group` to node `id`, and waits until that node leads.
@@ -379,8 +378,8 @@ impl Tool<'_> {
 
         self.transport.leader_move(&self.servers, group, id)?;
 
-        let what = format!("the transfer of group {group} to node {id} was requested");
-        self.watch(&what, TRANSFER_MAX, no_stable_time, |view, _| {
+        let already_done = format!("the transfer of group {group} to node {id} was requested");
+        self.poll_until(&already_done, TRANSFER_MAX, no_stable_time, |view, _| {
             match view.groups[group as usize].leader {
                 Some(leader) if leader == id => Ok(()),
                 Some(leader) => Err(format!("node {leader} leads group {group}")),
@@ -401,11 +400,10 @@ impl Tool<'_> {
     /// `stable_for` returns. Returns the survey of the last poll.
     ///
     /// An `Err` from `is_done` describes the remaining work, and is printed whenever it changes.
-    /// `what` begins the timeout error, and says what has already been done, such as "node 4 was
-    /// added".
-    fn watch(
+    /// `already_done`, such as "node 4 was added", begins the error after a timeout.
+    fn poll_until(
         &mut self,
-        what: &str,
+        already_done: &str,
         timeout: Duration,
         stable_for: impl Fn(&View) -> Duration,
         is_done: impl Fn(&View, &Growth) -> Result<(), String>,
@@ -415,7 +413,7 @@ impl Tool<'_> {
         let mut last_printed = String::new();
         loop {
             let polled_at = Instant::now();
-            match self.poll(&is_done) {
+            match self.survey_if_done(&is_done) {
                 Ok((view, growth)) => {
                     let since = *done_since.get_or_insert(polled_at);
                     if polled_at - since >= stable_for(&view) {
@@ -434,17 +432,16 @@ impl Tool<'_> {
             if begun.elapsed() >= timeout {
                 let pending =
                     if done_since.is_some() { "a final stability check" } else { &last_printed };
-                return Err(self.unfinished(what, timeout, pending));
+                return Err(self.timeout_error(already_done, timeout, pending));
             }
             std::thread::sleep(POLL_EVERY);
         }
     }
 
-    /// Returns the error for a wait that has timed out. `what` says what has already been done, and
-    /// `pending` what has not.
-    fn unfinished(&self, what: &str, timeout: Duration, pending: &str) -> Failure {
+    /// Returns the error for a wait that has timed out.
+    fn timeout_error(&self, already_done: &str, timeout: Duration, pending: &str) -> Failure {
         let text = format!(
-            "{what}, but the operation is not finished after {timeout:?}; pending: {pending}. Check `tercet cluster status`, and {} to continue",
+            "{already_done}, but the operation is not finished after {timeout:?}; pending: {pending}. Check `tercet cluster status`, and {} to continue",
             self.resume_advice
         );
         Failure::Other(exit::UNFINISHED, text)
@@ -452,7 +449,7 @@ impl Tool<'_> {
 
     /// Surveys the cluster once, and returns the survey if `is_done` accepts it. The error
     /// describes the remaining work, or the reason why the survey failed.
-    fn poll(
+    fn survey_if_done(
         &mut self,
         is_done: impl Fn(&View, &Growth) -> Result<(), String>,
     ) -> Result<(View, Growth), String> {
@@ -464,8 +461,8 @@ impl Tool<'_> {
     }
 }
 
-/// The `stable_for` argument of [`Tool::watch`] for a change that is complete as soon as one poll
-/// shows it.
+/// The `stable_for` argument of [`Tool::poll_until`] for a change that is complete as soon as one
+/// poll shows it.
 fn no_stable_time(_: &View) -> Duration {
     Duration::ZERO
 }
@@ -493,11 +490,12 @@ fn has_joined(
     all_healthy(view)?;
 
     // The group must list the node as a voter, and the node itself must report the replica.
-    let votes = |group: u32| {
-        let member = view.groups[group as usize].member(id);
-        member.is_some_and(|member| member.voter) && node.keeps.contains(&group)
+    let has_rejoined = |group: u32| {
+        let is_voter = view.groups[group as usize].member(id).is_some_and(|member| member.voter);
+        let reports_replica = node.keeps.contains(&group);
+        is_voter && reports_replica
     };
-    let missing: Vec<u32> = groups.iter().copied().filter(|group| !votes(*group)).collect();
+    let missing: Vec<u32> = groups.iter().copied().filter(|group| !has_rejoined(*group)).collect();
     match missing.is_empty() {
         true => Ok(()),
         false => Err(format!("node {id} has not rejoined groups {} yet", format_ranges(&missing))),
@@ -506,7 +504,7 @@ fn has_joined(
 
 /// Queries the identity of the node at `address`. Retries while the node is starting, or has yet to
 /// adopt the cluster's engine count, `engines`.
-fn await_present(
+fn await_identity(
     transport: &Transport,
     address: &str,
     engines: Option<u32>,
@@ -529,7 +527,7 @@ fn await_present(
 
 /// Queries the identity of the node at `address`, and checks that the node can belong to this
 /// cluster.
-fn candidate(
+fn identify_candidate(
     transport: &Transport,
     address: &str,
     topology: &Topology,
@@ -544,14 +542,11 @@ fn candidate(
         Failure::Other(exit::UNAVAILABLE, text)
     };
 
-    // Below the growth level, all nodes must have the same number of engines.
-    let can_grow = view.level.is_some_and(|level| level >= plan::GROWTH_LEVEL.into());
-    let required_engines =
-        if can_grow { None } else { topology.nodes.first().map(|first| first.engines) };
-    let present = await_present(transport, address, required_engines).map_err(no_answer)?;
-    let node = present.node;
+    let required_engines = required_engine_count(topology, view);
+    let identity = await_identity(transport, address, required_engines).map_err(no_answer)?;
+    let node = identity.node;
 
-    if let Some(other) = present.cluster.filter(|cluster| *cluster != topology.cluster) {
+    if let Some(other) = identity.cluster.filter(|cluster| *cluster != topology.cluster) {
         let other = hex(&other);
         let ours = hex(&topology.cluster);
         return fail(format!(
@@ -559,7 +554,7 @@ fn candidate(
         ));
     }
 
-    let engines = present.engines;
+    let engines = identity.engines;
     if let Some(required) = required_engines
         && engines != required
     {
@@ -569,7 +564,7 @@ fn candidate(
     }
 
     // A node that already belongs to a cluster reports its incarnation only in its status.
-    let incarnation = match present.incarnation {
+    let incarnation = match identity.incarnation {
         Some(incarnation) => Some(incarnation),
         None => reported_incarnation(transport, address)?,
     };
@@ -577,8 +572,15 @@ fn candidate(
         return fail(format!("{address} did not report its status. Try again"));
     };
 
-    let is_in_cluster = present.cluster.is_some();
+    let is_in_cluster = identity.cluster.is_some();
     Ok(Candidate { node, incarnation, engines, cluster: topology.cluster, is_in_cluster })
+}
+
+/// Returns the number of engines that a joining node must have: that of the other nodes. From the
+/// feature level [`plan::GROWTH_LEVEL`] on, any number is allowed, and the result is `None`.
+fn required_engine_count(topology: &Topology, view: &View) -> Option<u32> {
+    let may_differ = view.level.is_some_and(|level| level >= plan::GROWTH_LEVEL.into());
+    if may_differ { None } else { topology.nodes.first().map(|first| first.engines) }
 }
 
 /// Reads a member's incarnation from its status document.
@@ -617,9 +619,12 @@ fn all_healthy(view: &View) -> Result<(), String> {
         return Err(no_leader(&leaderless));
     }
 
-    let behind = view.lagging_leaders();
-    if !behind.is_empty() {
-        return Err(format!("nodes {} do not know of the change yet", format_ranges(&behind)));
+    let outdated_leaders = view.lagging_leaders();
+    if !outdated_leaders.is_empty() {
+        return Err(format!(
+            "nodes {} do not know of the change yet",
+            format_ranges(&outdated_leaders)
+        ));
     }
 
     let moving = view.groups(|group: &Group| !group.is_placed());

@@ -4,6 +4,7 @@
 use super::{Outcome, Tool, table};
 use crate::output::Failure;
 use crate::probes::probe_all;
+use client::admin::Topology;
 use client::survey::{Group, Growth, View, statuses};
 use client::text::format_ranges;
 use serde_json::{Value, json};
@@ -26,8 +27,13 @@ struct Move {
     leader: Option<u32>,
 }
 
-/// A recommendation: a stable keyword for scripts, and text with the reason and the command to run.
-type Step = (&'static str, String);
+/// A recommendation to the operator.
+struct Step {
+    /// A stable keyword for scripts.
+    kind: &'static str,
+    /// The reason, and the command to run.
+    text: String,
+}
 
 impl Tool<'_> {
     /// Prints and returns a warning for each node to which the placement gives more cache than fits
@@ -41,6 +47,8 @@ impl Tool<'_> {
         Ok(warnings)
     }
 
+    /// Runs `tercet cluster plan`: lists the replicas that are still to move, and recommends steps
+    /// that would add capacity or fault tolerance.
     pub(super) fn plan(&mut self) -> Result<Outcome, Failure> {
         let topology = self.topology()?;
         let probes = probe_all(self.transport, &topology.nodes)?;
@@ -49,15 +57,12 @@ impl Tool<'_> {
         let growth = Growth::new(&statuses);
         let state = self.state()?;
 
-        let cpus = topology.nodes.iter().zip(&statuses).filter_map(|(node, status)| {
-            let cpus = status.as_ref()?["host_cpus"].as_u64()?;
-            Some((node.id, u32::try_from(cpus).ok()?))
-        });
-        let steps = steps(&state, &cpus.collect());
+        let steps = recommended_steps(&state, &host_cpus(&topology, &statuses));
 
+        // Compare each Raft group's current replicas with its intended placement.
         let groups = view.groups.iter().zip(&state.groups);
         let moves: Vec<Move> =
-            groups.filter_map(|(group, wanted)| Move::of(group, &growth, wanted)).collect();
+            groups.filter_map(|(group, wanted)| Move::needed(group, &growth, wanted)).collect();
 
         let mut lines =
             vec![format!("{} nodes, {} shards", state.nodes.len(), state.layout.count())];
@@ -65,9 +70,9 @@ impl Tool<'_> {
         lines.push(if moves.is_empty() { "no replica is to move" } else { "to move:" }.into());
         lines.extend(moves.iter().map(|it| format!("  {}", it.text())));
         lines.push(if steps.is_empty() { "nothing to do next" } else { "next:" }.into());
-        lines.extend(steps.iter().map(|(_, text)| format!("  {text}")));
+        lines.extend(steps.iter().map(|step| format!("  {}", step.text)));
 
-        let next = steps.iter().map(|(step, text)| json!({ "step": step, "text": text }));
+        let next = steps.iter().map(|step| json!({ "step": step.kind, "text": step.text }));
         let document = json!({
             "shards": state.layout.count(),
             "target": state.target_shards,
@@ -79,7 +84,8 @@ impl Tool<'_> {
 }
 
 impl Move {
-    fn of(group: &Group, growth: &Growth, wanted: &Wanted) -> Option<Move> {
+    /// Returns `None` if the group already has its intended placement.
+    fn needed(group: &Group, growth: &Growth, wanted: &Wanted) -> Option<Move> {
         let members = group.members.iter().map(|member| member.node);
         let has: BTreeSet<u32> =
             members.chain(growth.observers(group.group).iter().copied()).collect();
@@ -144,9 +150,19 @@ fn overloads(state: &State) -> impl Iterator<Item = String> {
     })
 }
 
+/// Maps each node's ID to its host's CPU count, if the node reports one. `statuses` is in the order
+/// of the topology's nodes.
+fn host_cpus(topology: &Topology, statuses: &[Option<Value>]) -> BTreeMap<u32, u32> {
+    let reported = topology.nodes.iter().zip(statuses).filter_map(|(node, status)| {
+        let cpus = status.as_ref()?["host_cpus"].as_u64()?;
+        Some((node.id, u32::try_from(cpus).ok()?))
+    });
+    reported.collect()
+}
+
 /// Returns the recommendations, in the order in which to follow them. `cpus` maps a node ID to its
 /// host's CPU count.
-fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
+fn recommended_steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
     let shards = state.target_shards;
     let replicas = state.settings.replicas as usize;
 
@@ -155,26 +171,26 @@ fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
             "growth needs feature level {GROWTH_LEVEL}, and the cluster is at {}: upgrade all nodes, and start them without --level-max",
             state.level
         );
-        return vec![("upgrade", text)];
+        return vec![Step { kind: "upgrade", text }];
     }
-    if state.layout.count() < shards {
-        return vec![(
-            "wait",
-            format!("wait for the split: tercet cluster split --shards {shards}"),
-        )];
+    let is_splitting = state.layout.count() < shards;
+    if is_splitting {
+        let text = format!("wait for the split: tercet cluster split --shards {shards}");
+        return vec![Step { kind: "wait", text }];
     }
 
+    // A drained node is about to be removed.
     let staying: Vec<&Member> = state.nodes.iter().filter(|node| !node.is_drained).collect();
     let voting: Vec<&Member> =
         staying.iter().copied().filter(|node| node.profile.is_voting).collect();
 
-    let mut steps = Vec::from_iter(overloads(state).map(|text| ("memory", text)));
+    let mut steps = Vec::from_iter(overloads(state).map(|text| Step { kind: "memory", text }));
     if voting.len() < replicas {
         let text = format!(
             "add {} nodes, so that each shard has {replicas} replicas: tercet cluster add-node HOST:PORT",
             replicas - voting.len()
         );
-        steps.push(("add-node", text));
+        steps.push(Step { kind: "add-node", text });
     }
 
     // Double the shard count until there is a shard for each core of the voting nodes, so that
@@ -189,11 +205,11 @@ fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
         let text = format!(
             "the voting nodes have {voting_cores} cores for {shards} shards{idle}: tercet cluster split --shards {advised_shards}"
         );
-        steps.push(("split", text));
+        steps.push(Step { kind: "split", text });
     }
 
     for node in &staying {
-        steps.extend(restart_step(node, cores_of(node, cpus), advised_shards));
+        steps.extend(more_engines_step(node, cores_of(node, cpus), advised_shards));
     }
     steps.extend(zone_step(&voting, replicas));
     steps
@@ -215,7 +231,7 @@ fn idle_clause(state: &State, nodes: &[&Member]) -> String {
 }
 
 /// Recommends more engines for a node that has unused cores, up to one engine per shard.
-fn restart_step(node: &Member, cores: u32, shards: u32) -> Option<Step> {
+fn more_engines_step(node: &Member, cores: u32, shards: u32) -> Option<Step> {
     let engines = node.profile.engines;
     let advised_engines = cores.min(shards);
     if advised_engines <= engines {
@@ -226,7 +242,7 @@ fn restart_step(node: &Member, cores: u32, shards: u32) -> Option<Step> {
         "node {} runs {engines} engines on {cores} CPUs: restart it with --cores {advised_engines}, unless other programs need them",
         node.id
     );
-    Some(("restart", text))
+    Some(Step { kind: "restart", text })
 }
 
 /// Recommends zones, if the cluster has enough voting nodes and replicas to survive the loss of a
@@ -252,7 +268,7 @@ fn zone_step(voting: &[&Member], replicas: usize) -> Option<Step> {
     } else {
         return None;
     };
-    Some(("zones", text))
+    Some(Step { kind: "zones", text })
 }
 
 #[cfg(test)]
@@ -282,7 +298,10 @@ mod tests {
     }
 
     fn kinds(state: &State, cpus: &[(u32, u32)]) -> Vec<&'static str> {
-        steps(state, &cpus.iter().copied().collect()).into_iter().map(|step| step.0).collect()
+        recommended_steps(state, &cpus.iter().copied().collect())
+            .into_iter()
+            .map(|step| step.kind)
+            .collect()
     }
 
     #[test]
@@ -292,18 +311,18 @@ mod tests {
 
     #[test]
     fn a_small_start_on_a_large_host_is_told_to_add_nodes_split_and_restart() {
-        let steps = steps(&state(3, &[""]), &[(1, 8)].into());
+        let steps = recommended_steps(&state(3, &[""]), &[(1, 8)].into());
         assert_eq!(
-            steps.iter().map(|it| it.0).collect::<Vec<_>>(),
+            steps.iter().map(|it| it.kind).collect::<Vec<_>>(),
             ["add-node", "split", "restart"]
         );
-        assert!(steps[1].1.ends_with("--shards 12") && steps[2].1.contains("--cores 8"));
+        assert!(steps[1].text.ends_with("--shards 12") && steps[2].text.contains("--cores 8"));
     }
 
     #[test]
     fn a_node_without_replicas_is_a_reason_to_split() {
-        let steps = steps(&state(1, &["a", "b", "c", "d"]), &BTreeMap::new());
-        assert!(steps[0].1.ends_with("nodes 4 store nothing: tercet cluster split --shards 4"));
+        let steps = recommended_steps(&state(1, &["a", "b", "c", "d"]), &BTreeMap::new());
+        assert!(steps[0].text.ends_with("nodes 4 store nothing: tercet cluster split --shards 4"));
     }
 
     #[test]
@@ -312,7 +331,10 @@ mod tests {
         state.settings.cache_total_bytes = 768 << 20;
         state.nodes[0].profile.memory_bytes = 2 << 30;
         state.nodes[1].profile.memory_bytes = 256 << 20;
-        let [("memory", text)] = &steps(&state, &BTreeMap::new())[..] else { panic!("one step") };
+        let [Step { kind: "memory", text }] = &recommended_steps(&state, &BTreeMap::new())[..]
+        else {
+            panic!("one step")
+        };
         assert!(text.starts_with("node 2 has 256 MiB") && text.ends_with("size 59MiB"), "{text}");
         state.settings.cache_total_bytes = 3 * (59 << 20);
         assert_eq!(kinds(&state, &[]), [""; 0]);

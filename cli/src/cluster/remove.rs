@@ -23,11 +23,11 @@ impl Tool<'_> {
             return Ok(());
         }
 
-        let why_unaffordable = self.warn_of_cost(Planned::Remove(ids))?;
+        let why_unaffordable = self.preview_cost_and_warn(Planned::Remove(ids))?;
         let Some(why) = why_unaffordable else { return Ok(()) };
         let text = format!(
             "no node was removed: {why}. To go on regardless, run `{} --force`",
-            command(ids)
+            remove_command(ids)
         );
         Err(Failure::Other(exit::FAILED, text))
     }
@@ -38,7 +38,7 @@ impl Tool<'_> {
         let (view, growth) = self.survey()?;
         let ids = self.members_among(ids, &view)?;
         check_meta_majority(&view)?;
-        self.check_remaining(&view, &growth, &ids)?;
+        self.check_enough_voters_remain(&view, &growth, &ids)?;
 
         for id in &ids {
             self.add_cause_to_error(self.transport.node_drain(&self.servers, *id))?;
@@ -46,27 +46,25 @@ impl Tool<'_> {
         self.warn_of_overloads()?;
 
         let Wait::AtMost(timeout) = wait else {
-            let state = format!(
-                "draining: its replicas are moving away. Leave it running until `{}`, run again, has finished",
-                command(&ids)
-            );
-            return Ok(outcome(&ids, Stage::Draining, &state));
+            return Ok(outcome(&ids, Stage::Draining));
         };
 
-        let what = match ids[..] {
+        let already_done = match ids[..] {
             [id] => format!("node {id} is drained"),
             _ => format!("nodes {} are drained", format_ranges(&ids)),
         };
-        self.watch(&what, timeout, |_| STABLE_FOR, |view, growth| are_empty(&ids, view, growth))?;
+        self.poll_until(
+            &already_done,
+            timeout,
+            |_| STABLE_FOR,
+            |view, growth| have_no_replicas(&ids, view, growth),
+        )?;
 
+        // The nodes have no replicas left, so they can leave the cluster's membership.
         for id in &ids {
             self.add_cause_to_error(self.transport.node_forget(&self.servers, *id))?;
         }
-        Ok(outcome(
-            &ids,
-            Stage::Removed,
-            "removed: stop it, and do not use its data directory again",
-        ))
+        Ok(outcome(&ids, Stage::Removed))
     }
 
     /// Returns the members among `ids`, sorted and without duplicates.
@@ -90,7 +88,12 @@ impl Tool<'_> {
 
     /// Warns if the removal would leave fewer voting nodes than the number of replicas per shard.
     /// Fails if the removal of several nodes would leave none.
-    fn check_remaining(&self, view: &View, growth: &Growth, gone: &[u32]) -> Result<(), Failure> {
+    fn check_enough_voters_remain(
+        &self,
+        view: &View,
+        growth: &Growth,
+        gone: &[u32],
+    ) -> Result<(), Failure> {
         // Skip the meta shard, which has more replicas than the data shards in a large cluster.
         let voters = view.groups.iter().skip(1).map(|it| it.member_ids(MemberKind::Voters).len());
         let replicas = voters.max().unwrap_or(0);
@@ -123,8 +126,16 @@ enum Stage {
     Removed,
 }
 
-/// Describes drained nodes. `state` completes the sentence "node 4 is".
-fn outcome(ids: &[u32], stage: Stage, state: &str) -> Outcome {
+/// Describes drained nodes, with what the operator must do next.
+fn outcome(ids: &[u32], stage: Stage) -> Outcome {
+    let state = match stage {
+        Stage::Draining => format!(
+            "draining: its replicas are moving away. Leave it running until `{}`, run again, has finished",
+            remove_command(ids)
+        ),
+        Stage::Removed => String::from("removed: stop it, and do not use its data directory again"),
+    };
+
     let is_removed = stage == Stage::Removed;
     let lines: Vec<String> = ids.iter().map(|id| format!("node {id} is {state}")).collect();
     Outcome {
@@ -134,7 +145,7 @@ fn outcome(ids: &[u32], stage: Stage, state: &str) -> Outcome {
 }
 
 /// Succeeds if these nodes have no replicas left. The error describes the remaining work.
-fn are_empty(ids: &[u32], view: &View, growth: &Growth) -> Result<(), String> {
+fn have_no_replicas(ids: &[u32], view: &View, growth: &Growth) -> Result<(), String> {
     for id in ids {
         let left = table::replicas_of(*id, view, growth);
         if !left.is_empty() {
@@ -172,7 +183,7 @@ pub(super) fn blocked_by_dead_nodes(view: &View, growth: &Growth) -> String {
     format!(
         ". That needs nodes {}, which do not answer. Start them, or if they are lost, run `{}`",
         format_ranges(&blocking),
-        command(&blocking)
+        remove_command(&blocking)
     )
 }
 
@@ -191,6 +202,6 @@ fn is_drained(node: &Node) -> bool {
     node.standing.as_deref() == Some("drained")
 }
 
-fn command(ids: &[u32]) -> String {
+fn remove_command(ids: &[u32]) -> String {
     ids.iter().fold("tercet cluster remove-node".into(), |line, id| format!("{line} {id}"))
 }

@@ -57,16 +57,23 @@ impl Tool<'_> {
         target: KeyLayout,
         version_min: u64,
     ) -> Result<RespLayout, Failure> {
-        let what = format!("the conversion to the {target} layout was requested");
+        let already_done = format!("the conversion to the {target} layout was requested");
         let is_done = |_: &View, growth: &Growth| {
-            let report = growth.resp_layout.as_ref().filter(|it| it.version >= version_min);
-            match report {
-                Some(report) if command.no_wait || report.serving == Some(report.wanted) => Ok(()),
-                _ => Err(format!("converting the Redis databases to the {target} layout")),
-            }
-        };
-        let (_, growth) = self.watch(&what, command.timeout, no_stable_time, is_done)?;
+            let pending = || Err(format!("converting the Redis databases to the {target} layout"));
+            let Some(report) = &growth.resp_layout else { return pending() };
 
+            let knows_of_request = report.version >= version_min;
+            if !knows_of_request {
+                return pending();
+            }
+
+            let is_conversion_over = report.serving == Some(report.wanted);
+            if is_conversion_over || command.no_wait { Ok(()) } else { pending() }
+        };
+        let (_, growth) =
+            self.poll_until(&already_done, command.timeout, no_stable_time, is_done)?;
+
+        // After a refusal or a withdrawal, the layout that the cluster wants is not `target`.
         let report = growth.resp_layout.expect("the wait ends with a report");
         if report.wanted != target {
             return Err(not_converted(&report));

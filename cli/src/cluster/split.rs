@@ -1,6 +1,7 @@
 //! `tercet cluster split`: sets the target number of shards, and reports progress while the shards
 //! split.
 
+use super::table::shard_count;
 use super::{Outcome, STABLE_FOR, Tool, all_healthy, check_meta_majority, table};
 use crate::args::Common;
 use crate::args::growth::Split;
@@ -12,33 +13,40 @@ use wire::cache::redis::{self, KeyLayout};
 use wire::cluster::State;
 use wire::text::Readable;
 
+/// The point that a split has reached when the command ends.
+struct Progress {
+    /// The number of shards that the cluster has.
+    shards: u32,
+    text: String,
+}
+
 impl Tool<'_> {
     /// Starts, pauses or resumes a split, and follows it unless `--no-wait` is given.
     pub(super) fn split(&mut self, common: &Common, command: &Split) -> Result<Outcome, Failure> {
         let (view, growth) = self.survey()?;
         let state = self.state()?;
         let shards_before = state.layout.count();
-        // The cluster's own target exceeds its number of shards while a split is in progress.
-        let old_target = state.target_shards;
         let target = command.shards.unwrap_or(default_target(&state));
 
         if command.dry_run {
             return self.dry_run(Planned::Split(target));
         }
 
+        // If the cluster already has this target, the command only follows the split.
+        let is_new_target = target != state.target_shards;
         let mut warning = None;
         if command.pause || command.resume {
             self.pause_or_resume(command, &state)?;
-        } else if target != old_target {
+        } else if is_new_target {
             // More shards affect Redis commands only if the databases are spread over the shards.
-            if target > old_target && is_redis_spread(&growth) {
+            if target > state.target_shards && is_redis_spread(&growth) {
                 warning = redis_warning(common);
             }
             check_may_split(command, &state, &view, &growth)?;
             self.request_split(command, target, warning.as_deref())?;
         }
 
-        let (shards, text) = self.announce_and_follow(command, shards_before, target)?;
+        let Progress { shards, text } = self.announce_and_follow(command, shards_before, target)?;
         let document = json!({
             "before": shards_before,
             "shards": shards,
@@ -84,65 +92,69 @@ impl Tool<'_> {
         Ok(())
     }
 
-    /// Announces the split from `before` to `target` shards, and follows it unless `--no-wait` is
-    /// given. Returns the number of shards, and the text to print.
+    /// Announces the split to `target` shards, and follows it unless `--no-wait` is given.
     fn announce_and_follow(
         &mut self,
         command: &Split,
-        before: u32,
+        shards_before: u32,
         target: u32,
-    ) -> Result<(u32, String), Failure> {
-        // Include --shards in the advice for resuming. Without it, repeating the command after this
-        // split has finished would begin another split.
+    ) -> Result<Progress, Failure> {
+        // The announcement, and the error after a timeout, advise this command. Without --shards,
+        // it would begin another split once this one has finished.
         self.resume_advice = format!("run `tercet cluster split --shards {target}`");
 
         // With no shard left to split, there is nothing to announce, and `--no-wait` has no effect.
-        if before >= target {
-            return self.follow_split(command, before, target);
+        if shards_before >= target {
+            return self.follow_split(command, shards_before, target);
         }
 
         let announcement = match command.pause {
             true => "the split pauses once its current shard is done".into(),
             false => format!(
-                "splitting from {before} to {target} shards. This continues in the background; {} to follow it",
+                "splitting from {shards_before} to {target} shards. This continues in the background; {} to follow it",
                 self.resume_advice
             ),
         };
         if command.no_wait {
-            return Ok((before, announcement));
+            return Ok(Progress { shards: shards_before, text: announcement });
         }
         self.output.note(&announcement)?;
-        self.follow_split(command, before, target)
+        self.follow_split(command, shards_before, target)
     }
 
-    /// Waits until the split has finished or is paused. Returns the number of shards, and the text
-    /// to print.
+    /// Waits until the split has finished or is paused.
     fn follow_split(
         &mut self,
         command: &Split,
-        before: u32,
+        shards_before: u32,
         target: u32,
-    ) -> Result<(u32, String), Failure> {
-        let what = format!("the split to {target} shards has begun");
+    ) -> Result<Progress, Failure> {
+        let already_done = format!("the split to {target} shards has begun");
         let is_done = |view: &View, growth: &Growth| is_finished_or_paused(view, growth, target);
-        let (view, growth) = self.watch(&what, command.timeout, |_| STABLE_FOR, is_done)?;
+        let (view, growth) =
+            self.poll_until(&already_done, command.timeout, |_| STABLE_FOR, is_done)?;
 
-        if before < target && !growth.old_clients.is_empty() {
+        // Old clients cannot follow a split, and get errors until they are restarted.
+        let adds_shards = shards_before < target;
+        if adds_shards && !growth.old_clients.is_empty() {
             self.output
                 .note(&format!("restart these clients now: {}", describe(&growth.old_clients)))?;
         }
 
         let shards = shard_count(&view);
-        match &growth.split {
-            None => {
-                let text = format!(
-                    "the cluster has {shards} shards. `tercet cluster plan` shows what to do next"
-                );
-                Ok((shards, text))
-            }
-            // A split that remains after the wait is paused. That is a success only with --pause.
-            Some(paused) if command.pause => Ok((shards, table::progress(&view, paused))),
-            Some(paused) => Err(Failure::Other(exit::UNFINISHED, table::progress(&view, paused))),
+        let Some(paused_split) = &growth.split else {
+            let text = format!(
+                "the cluster has {shards} shards. `tercet cluster plan` shows what to do next"
+            );
+            return Ok(Progress { shards, text });
+        };
+
+        // The split is paused, which is a success only if this command has asked for the pause.
+        let text = table::progress(&view, paused_split);
+        if command.pause {
+            Ok(Progress { shards, text })
+        } else {
+            Err(Failure::Other(exit::UNFINISHED, text))
         }
     }
 }
@@ -171,11 +183,6 @@ fn is_finished_or_paused(view: &View, growth: &Growth, target: u32) -> Result<()
         None if shard_count(view) < target => Err("the nodes do not know of the split yet".into()),
         None => all_healthy(view),
     }
-}
-
-/// Returns the number of data shards: all Raft groups except the meta shard.
-fn shard_count(view: &View) -> u32 {
-    u32::try_from(view.groups.len() - 1).expect("shards are limited")
 }
 
 /// Fails if the meta shard has no majority, or if a new split would leave old clients behind and

@@ -37,7 +37,7 @@ pub fn document(view: &View, growth: &Growth) -> Value {
         "level": view.level,
         "settled": view.state() == State::Settled,
         "state": view.state().name(),
-        "shards": view.groups.len() - 1,
+        "shards": shard_count(view),
         "split": split(growth),
         "critical_zones": growth.critical_zones(view),
         "reverts": reverts(view, growth),
@@ -160,12 +160,19 @@ pub fn reverts(view: &View, growth: &Growth) -> Value {
     growth.reverts(view).iter().map(row).collect()
 }
 
-/// Describes a split in progress.
+/// Returns the number of data shards: all Raft groups except the meta shard.
+pub fn shard_count(view: &View) -> u32 {
+    u32::try_from(view.groups.len() - 1).expect("shards are limited")
+}
+
+/// Describes a split in progress: the number of shards so far, and the state of the shard that is
+/// being split.
 pub fn progress(view: &View, split: &Split) -> String {
     let is_down = |id: &u32| view.node(*id).is_none_or(|node| node.error.is_some());
-    let down: Vec<u32> = split.waits_for.iter().copied().filter(is_down).collect();
+    let copying_nodes = &split.waits_for;
+    let down: Vec<u32> = copying_nodes.iter().copied().filter(is_down).collect();
 
-    let step = match split.phase.as_deref() {
+    let shard_state = match split.phase.as_deref() {
         // The operator has paused the split, so this shard has not begun.
         _ if split.is_paused => {
             String::from("is next. Continue with `tercet cluster split --resume`")
@@ -175,8 +182,8 @@ pub fn progress(view: &View, split: &Split) -> String {
         Some("serving") if !down.is_empty() => {
             format!("waits for nodes {}, which do not answer", format_ranges(&down))
         }
-        Some("serving") if !split.waits_for.is_empty() => {
-            format!("is being copied on nodes {}", format_ranges(&split.waits_for))
+        Some("serving") if !copying_nodes.is_empty() => {
+            format!("is being copied on nodes {}", format_ranges(copying_nodes))
         }
         // Here the split continues, and it is the shard that is paused: it serves no requests.
         Some("frozen" | "clearing") => String::from("is paused"),
@@ -185,8 +192,8 @@ pub fn progress(view: &View, split: &Split) -> String {
     };
 
     format!(
-        "split: {} of {} shards; shard {} {step}",
-        view.groups.len() - 1,
+        "split: {} of {} shards; shard {} {shard_state}",
+        shard_count(view),
         split.target,
         split.shard
     )
@@ -231,9 +238,9 @@ fn node_table(view: &View, growth: &Growth, output: &Output) -> String {
             None => output.paint("up   ", GREEN),
             Some(_) => output.paint("down ", RED),
         };
-        let standing = match node.standing.as_deref() {
+        let membership = match node.standing.as_deref() {
             Some("in") if growth.non_voting.contains(&node.id) => "non-voting",
-            standing => standing.unwrap_or("-"),
+            reported => reported.unwrap_or("-"),
         };
         let zone = growth.zones.get(&node.id).map_or(String::new(), |zone| format!("  {zone}"));
         let phi = show_phi(node.phi);
@@ -244,7 +251,7 @@ fn node_table(view: &View, growth: &Growth, output: &Output) -> String {
 
         let _ = writeln!(
             out,
-            "{:<4}  {:<width$}  {state}  {phi:<4}  {standing:<10}  {replicas:>8}  {learners:>8}  {leads:>5}{zone}",
+            "{:<4}  {:<width$}  {state}  {phi:<4}  {membership:<10}  {replicas:>8}  {learners:>8}  {leads:>5}{zone}",
             node.id, node.address
         );
     }

@@ -24,30 +24,32 @@ use wire::text::shell_word;
 
 /// Creates a node secret and its files, or changes the existing ones if an option asks for that.
 pub fn init(common: &Common, init: &Init, output: &Output) -> Done {
-    let is_change = init.reset_admin || init.add_ca || init.promote_ca || init.retire_ca;
-    let (dir, secret, text) = if is_change {
+    let is_rotation = init.add_ca || init.promote_ca || init.retire_ca;
+    if init.reset_admin || is_rotation {
         let dir = Directory::open(&init.dir)?;
         let mut secret = dir.read_secret()?;
-        let text = match init.reset_admin {
+        let instructions = match init.reset_admin {
             true => reset_admin(common, &dir, &mut secret)?,
             false => rotate_ca(init, &dir, &mut secret)?,
         };
-        (dir, secret, text)
-    } else {
-        let addresses = addresses(common)?;
-        let dir = Directory::create(&init.dir)?;
-        let secret = dir.generate(&addresses, PRIVATE)?;
-        let text = first_steps(&dir);
-        (dir, secret, text)
-    };
+        return print_result(&dir, &secret, &instructions, output);
+    }
 
+    let addresses = addresses(common)?;
+    let dir = Directory::create(&init.dir)?;
+    let secret = dir.generate(&addresses, PRIVATE)?;
+    print_result(&dir, &secret, &first_steps(&dir), output)
+}
+
+/// Prints the files' paths and the CA fingerprints as JSON, or else `instructions`.
+fn print_result(dir: &Directory, secret: &NodeSecret, instructions: &str, output: &Output) -> Done {
     let document = json!({
         "node_secret": dir.secret.to_string_lossy(),
         "ca": dir.ca.to_string_lossy(),
         "admin": dir.admin.to_string_lossy(),
-        "fingerprints": fingerprints(&secret),
+        "fingerprints": fingerprints(secret),
     });
-    output.result(&document, &text)?;
+    output.result(&document, instructions)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -96,7 +98,8 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
     // The instructions are a numbered list. Step 1 is always to copy the files, and `later_steps`
     // follow it.
     let (headline, later_steps): (&str, &[&str]) = if init.add_ca {
-        if secret.fingerprints().len() > 1 {
+        let has_second_ca = secret.fingerprints().len() > 1;
+        if has_second_ca {
             let why = "a rotation is already under way. Continue with --promote-ca, or finish with --retire-ca";
             return Err(Failure::Other(exit::FAILED, why.into()));
         }
@@ -119,17 +122,7 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
         ("retired the CA that did not issue certificates", &["Check `tercet status`"])
     };
 
-    // Write the node secret last. An interrupted command then leaves it unchanged, so running the
-    // command again rewrites all three files consistently.
-    files::replace(&dir.ca, &secret.ca_pem(), PUBLIC)?;
-    if let Some(admin) = admin
-        && !admin.fingerprints().is_empty()
-    {
-        // This connection string pins the CAs by their fingerprints, so it must follow them.
-        let admin = admin.with_fingerprints(secret.fingerprints().iter().map(|it| it.0));
-        files::replace(&dir.admin, &(admin.reveal() + "\n"), PRIVATE)?;
-    }
-    files::replace(&dir.secret, &secret.to_pem(), PRIVATE)?;
+    write_rotated_files(dir, secret, admin)?;
 
     let mut text = format!(
         "{headline}\n1. Copy {} to every node. Clients need {}, or this in their connection string:\n     ca={}",
@@ -141,6 +134,27 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
         text += &format!("\n{number}. {step}.");
     }
     Ok(text)
+}
+
+/// Writes the files after a change of the CAs. `admin` is the connection string in `admin.tercet`,
+/// if that file exists.
+fn write_rotated_files(
+    dir: &Directory,
+    secret: &NodeSecret,
+    admin: Option<ConnectionString>,
+) -> Result<(), Failure> {
+    // Write the node secret last. An interrupted command then leaves it unchanged, so running the
+    // command again rewrites all three files consistently.
+    files::replace(&dir.ca, &secret.ca_pem(), PUBLIC)?;
+    if let Some(admin) = admin
+        && !admin.fingerprints().is_empty()
+    {
+        // This connection string pins the CAs by their fingerprints, so it needs the new ones.
+        let admin = admin.with_fingerprints(secret.fingerprints().iter().map(|it| it.0));
+        files::replace(&dir.admin, &(admin.reveal() + "\n"), PRIVATE)?;
+    }
+    files::replace(&dir.secret, &secret.to_pem(), PRIVATE)?;
+    Ok(())
 }
 
 fn addresses(common: &Common) -> Result<Vec<String>, Failure> {

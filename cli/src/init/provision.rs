@@ -22,7 +22,9 @@ const SCRAPER: &str = "prometheus";
 
 pub fn provision(common: &Common, command: &Provision, output: &Output) -> Done {
     let (secure, text) = match command {
-        Provision::Nodes(nodes) => (self::nodes(common, nodes)?, "the nodes have a node secret"),
+        Provision::Nodes(nodes) => {
+            (write_node_files(common, nodes)?, "the nodes have a node secret")
+        }
         Provision::Scraper { dir } => (scraper(common, dir)?, "Prometheus has a token"),
     };
     let open = "the cluster stays open. See docs/operate/security.md to turn security on";
@@ -32,28 +34,28 @@ pub fn provision(common: &Common, command: &Provision, output: &Output) -> Done 
 
 /// Writes the files that the nodes, the `tercet` command and Prometheus need at startup. Returns
 /// whether they use TLS.
-fn nodes(common: &Common, nodes: &Nodes) -> Result<bool, Failure> {
-    let path = std::path::absolute(&nodes.dir)?;
+fn write_node_files(common: &Common, options: &Nodes) -> Result<bool, Failure> {
+    let path = std::path::absolute(&options.dir)?;
     let dir = Directory::create(&path)?;
 
     // By default a new cluster is secure, and an existing one stays as it is.
     let has_secret = dir.secret.try_exists().map_err(|why| failed(&dir.secret, &why))?;
-    let secure = match nodes.security {
+    let secure = match options.security {
         Some(mode) => mode != Mode::Open,
-        None => has_secret || !has_data(nodes)?,
+        None => has_secret || is_new_cluster(options)?,
     };
     if secure && !has_secret {
         dir.generate(&common.servers, GROUP)?;
     }
 
-    let mut settings = read(&nodes.defaults)?;
+    let mut settings = read(&options.defaults)?;
     if secure {
         // Quote the path with `json!`, because a JSON string is also a valid TOML string.
         settings += &format!("\nnode-secret = {}\n", json!(dir.secret.to_string_lossy()));
     }
 
     // Give Prometheus the CA, or remove the one that an earlier run with security may have left.
-    let scraper_ca = nodes.scraper_dir.join("ca.pem");
+    let scraper_ca = options.scraper_dir.join("ca.pem");
     if secure {
         files::replace(&scraper_ca, &read(&dir.ca)?, PUBLIC)?;
     } else {
@@ -78,15 +80,16 @@ fn remove_if_present(path: &Path) -> Result<(), Failure> {
     }
 }
 
-fn has_data(nodes: &Nodes) -> Result<bool, Failure> {
+/// True if all data directories are empty.
+fn is_new_cluster(nodes: &Nodes) -> Result<bool, Failure> {
     for dir in &nodes.data_dir {
         for entry in fs::read_dir(dir).map_err(|why| failed(dir, &why))? {
             if entry.map_err(|why| failed(dir, &why))?.file_name() != "lost+found" {
-                return Ok(true);
+                return Ok(false);
             }
         }
     }
-    Ok(false)
+    Ok(true)
 }
 
 /// Registers the token in `dir/token` for the `prometheus` principal, so that Prometheus can read

@@ -108,28 +108,30 @@ pub fn shown(lock: &[u8], seen: &LockInfo) -> Value {
     })
 }
 
-/// Formats a lock's state. `pace` is the expected wait per position in the wait queue.
-fn text(lock: &[u8], seen: &LockInfo, pace: Option<Duration>, output: &Output) -> String {
-    let mut text = format!("{} is {}", lock.readable(), lock_state(seen));
-    if !seen.value.is_empty() {
-        let _ = write!(text, "\n  value: {}", seen.value.readable());
+/// Formats a lock's state. `grant_interval` is the expected wait per position in the wait queue.
+fn text(lock: &[u8], info: &LockInfo, grant_interval: Option<Duration>, output: &Output) -> String {
+    let mut text = format!("{} is {}", lock.readable(), lock_state(info));
+    if !info.value.is_empty() {
+        let _ = write!(text, "\n  value: {}", info.value.readable());
     }
 
-    for party in &seen.held {
+    // The reply counts all holders and waiters, but may list only some of them.
+    let LockInfo { held: listed_holders, line: listed_waiters, .. } = info;
+    for party in listed_holders {
         let _ = write!(text, "\n  {}", holder(party, output));
     }
-    note_omitted(&mut text, seen.holders, seen.held.len());
+    note_omitted(&mut text, info.holders, listed_holders.len());
 
-    if seen.waiters > 0 {
-        let _ = write!(text, "\n{}", output.paint(&count(seen.waiters), YELLOW));
-        if let Some(pace) = pace {
-            let _ = write!(text, ", about one grant every {}", format_duration(pace));
+    if info.waiters > 0 {
+        let _ = write!(text, "\n{}", output.paint(&count(info.waiters), YELLOW));
+        if let Some(grant_interval) = grant_interval {
+            let _ = write!(text, ", about one grant every {}", format_duration(grant_interval));
         }
     }
-    for (place, party) in (1..).zip(&seen.line) {
-        let _ = write!(text, "\n  {place}. {}", waiter(party, output));
+    for (position, party) in (1..).zip(listed_waiters) {
+        let _ = write!(text, "\n  {position}. {}", waiter(party, output));
     }
-    note_omitted(&mut text, seen.waiters, seen.line.len());
+    note_omitted(&mut text, info.waiters, listed_waiters.len());
     text
 }
 

@@ -54,11 +54,10 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
             note, forward_to, command,
         } => {
             let share = Share::of(shared);
-            let conflict = conflict_exit_code;
-            let note = note.unwrap_or_else(|| run::note_of(&command));
+            let note = note.unwrap_or_else(|| run::default_note(&command));
             let options = run::RunOptions {
-                name, wait, share, permits, min_hold, ttl, grace, linger, on_lost, conflict, note,
-                forward_to,
+                name, wait, share, permits, min_hold, ttl, grace, linger, on_lost, note,
+                conflict_exit_code, forward_to,
             };
             run::run(common, &options, &command, output)
         }
@@ -162,9 +161,9 @@ fn acquire_and_print(
     share: Share,
     output: &Output,
 ) -> Result<(), Failure> {
-    let asked = share.apply(client.lock(lock.as_bytes())).lease(ttl);
-    let granted = asked.acquire_within(wait).wait();
-    let guard = granted.map_err(|error| explain(client, lock, error.into(), output))?;
+    let request = share.apply(client.lock(lock.as_bytes())).lease(ttl);
+    let granted = request.acquire_within(wait).wait();
+    let guard = granted.map_err(|error| clarify_if_closed(client, lock, error.into(), output))?;
 
     let fence = guard.fence();
     let session = hex(&guard.session());
@@ -189,6 +188,7 @@ fn acquire_and_print(
          release it with: tercet lock release {release}"
     );
 
+    // If printing fails, the guard is dropped, which releases the lock.
     output.result(&document, &text)?;
     guard.detach();
     Ok(())
@@ -197,7 +197,7 @@ fn acquire_and_print(
 /// Rewrites a misleading `LockHeld` error for text output. The cluster also returns that code for a
 /// lock that has no holder but is still within its minimum hold time. JSON output keeps the
 /// cluster's error.
-fn explain(client: &Client, lock: &OsStr, failure: Failure, output: &Output) -> Failure {
+fn clarify_if_closed(client: &Client, lock: &OsStr, failure: Failure, output: &Output) -> Failure {
     let (Failure::Client(error) | Failure::As(_, error)) = &failure else { return failure };
     // Keep an error that has a detail: the detail names a holder, so the lock really is held.
     if output.json || error.code() != Some(Code::LockHeld) || error.detail().is_some() {

@@ -16,21 +16,25 @@ use std::ffi::OsStr;
 use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
+use std::time::Duration;
 use wire::text::Readable;
 
-/// Revokes all current grants of a lock, or only the grant with the given fencing token.
+/// Revokes all current grants of a lock, or only the grant with the given fencing token. Exits with
+/// [`exit::NOT_THERE`] if there was nothing to revoke or reopen.
 pub fn revoke(common: &Common, args: &Revoke, output: &Output) -> Done {
     let Revoke { name: lock, fence, reason } = args;
     let client = common.connect()?;
-    let seen = client.locks().show(lock.as_bytes()).wait()?;
-    let revoked = revoke_selected(&client, args, &seen.held)?;
+    let before = client.locks().show(lock.as_bytes()).wait()?;
+    let revoked = revoke_selected(&client, args, &before.held)?;
 
-    // A minimum hold time can keep the lock closed although it has no holder.
-    let is_closed = !seen.closed.is_zero();
-    let reopened = if is_closed { reopen(&client, lock, *fence, reason)? } else { false };
+    // A minimum hold time can keep the lock from being granted although it has no holder. Reopening
+    // ends that time early.
+    let min_hold_left = before.closed;
+    let reopened =
+        if min_hold_left > Duration::ZERO { reopen(&client, lock, *fence, reason)? } else { false };
     client.close();
 
-    let holders_left = seen.holders as usize - revoked.len();
+    let holders_left = before.holders as usize - revoked.len();
     let document = json!({
         "lock": name(lock.as_bytes()),
         "taken": revoked.iter().map(|party| inspect::document(party)).collect::<Vec<_>>(),
@@ -38,7 +42,7 @@ pub fn revoke(common: &Common, args: &Revoke, output: &Output) -> Done {
         "reopened": reopened,
     });
 
-    let mut text = headline(lock, &seen, &revoked, reopened);
+    let mut text = headline(lock, &before, &revoked, reopened);
     for party in &revoked {
         let _ = write!(text, "\n  {}", inspect::holder(party, output));
     }

@@ -12,7 +12,7 @@
 //! forwards those from other processes. Without a terminal the command gets its own process group,
 //! so that a signal to the group of `tercet` does not reach it twice.
 
-use super::{Share, connect_within, explain};
+use super::{Share, clarify_if_closed, connect_within};
 use crate::Done;
 use crate::args::{Common, ForwardTo, OnLost};
 use crate::output::{Failure, Output, exit, name};
@@ -65,14 +65,14 @@ pub struct RunOptions {
     pub on_lost: OnLost,
     pub forward_to: ForwardTo,
     /// The exit status to use if other clients hold the lock throughout the wait.
-    pub conflict: Option<u8>,
+    pub conflict_exit_code: Option<u8>,
     /// A description of this holder, visible to any client that inspects the lock.
     pub note: String,
 }
 
 /// Returns the default note, the program's file name. Arguments are omitted, because they may
 /// contain passwords.
-pub fn note_of(command: &[OsString]) -> String {
+pub fn default_note(command: &[OsString]) -> String {
     Path::new(&command[0]).file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
@@ -95,10 +95,10 @@ impl RunOptions {
         lock.acquire_within(wait).wait()
     }
 
-    fn not_acquired(&self, error: Error) -> Failure {
+    fn acquire_failure(&self, error: Error) -> Failure {
         let is_conflict =
             matches!(error.code(), Some(Code::LockHeld | Code::LockTimeout | Code::WaitersFull));
-        match self.conflict.filter(|_| is_conflict) {
+        match self.conflict_exit_code.filter(|_| is_conflict) {
             Some(status) => Failure::As(status, error),
             None => Failure::Client(error),
         }
@@ -146,20 +146,21 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     let guard = match await_grant(&inbox) {
         WaitEnd::Granted(guard) => guard,
         WaitEnd::Failed(error) => {
-            let failure = explain(&client, &options.name, options.not_acquired(error), output);
+            let failure =
+                clarify_if_closed(&client, &options.name, options.acquire_failure(error), output);
             client.close_within(CLOSE_MAX);
             return Err(failure);
         }
         WaitEnd::Signal(signal) => {
             client.close_within(CLOSE_MAX);
-            return Ok(ended_by(signal));
+            return Ok(ExitCode::from(signal_exit_status(signal)));
         }
     };
 
     // Check that the lock is still held, because this process may have been suspended since the
     // grant arrived.
     if guard.lost().is_some() {
-        return Err(release_unused(client, options, not_started(&guard), guard));
+        return Err(release_and_fail(client, options, not_started(&guard), guard));
     }
 
     let fence = guard.fence();
@@ -168,25 +169,31 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     let outcome = match supervise(options, command, &guard, &inbox, output)? {
         Some(Report::Ran(outcome)) => Some(outcome),
         Some(Report::NotStarted) => {
-            return Err(release_unused(client, options, not_started(&guard), guard));
+            return Err(release_and_fail(client, options, not_started(&guard), guard));
         }
         Some(Report::CannotRun(error)) => {
-            return Err(release_unused(client, options, cannot_run(&command[0], error), guard));
+            return Err(release_and_fail(client, options, cannot_run(&command[0], error), guard));
         }
         // The supervisor was killed.
         None => None,
     };
 
-    let why_lost = release(client, guard, outcome);
+    let why_lost = release_and_check_loss(client, guard, outcome);
     let status = report_outcome(output, options, fence, outcome, why_lost.as_deref())?;
 
-    // If Ctrl-C has killed the command, die of SIGINT too. A shell leaves its script or loop at
-    // Ctrl-C only if its child, which is this process, has died of the signal.
-    let died_of_sigint = outcome.is_some_and(|it| it.how == Ended::Signal(SIGINT));
-    if died_of_sigint && status == status_of(SIGINT) && got_sigint.load(Ordering::SeqCst) {
+    die_if_interrupted(outcome, status, &got_sigint);
+    Ok(ExitCode::from(status))
+}
+
+/// Makes this process die of SIGINT if Ctrl-C has killed the command. A shell leaves its script or
+/// loop at Ctrl-C only if its child, which is this process, has died of the signal.
+fn die_if_interrupted(outcome: Option<Outcome>, status: u8, got_sigint: &AtomicBool) {
+    let command_died_of_sigint = outcome.is_some_and(|it| it.how == Ended::Signal(SIGINT));
+    // The status for a lost lock takes precedence over the command's.
+    let is_commands_status = status == signal_exit_status(SIGINT);
+    if command_died_of_sigint && is_commands_status && got_sigint.load(Ordering::SeqCst) {
         end_by(SIGINT);
     }
-    Ok(ExitCode::from(status))
 }
 
 /// Connects to the cluster. Also returns the time for which to wait for the lock.
@@ -240,7 +247,11 @@ fn send_loss_in_background(guard: &LockGuard, events: SyncSender<Event>) {
 
 /// Releases the lock after its command has ended. If the lock was lost meanwhile, returns the
 /// reason.
-fn release(client: Client, guard: LockGuard, outcome: Option<Outcome>) -> Option<String> {
+fn release_and_check_loss(
+    client: Client,
+    guard: LockGuard,
+    outcome: Option<Outcome>,
+) -> Option<String> {
     let why = outcome.is_none_or(|outcome| outcome.lost).then(|| match guard.lost() {
         Some(error) => error.to_string(),
         None if outcome.is_none() => String::from("what watched over the command was killed"),
@@ -262,7 +273,7 @@ fn release(client: Client, guard: LockGuard, outcome: Option<Outcome>) -> Option
 
 /// Releases the lock of a command that never started, and returns `failure`. It cancels
 /// `--min-hold`, so that another client can run the job without waiting.
-fn release_unused(
+fn release_and_fail(
     client: Client,
     options: &RunOptions,
     failure: Failure,
@@ -334,7 +345,7 @@ fn warn_of_leftovers(output: &Output, linger: Duration) {
 fn exit_status(outcome: Option<Outcome>) -> u8 {
     match outcome.map(|it| it.how) {
         Some(Ended::Status(status)) => u8::try_from(status & 0xff).unwrap_or(exit::FAILED),
-        Some(Ended::Signal(signal)) => status_of(signal),
+        Some(Ended::Signal(signal)) => signal_exit_status(signal),
         None => exit::LOST,
     }
 }
@@ -394,10 +405,10 @@ fn supervise(
         Supervisor::start(terms, command, output, |process| prepare(process, options, guard))?;
 
     while !supervisor.has_ended()? {
-        move_deadline(&mut supervisor, options, guard);
+        update_deadline(&mut supervisor, options, guard);
         match inbox.recv_timeout(POLL_EVERY) {
             Ok(Event::Signal(origin)) => relay_signal(&mut supervisor, options, &origin),
-            // The loss of the lock only wakes this loop. `move_deadline` acts on it.
+            // The loss of the lock only wakes this loop. `update_deadline` acts on it.
             Ok(_) | Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => {
                 unreachable!("the signals' thread keeps its sender")
@@ -440,7 +451,7 @@ fn relay_signal(supervisor: &mut Supervisor, options: &RunOptions, origin: &Orig
     }
 }
 
-fn move_deadline(supervisor: &mut Supervisor, options: &RunOptions, guard: &LockGuard) {
+fn update_deadline(supervisor: &mut Supervisor, options: &RunOptions, guard: &LockGuard) {
     if let Some(Error::Refused { .. }) = guard.lost() {
         // The lock was revoked and may already have a new holder, so give the supervisor a final
         // deadline.
@@ -514,11 +525,8 @@ fn cannot_run(command: &OsString, error: i32) -> Failure {
     Failure::Other(status, format!("{}: {why}", command.as_bytes().readable()))
 }
 
-fn ended_by(signal: i32) -> ExitCode {
-    ExitCode::from(status_of(signal))
-}
-
-fn status_of(signal: i32) -> u8 {
+/// Returns the exit status that a shell shows for a process that `signal` has killed.
+fn signal_exit_status(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(exit::FAILED)
 }
 

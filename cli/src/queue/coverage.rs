@@ -1,6 +1,6 @@
 //! Applies a command to one subscription of a topic or to all, and says which it covered.
 
-use super::{Scope, topic};
+use super::{Scope, topic_handle};
 use crate::output::{Failure, Output, name};
 use client::topic::{Coverage, Topic};
 use serde_json::Value;
@@ -14,8 +14,8 @@ const NAMES_MAX: usize = 10;
 pub struct Covered(Coverage);
 
 impl Covered {
-    pub fn of(client: &Scope<'_>, name: &OsStr) -> Result<Covered, Failure> {
-        Ok(Covered(topic(client, name).coverage(client.covers_all).wait()?))
+    pub fn of(scope: &Scope<'_>, name: &OsStr) -> Result<Covered, Failure> {
+        Ok(Covered(topic_handle(scope, name).coverage(scope.covers_all).wait()?))
     }
 
     pub fn handles(&self) -> &[Topic] {
@@ -23,7 +23,7 @@ impl Covered {
     }
 
     /// True if the topic has subscriptions, and none is covered.
-    pub fn misses_all(&self) -> bool {
+    pub fn leaves_out_all(&self) -> bool {
         self.0.covered.is_empty() && !self.0.left_out.is_empty()
     }
 

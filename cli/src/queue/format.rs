@@ -12,13 +12,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::text::Readable;
 
-/// The column headings for the rows that [`standing`] formats.
+/// The column headings for the rows that [`depth_row`] formats.
 pub const HEAD: &str = "    READY IN FLIGHT   DELAYED      DEAD  RETAINED       BYTES   OLDEST  ";
 /// The maximum number of payload bytes in a line of text output.
 const PAYLOAD_BYTES_MAX: usize = 200;
 
 /// Adds the queue's name to a JSON document.
-pub fn about(queue: &OsStr, mut document: Value) -> Value {
+pub fn with_queue_name(queue: &OsStr, mut document: Value) -> Value {
     document["queue"] = name(queue.as_bytes());
     document
 }
@@ -89,7 +89,7 @@ pub fn policy(policy: &Policy) -> Value {
 
 /// Formats the depth of a queue, partition or subscription. The text is a row under [`HEAD`] that
 /// ends with `label`.
-pub fn standing(it: &QueueState<'_>, label: &str) -> (Value, String) {
+pub fn depth_row(it: &QueueState<'_>, label: &str) -> (Value, String) {
     let document = json!({
         "ready": it.ready,
         "in_flight": it.in_flight,

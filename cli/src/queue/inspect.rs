@@ -3,7 +3,7 @@
 
 use super::coverage::{Covered, note_other_dead_letters};
 use super::format::{self, HEAD};
-use super::{Scope, note_if_missing, topic};
+use super::{Scope, note_if_missing, topic_handle};
 use crate::args::topic::{Inspect, SUB_QUEUES};
 use crate::output::{Failure, Output, exit, name};
 use client::text::{format_duration, kebab_case};
@@ -23,33 +23,47 @@ const TAIL_EVERY: Duration = Duration::from_millis(100);
 /// The maximum number of priorities, consumers or groups in the text output of `stats`.
 const SHARES_MAX: usize = 20;
 
-pub fn inspect(client: &Scope<'_>, command: Inspect, output: &Output) -> Result<(), Failure> {
+/// A counter's JSON key, and the function that reads the counter.
+type Counter = (&'static str, fn(&Totals) -> u64);
+
+/// The counters that `stats` prints.
+const COUNTERS: [Counter; 7] = [
+    ("pushed", |it| it.pushed),
+    ("delivered", |it| it.delivered),
+    ("redelivered", |it| it.redelivered),
+    ("acked", |it| it.acked),
+    ("buried", |it| it.buried),
+    ("expired", |it| it.expired),
+    ("duplicates", |it| it.duplicates),
+];
+
+pub fn inspect(scope: &Scope<'_>, command: Inspect, output: &Output) -> Result<(), Failure> {
     // For a mistyped name, these commands would otherwise only show an empty queue.
     if let Inspect::Stats { name, .. }
     | Inspect::Peek { name, .. }
     | Inspect::Dlq { name, .. }
     | Inspect::Replay { name, .. } = &command
     {
-        note_if_missing(client, name, output)?;
+        note_if_missing(scope, name, output)?;
     }
 
     match command {
         Inspect::Ls { prefix } => {
-            let all = client.topics().summaries(prefix.unwrap_or_default().into_vec()).wait()?;
+            let all = scope.topics().summaries(prefix.unwrap_or_default().into_vec()).wait()?;
             output.note(&format!("{HEAD}QUEUE"))?;
-            output.rows(all.iter().map(summed))
+            output.rows(all.iter().map(summary_row))
         }
-        Inspect::Stats { name, over } => stats(&topic(client, &name), over, output),
+        Inspect::Stats { name, over } => stats(&topic_handle(scope, &name), over, output),
         Inspect::Peek { name, filter, sub_queue, count } => {
-            peek(topic(client, &name), filter.of(sub_queue), count, output)
+            peek(topic_handle(scope, &name), filter.selection_in(sub_queue), count, output)
         }
         Inspect::Dlq { name, filter, count } => {
-            note_other_dead_letters(&topic(client, &name), output)?;
-            peek(topic(client, &name), filter.of(SubQueue::Dead), count, output)
+            note_other_dead_letters(&topic_handle(scope, &name), output)?;
+            peek(topic_handle(scope, &name), filter.selection_in(SubQueue::Dead), count, output)
         }
         Inspect::Replay { name, reader: reader_name, since, from: first_ids, count } => {
             let reader =
-                replay_reader(topic(client, &name), reader_name.as_deref(), since, first_ids);
+                replay_reader(topic_handle(scope, &name), reader_name.as_deref(), since, first_ids);
 
             // A named reader's position is committed only once the messages are durably printed.
             print_messages(reader, count.unwrap_or(u32::MAX), output, |reader| {
@@ -60,8 +74,10 @@ pub fn inspect(client: &Scope<'_>, command: Inspect, output: &Output) -> Result<
                 Ok(())
             })
         }
-        Inspect::Tail { name, last, count } => tail(&topic(client, &name), last, count, output),
-        Inspect::Trace { name, id } => trace(client, &name, id, output),
+        Inspect::Tail { name, last, count } => {
+            tail(&topic_handle(scope, &name), last, count, output)
+        }
+        Inspect::Trace { name, id } => trace(scope, &name, id, output),
     }
 }
 
@@ -110,12 +126,12 @@ fn print_messages(
 /// Formats a queue or a topic. The text covers all subscriptions together, as do the document's
 /// fields that end with `_total`. Its other counts are those of the default subscription alone.
 /// With `--subscription`, both are those of that subscription.
-fn summed(summary: &Summary) -> (Value, String) {
+fn summary_row(summary: &Summary) -> (Value, String) {
     let Summary { own: default, total, subscriptions, .. } = summary;
     let label = label_of(summary);
 
-    let (mut document, _default_text) = format::standing(default, &label);
-    let (total_document, text) = format::standing(total, &label);
+    let (mut document, _default_text) = format::depth_row(default, &label);
+    let (total_document, text) = format::depth_row(total, &label);
     for (key, value) in total_document.as_object().into_iter().flatten() {
         document[format!("{key}_total")] = value.clone();
     }
@@ -161,33 +177,35 @@ fn read_stats(topic: &Topic) -> Result<(Stats, Vec<SubscriptionStats>), Failure>
     Ok((stats, subscriptions))
 }
 
+/// An earlier reading of a topic's counters, from which rates are computed.
+struct Baseline {
+    summary: Summary,
+    seconds_ago: f64,
+}
+
 /// Prints a topic's statistics. With `over`, it reads them twice, that far apart, and adds rates.
 fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), Failure> {
     let begun = Instant::now();
-    let (first_stats, first_subscriptions) = read_stats(topic)?;
-    let first_summary = Summary::of(&first_stats, &first_subscriptions);
+    let (mut stats, mut subscriptions) = read_stats(topic)?;
 
-    // Without `over`, the first reading is the one that is printed.
-    let (stats, subscriptions) = match over {
-        None => (first_stats, first_subscriptions),
-        Some(over) => {
-            std::thread::sleep(over);
-            read_stats(topic)?
-        }
-    };
-    let seconds_between_readings = over.map(|_| begun.elapsed().as_secs_f64());
+    let mut baseline = None;
+    if let Some(over) = over {
+        let summary = Summary::of(&stats, &subscriptions);
+        std::thread::sleep(over);
+        (stats, subscriptions) = read_stats(topic)?;
+        baseline = Some(Baseline { summary, seconds_ago: begun.elapsed().as_secs_f64() });
+    }
     let summary = Summary::of(&stats, &subscriptions);
 
     // Each section is added to both the JSON document and the text.
-    let (mut document, total_row) = summed(&summary);
+    let (mut document, total_row) = summary_row(&summary);
     document["policy"] = format::policy(&stats.total.policy);
     let mut text = add_depth_tables(&mut document, &stats, &subscriptions);
     text += &format!("{total_row}\n");
 
-    // The counters come from `summary`. `first_summary` is only the baseline for their rates.
-    let counter_lines =
-        add_all_counters(&mut document, [&first_summary, &summary], seconds_between_readings);
-    text += &counter_lines;
+    // The document has both sets of counters, and the text only the second.
+    add_counters(&mut document, CounterSet::DefaultSubscription, &summary, baseline.as_ref());
+    text += &add_counters(&mut document, CounterSet::AllSubscriptions, &summary, baseline.as_ref());
     if summary.subscriptions > 0 {
         text += "\n\nThe partitions above and the lines below are of the subscription default. See --subscription.";
     }
@@ -204,7 +222,7 @@ fn add_depth_tables(
 ) -> String {
     let partitions = stats.partitions.iter().enumerate();
     let (rows, lines): (Vec<_>, Vec<_>) =
-        partitions.map(|(at, partition)| format::standing(partition, &format!("#{at}"))).unzip();
+        partitions.map(|(at, partition)| format::depth_row(partition, &format!("#{at}"))).unzip();
     document["by_partition"] = json!(rows);
     let mut text = format!("{HEAD}PARTITION\n{}\n", lines.join("\n"));
 
@@ -234,53 +252,60 @@ fn add_breakdowns(topic: &Topic, document: &mut Value, text: &mut String) -> Res
     Ok(())
 }
 
-/// Adds two sets of counters to `document`: those of the default subscription under their plain
-/// names, and those of all subscriptions together under names that end with `_total`. With
-/// `--subscription`, both sets are those of that subscription. Returns only the second set as text.
-fn add_all_counters(
-    document: &mut Value,
-    [before, now]: [&Summary; 2],
-    seconds: Option<f64>,
-) -> String {
-    let _default_text = add_counters(document, "", [&before.own.totals, &now.own.totals], seconds);
-    add_counters(document, "_total", [&before.total.totals, &now.total.totals], seconds)
+/// One of the two sets of counters in a [`Summary`]. With `--subscription`, both sets are those of
+/// that subscription.
+#[derive(Clone, Copy)]
+enum CounterSet {
+    DefaultSubscription,
+    AllSubscriptions,
 }
 
-/// Adds the counters to `document` under keys that end with `suffix`, with their rates over
-/// `seconds`. Returns them as text.
+impl CounterSet {
+    fn in_summary(self, summary: &Summary) -> &Totals {
+        match self {
+            CounterSet::DefaultSubscription => &summary.own.totals,
+            CounterSet::AllSubscriptions => &summary.total.totals,
+        }
+    }
+
+    fn json_key_suffix(self) -> &'static str {
+        match self {
+            CounterSet::DefaultSubscription => "",
+            CounterSet::AllSubscriptions => "_total",
+        }
+    }
+}
+
+/// Adds a set of counters to `document`, with their rates since `baseline` if there is one. Returns
+/// them as text.
 fn add_counters(
     document: &mut Value,
-    suffix: &str,
-    [before, now]: [&Totals; 2],
-    seconds: Option<f64>,
+    set: CounterSet,
+    summary: &Summary,
+    baseline: Option<&Baseline>,
 ) -> String {
+    let totals = set.in_summary(summary);
+    let suffix = set.json_key_suffix();
+
     let mut text = String::new();
-    for ((what, count), (_, before)) in counts(now).into_iter().zip(counts(before)) {
-        document["totals"][format!("{what}{suffix}")] = json!(count);
-        text += &format!("\n{:<14}{count:>10}", format::term(what));
-        if let Some(seconds) = seconds {
-            let rate = count.saturating_sub(before) as f64 / seconds;
-            document["rates"][format!("{what}{suffix}")] = json!(rate);
+    for (counter, read) in COUNTERS {
+        let count = read(totals);
+        document["totals"][format!("{counter}{suffix}")] = json!(count);
+        text += &format!("\n{:<14}{count:>10}", format::term(counter));
+
+        if let Some(baseline) = baseline {
+            let earlier_count = read(set.in_summary(&baseline.summary));
+            let rate = count.saturating_sub(earlier_count) as f64 / baseline.seconds_ago;
+            document["rates"][format!("{counter}{suffix}")] = json!(rate);
             text += &format!("{rate:>12.1}/s");
         }
     }
 
-    let first_deliveries = now.delivered.saturating_sub(now.redelivered);
-    let dwell_us = now.dwell_us / first_deliveries.max(1);
+    // `totals` has the sum of all dwell times, each from a message's push to its first delivery.
+    let first_deliveries = totals.delivered.saturating_sub(totals.redelivered);
+    let dwell_us = totals.dwell_us / first_deliveries.max(1);
     document[format!("dwell_us{suffix}")] = json!(dwell_us);
     text + &format!("\nmean dwell    {:>10.1?}", Duration::from_micros(dwell_us))
-}
-
-fn counts(it: &Totals) -> [(&'static str, u64); 7] {
-    [
-        ("pushed", it.pushed),
-        ("delivered", it.delivered),
-        ("redelivered", it.redelivered),
-        ("acked", it.acked),
-        ("buried", it.buried),
-        ("expired", it.expired),
-        ("duplicates", it.duplicates),
-    ]
 }
 
 /// Appends a line for each priority, consumer or group to `text`, and returns the statistics as
@@ -310,7 +335,8 @@ fn shares(dimension: &str, all: Vec<(Value, Breakdown)>, text: &mut String) -> V
 /// Prints the `last` most recent events and then new ones, until `count` events are printed.
 fn tail(topic: &Topic, last: usize, count: Option<usize>, output: &Output) -> Result<(), Failure> {
     let policy = topic.policy().wait()?;
-    if policy.is_none_or(|policy| policy.trace_one_in == 0) {
+    let is_tracing = policy.is_some_and(|policy| policy.trace_one_in > 0);
+    if !is_tracing {
         let what = "tracing is off for this queue. Enable it with `tercet queue configure NAME --trace-one-in 1`";
         return Err(Failure::Other(exit::NOT_THERE, what.into()));
     }
@@ -319,24 +345,25 @@ fn tail(topic: &Topic, last: usize, count: Option<usize>, output: &Output) -> Re
     let mut left = count.unwrap_or(usize::MAX);
     let mut is_first_read = true;
     loop {
-        let mut steps = match tail.read().wait() {
+        let mut events = match tail.read().wait() {
+            Ok(events) => events,
             Err(error) if error.is_transient() => {
                 output.note(&format!("tercet: continuing after an error: {error}"))?;
                 continue;
             }
-            steps => steps?,
+            Err(error) => return Err(error.into()),
         };
 
-        // Print the oldest event first. `--last` limits only the first read.
-        steps.sort_by_key(|(_, step)| std::cmp::Reverse(step.ago_us));
-        let skipped = if is_first_read { steps.len().saturating_sub(last) } else { 0 };
-        let steps = &steps[skipped..];
+        // Print the oldest event first. Only the first read has past events, which `last` limits.
+        events.sort_by_key(|(_, event)| std::cmp::Reverse(event.ago_us));
+        let skipped = if is_first_read { events.len().saturating_sub(last) } else { 0 };
+        let events = &events[skipped..];
         is_first_read = false;
 
-        let shown = steps.iter().take(left);
-        output.rows(shown.map(|(id, step)| format::transition(id.partition, step)))?;
+        let shown = events.iter().take(left);
+        output.rows(shown.map(|(id, event)| format::transition(id.partition, event)))?;
 
-        left = left.saturating_sub(steps.len());
+        left = left.saturating_sub(events.len());
         if left == 0 {
             return Ok(());
         }
@@ -345,8 +372,8 @@ fn tail(topic: &Topic, last: usize, count: Option<usize>, output: &Output) -> Re
 }
 
 /// Prints a message's events and its present state, in each subscription that the command covers.
-fn trace(client: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> Result<(), Failure> {
-    let covered = Covered::of(client, queue)?;
+fn trace(scope: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> Result<(), Failure> {
+    let covered = Covered::of(scope, queue)?;
     covered.note(output)?;
 
     // Each named subscription's copy of the message has an id of its own. A failure to read those
@@ -354,7 +381,7 @@ fn trace(client: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> R
     // own copy.
     let has_named = covered.handles().iter().any(|it| it.subscription_name().is_some());
     let copy_ids = match has_named {
-        true => topic(client, queue).copies(id).wait().unwrap_or_default(),
+        true => topic_handle(scope, queue).copies(id).wait().unwrap_or_default(),
         false => Default::default(),
     };
 
@@ -364,7 +391,7 @@ fn trace(client: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> R
         let found = trace_message_or_copy(topic, id, copy_ids.get(subscription))?;
         for (mut document, mut text) in found {
             document["subscription"] = name(subscription);
-            if client.covers_all {
+            if scope.covers_all {
                 text = format!("{}: {text}", subscription.readable());
             }
             rows.push((document, text));

@@ -2,57 +2,53 @@
 //! and schedules.
 
 use super::coverage::{Covered, listed};
-use super::format::{self, about, fields};
-use super::{Scope, missing, note_if_missing, payload_of, topic};
+use super::format::{self, fields, with_queue_name};
+use super::{Scope, hint_if_missing, note_if_missing, payload_of, topic_handle};
 use crate::args::topic::{self as args, Change, Filter, Manage};
 use crate::output::{Failure, Output, exit, name};
 use client::Operation;
-use client::topic::{Halt, Policy, Quota, Schedule, Selection, SubQueue, Topic};
+use client::topic::{Halt, Quota, Schedule, Selection, SubQueue, Topic};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use wire::queues::subscription::DEFAULT;
 use wire::text::Readable;
 
-pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<(), Failure> {
-    let print_policy = |name: &OsStr, policy: Policy, text_after_name: &str| {
-        output.result(
-            &about(name, format::policy(&policy)),
-            &format!("{}{text_after_name}", name.as_bytes().readable()),
-        )
-    };
-
+/// Runs a command that creates, changes or deletes a topic, or shows or sets a namespace's quota.
+pub fn manage(scope: &Scope<'_>, command: Manage, output: &Output) -> Result<(), Failure> {
     match command {
         Manage::Create { name, policy: change } => {
-            // The namespace's quota has the default policy of its new topics.
-            let quota = client.topics().quota(wire::name::namespace(name.as_bytes())).wait()?;
-            let topic = topic(client, &name);
-            let requested = change.of(quota.policy);
+            // The options change the namespace's default policy, which is part of its quota.
+            let quota = scope.topics().quota(wire::name::namespace(name.as_bytes())).wait()?;
+            let topic = topic_handle(scope, &name);
+            let requested = change.applied_to(quota.policy);
             topic.create(requested).wait()?;
 
             let policy = topic.policy().wait()?.unwrap_or(requested);
-            print_policy(
-                &name,
-                policy,
-                &format!(" is a topic of {} partition(s)", policy.partitions),
-            )
+            let shown_name = name.as_bytes().readable();
+            let text = format!("{shown_name} is a topic of {} partition(s)", policy.partitions);
+            output.result(&with_queue_name(&name, format::policy(&policy)), &text)
         }
         Manage::Configure { name, policy: change } => {
-            let policy = topic(client, &name).configure(move |it| *it = change.of(*it)).wait()?;
-            print_policy(&name, policy, &format!(":\n{}", fields(&format::policy(&policy))))
+            let topic = topic_handle(scope, &name);
+            let policy = topic.configure(move |it| *it = change.applied_to(*it)).wait()?;
+
+            let document = format::policy(&policy);
+            let text = format!("{}:\n{}", name.as_bytes().readable(), fields(&document));
+            output.result(&with_queue_name(&name, document), &text)
         }
-        Manage::Pause { name } => set_delivery(client, &name, Delivery::Paused, output),
-        Manage::Resume { name } => set_delivery(client, &name, Delivery::Resumed, output),
-        Manage::Delete { name } => delete(client, &name, output),
+        Manage::Pause { name } => set_delivery(scope, &name, Delivery::Paused, output),
+        Manage::Resume { name } => set_delivery(scope, &name, Delivery::Resumed, output),
+        Manage::Delete { name } => delete(scope, &name, output),
         Manage::Quota { namespace, messages, bytes, auto_create, reset, policy: change } => {
-            let topics = client.topics();
+            let topics = scope.topics();
             let namespace = namespace.as_bytes();
             let before = if reset { Quota::NONE } else { topics.quota(namespace).wait()? };
             let quota = Quota {
                 messages_max: messages.unwrap_or(before.messages_max),
                 bytes_max: bytes.unwrap_or(before.bytes_max),
                 creates: auto_create.unwrap_or(before.creates),
-                policy: change.of(before.policy),
+                policy: change.applied_to(before.policy),
             };
 
             // Without options, the command only prints the quota. With any, write even values that
@@ -99,35 +95,36 @@ enum Delivery {
 
 /// Pauses or resumes each subscription that the command covers.
 fn set_delivery(
-    client: &Scope<'_>,
+    scope: &Scope<'_>,
     name: &OsStr,
     delivery: Delivery,
     output: &Output,
 ) -> Result<(), Failure> {
     let paused = delivery == Delivery::Paused;
-    let covered = Covered::of(client, name)?;
+    let covered = Covered::of(scope, name)?;
     let mut policies = Vec::new();
     for topic in covered.handles() {
         policies.push(topic.configure(move |it| it.paused = paused).wait()?);
     }
 
-    let document = covered.add_to(about(name, format::policy(&policies[0])));
-    let state = match (covered.misses_all(), paused) {
-        (true, _) => "delivering as before",
-        (false, true) => "paused",
-        (false, false) => "resumed",
+    // The document has room for only one policy.
+    let document = covered.add_to(with_queue_name(name, format::policy(&policies[0])));
+    let state = match delivery {
+        _ if covered.leaves_out_all() => "delivering as before",
+        Delivery::Paused => "paused",
+        Delivery::Resumed => "resumed",
     };
-    let scope = covered.text().map(|it| format!(": {it}")).unwrap_or_default();
-    output.result(&document, &format!("{} is {state}{scope}", name.as_bytes().readable()))
+    let coverage = covered.text().map(|it| format!(": {it}")).unwrap_or_default();
+    output.result(&document, &format!("{} is {state}{coverage}", name.as_bytes().readable()))
 }
 
 /// Deletes a topic, or only the subscription that `--subscription` names, and reports what it
 /// contained.
-fn delete(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failure> {
+fn delete(scope: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failure> {
     // Gather the facts for the report first. A missing topic changes only the report.
-    let missing_hint = missing(client, name)?;
-    let topic = topic(client, name);
-    let (counts, subscriptions) = match client.subscription {
+    let missing_hint = hint_if_missing(scope, name)?;
+    let topic = topic_handle(scope, name);
+    let (counts, subscriptions) = match scope.subscription {
         Some(_) => (topic.stats().wait()?.total, Vec::new()),
         None => (topic.summary().wait()?.total, topic.subscription_names().wait()?),
     };
@@ -143,13 +140,13 @@ fn delete(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failu
         "subscriptions": subscriptions.iter().map(|it| crate::output::name(it)).collect::<Value>(),
     });
 
-    let document = about(name, document);
+    let document = with_queue_name(name, document);
     if let Some(hint) = missing_hint {
         return output.result(&document, &hint);
     }
 
     let prefix =
-        client.subscription.map(|it| format!("the subscription {it} of ")).unwrap_or_default();
+        scope.subscription.map(|it| format!("the subscription {it} of ")).unwrap_or_default();
     output.result(&document, &format!("{prefix}{} is deleted", name.as_bytes().readable()))?;
 
     let mut removed = format!(
@@ -166,7 +163,7 @@ fn delete(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failu
 /// Applies `change` to the selected messages of each covered subscription, and returns their
 /// number.
 fn change_each(
-    client: &Scope<'_>,
+    scope: &Scope<'_>,
     covered: &Covered,
     filter: &Filter,
     sub_queue: SubQueue,
@@ -176,17 +173,17 @@ fn change_each(
     for topic in covered.handles() {
         let mut filter = filter.clone();
         // Each subscription's copy of a message has an id of its own.
-        if let Some(id) = filter.id.filter(|_| client.covers_all) {
+        if let Some(id) = filter.id.filter(|_| scope.covers_all) {
             let Some(found) = topic.find(id, sub_queue).wait()? else { continue };
             filter.id = Some(found);
         }
-        count += change(topic, filter.of(sub_queue)).wait()?;
+        count += change(topic, filter.selection_in(sub_queue)).wait()?;
     }
     Ok(count)
 }
 
 /// Runs a command that changes the selected messages, and prints their number.
-pub fn change(client: &Scope<'_>, command: Change, output: &Output) -> Result<(), Failure> {
+pub fn change(scope: &Scope<'_>, command: Change, output: &Output) -> Result<(), Failure> {
     let (Change::Redrive { name, .. }
     | Change::Purge { name, .. }
     | Change::Cancel { name, .. }
@@ -197,34 +194,34 @@ pub fn change(client: &Scope<'_>, command: Change, output: &Output) -> Result<()
             refuse_empty_filter(filter)?;
         }
         // These commands succeed even if nothing matches, which would hide a mistyped name.
-        Change::Redrive { .. } | Change::Purge { .. } => note_if_missing(client, name, output)?,
+        Change::Redrive { .. } | Change::Purge { .. } => note_if_missing(scope, name, output)?,
     }
 
-    let covered = Covered::of(client, name)?;
+    let covered = Covered::of(scope, name)?;
     covered.note(output)?;
     let print_count = |name: &OsStr, what: &str, count: u64| {
-        let document = covered.add_to(about(name, json!({ what: count })));
+        let document = covered.add_to(with_queue_name(name, json!({ what: count })));
         output.result(&document, &format!("{count} {what}"))
     };
 
     match command {
         Change::Redrive { name, filter, rate } => {
             let redrive = |topic: &Topic, which| topic.redrive(which, rate);
-            let count = change_each(client, &covered, &filter, SubQueue::Dead, redrive)?;
+            let count = change_each(scope, &covered, &filter, SubQueue::Dead, redrive)?;
             print_count(&name, "redriven", count)
         }
         Change::Purge { name, filter, sub_queue } => {
-            let count = change_each(client, &covered, &filter, sub_queue, Topic::purge)?;
+            let count = change_each(scope, &covered, &filter, sub_queue, Topic::purge)?;
             print_count(&name, "purged", count)
         }
         Change::Cancel { name, filter } => {
-            let count = change_each(client, &covered, &filter, SubQueue::Live, Topic::cancel)?;
+            let count = change_each(scope, &covered, &filter, SubQueue::Live, Topic::cancel)?;
             print_count(&name, "cancelled", at_least_one(count)?)
         }
         // This command refuses `--all-subscriptions`, so it covers one subscription.
         Change::Reschedule { name, filter, delay, priority } => {
-            let topic = topic(client, &name);
-            let which = filter.of(SubQueue::Live);
+            let topic = topic_handle(scope, &name);
+            let which = filter.selection_in(SubQueue::Live);
 
             // Both calls select the same messages, so their counts are not added.
             let mut count = 0;
@@ -248,7 +245,7 @@ fn at_least_one(count: u64) -> Result<u64, Failure> {
 }
 
 pub fn schedule(
-    client: &Scope<'_>,
+    scope: &Scope<'_>,
     command: args::Schedule,
     output: &Output,
 ) -> Result<(), Failure> {
@@ -260,15 +257,21 @@ pub fn schedule(
                 None => Schedule::cron(cron.unwrap_or_default(), payload),
             };
             let schedule = Schedule { zone, missed, priority, ..schedule };
-            super::schedule::set(&topic(client, &name), &label, schedule, every.is_some(), output)
+            super::schedule::set(
+                &topic_handle(scope, &name),
+                &label,
+                schedule,
+                every.is_some(),
+                output,
+            )
         }
         args::Schedule::Rm { name, label } => {
-            topic(client, &name).unschedule(&label).wait()?;
-            let document = about(&name, json!({ "label": label, "removed": true }));
+            topic_handle(scope, &name).unschedule(&label).wait()?;
+            let document = with_queue_name(&name, json!({ "label": label, "removed": true }));
             output.result(&document, &format!("{} is removed", label.readable()))
         }
         args::Schedule::Ls { name } => {
-            let all = topic(client, &name).schedules().wait()?;
+            let all = topic_handle(scope, &name).schedules().wait()?;
             output.rows(all.iter().map(format::scheduled))
         }
     }
@@ -294,7 +297,7 @@ pub fn halted(topic: &Topic, sub_queue: SubQueue) -> Option<Failure> {
 
 /// Refuses an empty filter, so that a forgotten option does not select every message.
 fn refuse_empty_filter(filter: &Filter) -> Result<(), Failure> {
-    let selects_all = filter.clone().of(SubQueue::Live) == Selection::of(SubQueue::Live);
+    let selects_all = filter.clone().selection_in(SubQueue::Live) == Selection::of(SubQueue::Live);
     if selects_all {
         return Err(Failure::Usage("select messages with --id, --tag, --group or --state".into()));
     }

@@ -22,7 +22,7 @@ use client::topic::{
     ConsumerOptions, MessageId, Outgoing, SendStatus, Sent, SubQueue, Topic, Unique,
 };
 use client::{Client, Pending};
-use format::{about, id_of, with_payload};
+use format::{id_of, with_payload, with_queue_name};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::io::IsTerminal;
@@ -76,34 +76,37 @@ pub fn queue(common: &Common, arguments: QueueCommand, output: &Output) -> Done 
         return Err(Failure::Usage(what.into()));
     }
 
-    let to = Target { common, subscription, covers_all: arguments.all_subscriptions };
+    let target = Target { common, subscription, covers_all: arguments.all_subscriptions };
     match command {
         Queue::Push { name, payload, priority, extras } => {
             let payload = given_or_piped(payload.as_deref())?;
-            connected(to, |client| push(client, &name, payload, priority, extras, output))
+            with_connection(target, |scope| push(scope, &name, payload, priority, extras, output))
         }
         Queue::Pop { name, wait, visibility, ack, dead } => {
-            let after = if ack { After::Ack } else { After::Leave };
+            let after = if ack { AfterPrint::Ack } else { AfterPrint::LeaveUnacked };
             let sub_queue = if dead { SubQueue::Dead } else { SubQueue::Live };
-            let how = ConsumerOptions { visibility, side: sub_queue, ..ConsumerOptions::DEFAULT };
-            pop(to, &name, wait, how, after, output)
+            let options =
+                ConsumerOptions { visibility, side: sub_queue, ..ConsumerOptions::DEFAULT };
+            pop(target, &name, wait, options, after, output)
         }
-        Queue::Ack { name, id, delivery } => connected(to, |client| {
-            partition_of(client, &name, id).ack(id.id, delivery).wait()?;
-            let document = about(&name, json!({ "id": id_of(id), "acknowledged": true }));
+        Queue::Ack { name, id, delivery } => with_connection(target, |scope| {
+            partition_of(scope, &name, id).ack(id.id, delivery).wait()?;
+            let document = with_queue_name(&name, json!({ "id": id_of(id), "acknowledged": true }));
             output.result(&document, &format!("{id} is acknowledged"))
         }),
-        Queue::Nack { name, id, delivery, delay } => connected(to, |client| {
-            partition_of(client, &name, id).nack(id.id, delivery, delay).wait()?;
-            let document = about(&name, json!({ "id": id_of(id), "given_back": true }));
+        Queue::Nack { name, id, delivery, delay } => with_connection(target, |scope| {
+            partition_of(scope, &name, id).nack(id.id, delivery, delay).wait()?;
+            let document = with_queue_name(&name, json!({ "id": id_of(id), "given_back": true }));
             output.result(&document, &format!("{id} is nacked"))
         }),
-        Queue::Work(it) => connected(to, |client| work::work(client, &it, output)),
-        Queue::Manage(it) => connected(to, |client| manage::manage(client, it, output)),
-        Queue::Subscriptions(it) => connected(to, |client| subscription::run(client, it, output)),
-        Queue::Change(it) => connected(to, |client| manage::change(client, it, output)),
-        Queue::Schedule(it) => connected(to, |client| manage::schedule(client, it, output)),
-        Queue::Inspect(it) => connected(to, |client| inspect::inspect(client, it, output)),
+        Queue::Work(it) => with_connection(target, |scope| work::work(scope, &it, output)),
+        Queue::Manage(it) => with_connection(target, |scope| manage::manage(scope, it, output)),
+        Queue::Subscriptions(it) => {
+            with_connection(target, |scope| subscription::run(scope, it, output))
+        }
+        Queue::Change(it) => with_connection(target, |scope| manage::change(scope, it, output)),
+        Queue::Schedule(it) => with_connection(target, |scope| manage::schedule(scope, it, output)),
+        Queue::Inspect(it) => with_connection(target, |scope| inspect::inspect(scope, it, output)),
     }
 }
 
@@ -127,7 +130,7 @@ fn can_cover_all(command: &Queue) -> bool {
     )
 }
 
-fn connected(
+fn with_connection(
     Target { common, subscription, covers_all }: Target<'_>,
     command: impl FnOnce(&Scope<'_>) -> Result<(), Failure>,
 ) -> Done {
@@ -138,9 +141,9 @@ fn connected(
 }
 
 /// Returns a handle to the topic or its subscription, which does not create the topic on first use.
-fn topic(client: &Scope<'_>, name: &OsStr) -> Topic {
-    let topic = client.topic(name.as_bytes()).without_creating();
-    match client.subscription {
+fn topic_handle(scope: &Scope<'_>, name: &OsStr) -> Topic {
+    let topic = scope.topic(name.as_bytes()).without_creating();
+    match scope.subscription {
         Some(name) => topic.subscription(name),
         None => topic,
     }
@@ -148,10 +151,10 @@ fn topic(client: &Scope<'_>, name: &OsStr) -> Topic {
 
 /// Returns a hint for the user if no queue has this name. Returns `None` if the queue exists, or if
 /// the check is refused, for example for lack of permission.
-fn missing(client: &Scope<'_>, name: &OsStr) -> Result<Option<String>, Failure> {
-    match topic(client, name).exists().wait() {
+fn hint_if_missing(scope: &Scope<'_>, name: &OsStr) -> Result<Option<String>, Failure> {
+    match topic_handle(scope, name).exists().wait() {
         // The command itself reports a missing subscription.
-        _ if client.subscription.is_some() => Ok(None),
+        _ if scope.subscription.is_some() => Ok(None),
         Ok(false) => Ok(Some(format!(
             "{} does not exist, or is an empty plain queue. See `tercet queue ls`",
             name.as_bytes().readable()
@@ -161,15 +164,15 @@ fn missing(client: &Scope<'_>, name: &OsStr) -> Result<Option<String>, Failure> 
     }
 }
 
-fn note_if_missing(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failure> {
-    missing(client, name)?.map_or(Ok(()), |text| output.note(&text))
+fn note_if_missing(scope: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failure> {
+    hint_if_missing(scope, name)?.map_or(Ok(()), |text| output.note(&text))
 }
 
 /// Returns a plain queue handle for the partition that stores message `id`. `tercet queue ack` and
 /// `nack` run in a different session from the `pop` that received the message, and the plain queue
 /// API accepts an ack or nack from any session.
-fn partition_of(client: &Scope<'_>, name: &OsStr, id: MessageId) -> client::Queue {
-    client.queue(topic(client, name).partition_name(id.partition))
+fn partition_of(scope: &Scope<'_>, name: &OsStr, id: MessageId) -> client::Queue {
+    scope.queue(topic_handle(scope, name).partition_name(id.partition))
 }
 
 fn payload_of(payload: &OsStr) -> Result<Vec<u8>, Failure> {
@@ -189,8 +192,9 @@ fn given_or_piped(payload: Option<&OsStr>) -> Result<Vec<u8>, Failure> {
     argument(payload.unwrap_or(OsStr::new("-")))
 }
 
+/// Pushes a message to a plain queue or a topic, and prints its ID.
 fn push(
-    client: &Scope<'_>,
+    scope: &Scope<'_>,
     name: &OsStr,
     payload: Vec<u8>,
     priority: u8,
@@ -198,18 +202,20 @@ fn push(
     output: &Output,
 ) -> Result<(), Failure> {
     // With `--topic`, use a handle that creates the topic on first use.
-    let topic = if extras.topic { client.topic(name.as_bytes()) } else { topic(client, name) };
+    let topic = if extras.topic { scope.topic(name.as_bytes()) } else { topic_handle(scope, name) };
 
-    // Prefer the plain queue API, because it works at every cluster feature level. Use the topic
-    // API only if `name` is a topic, or if `extras` has an option that only topics support.
-    let is_plain = extras == Extras::default() && topic.policy().wait()?.is_none();
+    // Prefer the plain queue API, because it works at every cluster feature level. Only a topic has
+    // a policy.
+    let has_topic_options = extras != Extras::default();
+    let is_plain = !has_topic_options && topic.policy().wait()?.is_none();
     let Sent { id, fate: send_status } = if is_plain {
-        let id = client.queue(name.as_bytes()).priority(priority).push(payload).wait()?;
+        let id = scope.queue(name.as_bytes()).priority(priority).push(payload).wait()?;
         Sent { id: MessageId { partition: 0, id }, fate: SendStatus::Queued }
     } else {
         topic.send(with_extras(Outgoing::new(payload).priority(priority), extras)).wait()?
     };
 
+    // Deduplication or `--unique` can drop the message in favour of an earlier one.
     if send_status != SendStatus::Queued {
         output.note(&format!(
             "{}: not queued, because an earlier message covers it",
@@ -219,7 +225,7 @@ fn push(
 
     let document =
         json!({ "id": id_of(id), "priority": priority, "fate": kebab_case(send_status) });
-    output.result(&about(name, document), &id.to_string())
+    output.result(&with_queue_name(name, document), &id.to_string())
 }
 
 fn with_extras(message: Outgoing, extras: Extras) -> Outgoing {
@@ -239,11 +245,11 @@ fn with_extras(message: Outgoing, extras: Extras) -> Outgoing {
 
 /// The action to take on a popped message after it is printed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum After {
+enum AfterPrint {
     Ack,
     /// The message is left unacknowledged. The session stays open, so the message is hidden until
     /// its visibility timeout expires.
-    Leave,
+    LeaveUnacked,
 }
 
 /// Pops a message in a session of its own, which stays open if the message is left unacknowledged.
@@ -251,21 +257,21 @@ fn pop(
     Target { common, subscription, covers_all }: Target<'_>,
     queue: &OsStr,
     wait: Duration,
-    how: ConsumerOptions,
-    after: After,
+    options: ConsumerOptions,
+    after: AfterPrint,
     output: &Output,
 ) -> Done {
     // A message returns to its queue when the session expires. So if the message is left
     // unacknowledged, the session must outlive the visibility timeout.
-    let visibility = how.visibility;
+    let visibility = options.visibility;
     let session_ttl = match after {
-        After::Ack => POP_TTL_MIN,
-        After::Leave if visibility > DETACHED_VISIBILITY_MAX => {
+        AfterPrint::Ack => POP_TTL_MIN,
+        AfterPrint::LeaveUnacked if visibility > DETACHED_VISIBILITY_MAX => {
             return Err(Failure::Usage(format!(
                 "--visibility must be at most {DETACHED_VISIBILITY_MAX:?} without --ack; got {visibility:?}"
             )));
         }
-        After::Leave => (visibility + SESSION_TTL_MARGIN).max(POP_TTL_MIN),
+        AfterPrint::LeaveUnacked => (visibility + SESSION_TTL_MARGIN).max(POP_TTL_MIN),
     };
 
     let client = common.config(session_ttl).connect()?;
@@ -273,39 +279,46 @@ fn pop(
     signals::close_client_on_signal(&client)?;
 
     let scope = Scope { client: &client, subscription, covers_all };
-    let done = Pop { client: &scope, queue, wait, after, output }.run(how);
+    let done = Pop { scope: &scope, queue, wait, after, output }.run(options);
+
+    // After a signal, `done` may be only the error of an interrupted call, so do not report it.
     signals::park_if_terminating();
 
-    match (&done, after) {
-        // Closing the session returns an unacknowledged message to the queue.
-        (Err(_), _) | (Ok(()), After::Ack) => client.close(),
-        (Ok(()), After::Leave) => client.detach(),
+    // Closing the session returns an unacknowledged message to the queue. Detaching does not.
+    let keeps_session = done.is_ok() && after == AfterPrint::LeaveUnacked;
+    if keeps_session {
+        client.detach();
+    } else {
+        client.close();
     }
     done.map(|()| ExitCode::SUCCESS)
 }
 
 /// One `tercet queue pop` on a connected client.
 struct Pop<'a> {
-    client: &'a Scope<'a>,
+    scope: &'a Scope<'a>,
     queue: &'a OsStr,
     /// The longest wait for a message.
     wait: Duration,
-    after: After,
+    after: AfterPrint,
     output: &'a Output,
 }
 
 impl Pop<'_> {
     /// Pops a message and prints it. Any acknowledgement is sent only after the message is printed,
     /// which gives at-least-once delivery.
-    fn run(&self, how: ConsumerOptions) -> Result<(), Failure> {
-        let topic = topic(self.client, self.queue);
+    fn run(&self, options: ConsumerOptions) -> Result<(), Failure> {
+        let topic = topic_handle(self.scope, self.queue);
 
         // Prefer the plain queue API, because it works at every cluster feature level. Only a topic
         // has dead letters, subscriptions or a policy.
-        let may_be_plain = how.side == SubQueue::Live && self.client.subscription.is_none();
+        let may_be_plain = options.side == SubQueue::Live && self.scope.subscription.is_none();
         let is_plain = may_be_plain && topic.policy().wait()?.is_none();
-        let pending_ack =
-            if is_plain { self.pop_plain(how.visibility)? } else { self.pop_topic(&topic, how)? };
+        let pending_ack = if is_plain {
+            self.pop_plain(options.visibility)?
+        } else {
+            self.pop_topic(&topic, options)?
+        };
 
         if let Some(ack) = pending_ack {
             ack.wait()?;
@@ -315,7 +328,7 @@ impl Pop<'_> {
 
     /// Pops and prints a message of a plain queue. With `--ack`, returns the ack that it has sent.
     fn pop_plain(&self, visibility: Duration) -> Result<Option<Pending<()>>, Failure> {
-        let popped = self.client.queue(self.queue.as_bytes()).pop(visibility, self.wait).wait()?;
+        let popped = self.scope.queue(self.queue.as_bytes()).pop(visibility, self.wait).wait()?;
         let Some(message) = popped else { return Err(self.nothing_ready()) };
 
         let client::Message { id, delivery, priority, ref payload, .. } = message;
@@ -323,8 +336,8 @@ impl Pop<'_> {
         self.print(with_payload(document, payload), MessageId { partition: 0, id }, payload)?;
 
         match self.after {
-            After::Ack => Ok(Some(message.ack())),
-            After::Leave => Ok(None),
+            AfterPrint::Ack => Ok(Some(message.ack())),
+            AfterPrint::LeaveUnacked => Ok(None),
         }
     }
 
@@ -332,11 +345,11 @@ impl Pop<'_> {
     fn pop_topic(
         &self,
         topic: &Topic,
-        how: ConsumerOptions,
+        options: ConsumerOptions,
     ) -> Result<Option<Pending<()>>, Failure> {
         coverage::warn_of_deleted_default(topic, self.output)?;
-        let Some(message) = topic.pop(how, self.wait).wait()? else {
-            return Err(manage::halted(topic, how.side).unwrap_or_else(|| self.nothing_ready()));
+        let Some(message) = topic.pop(options, self.wait).wait()? else {
+            return Err(manage::halted(topic, options.side).unwrap_or_else(|| self.nothing_ready()));
         };
 
         let (document, _) = format::message(&message);
@@ -348,8 +361,8 @@ impl Pop<'_> {
         }
 
         match self.after {
-            After::Ack => Ok(Some(message.ack())),
-            After::Leave => Ok(None),
+            AfterPrint::Ack => Ok(Some(message.ack())),
+            AfterPrint::LeaveUnacked => Ok(None),
         }
     }
 
@@ -357,8 +370,8 @@ impl Pop<'_> {
     fn print(&self, document: Value, id: MessageId, payload: &[u8]) -> Result<(), Failure> {
         let note =
             format!("id {id} delivery {} priority {}", document["delivery"], document["priority"]);
-        self.output.bytes(&about(self.queue, document), payload, &note)?;
-        if self.after == After::Ack { self.output.sync() } else { Ok(()) }
+        self.output.bytes(&with_queue_name(self.queue, document), payload, &note)?;
+        if self.after == AfterPrint::Ack { self.output.sync() } else { Ok(()) }
     }
 
     fn nothing_ready(&self) -> Failure {

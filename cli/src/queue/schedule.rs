@@ -14,9 +14,8 @@ pub fn set(
     is_interval: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    // Skip the warnings for an `--every` schedule. `Schedule::warnings` checks an expression that
-    // the user wrote for a missing time unit and for time zone mistakes. With `--every`, the
-    // expression is generated and uses no time zone.
+    // The warnings are about mistakes in an expression that the user wrote: a missing time unit, or
+    // a wrong time zone. An interval (`--every`) has a generated expression, and uses no time zone.
     let warnings = if is_interval { Vec::new() } else { schedule.warnings() };
     topic.schedule(label, schedule).wait()?;
 

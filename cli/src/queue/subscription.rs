@@ -1,7 +1,7 @@
 //! The `tercet queue` commands that create, delete and list subscriptions.
 
-use super::format::{self, HEAD, about};
-use super::{Scope, note_if_missing, topic as existing};
+use super::format::{self, HEAD, with_queue_name};
+use super::{Scope, note_if_missing, topic_handle};
 use crate::args::subscription::Subscriptions;
 use crate::output::{Failure, Output, name as json_name};
 use client::topic::{Policy, SubscriptionOptions, SubscriptionStats, Topic};
@@ -10,7 +10,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use wire::text::Readable;
 
-pub fn run(client: &Scope<'_>, command: Subscriptions, output: &Output) -> Result<(), Failure> {
+pub fn run(scope: &Scope<'_>, command: Subscriptions, output: &Output) -> Result<(), Failure> {
     match command {
         Subscriptions::Subscribe {
             topic,
@@ -22,7 +22,8 @@ pub fn run(client: &Scope<'_>, command: Subscriptions, output: &Output) -> Resul
             drop_oldest,
             policy,
         } => {
-            let mut options = SubscriptionOptions::new().policy(move |it| *it = policy.of(*it));
+            let mut options =
+                SubscriptionOptions::new().policy(move |it| *it = policy.applied_to(*it));
             if let Some(drop_oldest) = drop_oldest {
                 options = options.drop_oldest(drop_oldest);
             }
@@ -37,49 +38,53 @@ pub fn run(client: &Scope<'_>, command: Subscriptions, output: &Output) -> Resul
                 options = options.inherit();
             }
 
-            let whole = client.topic(topic.as_bytes());
-            let subscription = whole.subscribe(&name, options).wait()?;
+            let handle = scope.topic(topic.as_bytes());
+            let subscription = handle.subscribe(&name, options).wait()?;
             let stats = subscription.subscription_stats().wait()?;
-            print_subscribed(&whole, &topic, &stats, output)
+            print_subscribed(&handle, &topic, &stats, output)
         }
         Subscriptions::Unsubscribe { topic, name } => {
-            existing(client, &topic).subscription(&name).delete().wait()?;
-            let document = about(&topic, json!({ "subscription": name, "deleted": true }));
+            topic_handle(scope, &topic).subscription(&name).delete().wait()?;
+            let document =
+                with_queue_name(&topic, json!({ "subscription": name, "deleted": true }));
             output.result(&document, &format!("{name} is deleted"))
         }
         Subscriptions::List { topic } => {
-            note_if_missing(client, &topic, output)?;
-            let all = existing(client, &topic).subscriptions().wait()?;
+            note_if_missing(scope, &topic, output)?;
+            let all = topic_handle(scope, &topic).subscriptions().wait()?;
             output.note(&format!("{HEAD}SUBSCRIPTION"))?;
             output.rows(all.iter().map(row))
         }
     }
 }
 
-/// Prints a subscription of the topic `whole`, with a note on the settings that it does not share
-/// with the topic.
+/// Prints a subscription of `topic`, with a note on the settings that it does not share with the
+/// topic.
 fn print_subscribed(
-    whole: &Topic,
-    topic: &OsStr,
+    topic: &Topic,
+    topic_name: &OsStr,
     stats: &SubscriptionStats,
     output: &Output,
 ) -> Result<(), Failure> {
-    // A service may have rights on its own subscription alone.
-    let of_topic = whole.policy().wait().ok().flatten();
-    let differences = of_topic.map(|it| differences(&it, &stats.stats.total.policy));
-    let (keys, lines): (Vec<_>, Vec<_>) = differences.into_iter().flatten().unzip();
+    // Ignore an error, because the caller may have rights on its subscription but not on the topic.
+    let topic_policy = topic.policy().wait().ok().flatten();
+    let differences = match topic_policy {
+        Some(topic_policy) => differences(&topic_policy, &stats.stats.total.policy),
+        None => Vec::new(),
+    };
+    let (setting_names, descriptions): (Vec<_>, Vec<_>) = differences.into_iter().unzip();
 
     let (mut document, _) = row(stats);
-    document["not_inherited"] = json!(keys);
-    let text = format!("{} is subscribed to {}", label(stats), topic.as_bytes().readable());
+    document["not_inherited"] = json!(setting_names);
+    let text = format!("{} is subscribed to {}", label(stats), topic_name.as_bytes().readable());
     output.result(&document, &text)?;
 
-    if lines.is_empty() {
+    if descriptions.is_empty() {
         return Ok(());
     }
     output.note(&format!(
         "these settings are not the topic's. See --inherit:\n  {}",
-        lines.join("\n  ")
+        descriptions.join("\n  ")
     ))
 }
 
@@ -99,7 +104,7 @@ fn differences(topic: &Policy, subscription: &Policy) -> Vec<(String, String)> {
 }
 
 pub fn row(subscription: &SubscriptionStats) -> (Value, String) {
-    let (mut document, text) = format::standing(&subscription.stats.total, &label(subscription));
+    let (mut document, text) = format::depth_row(&subscription.stats.total, &label(subscription));
 
     let settings = json!({
         "queue": json_name(&subscription.stats.name),

@@ -3,8 +3,8 @@
 //! Each command runs under a supervisor process. The supervisor kills the command before the
 //! message can be delivered again, even if this process is stopped or killed.
 
-use super::format::{about, id_of, term};
-use super::{Scope, topic};
+use super::format::{id_of, term, with_queue_name};
+use super::{Scope, topic_handle};
 use crate::args::OnLost;
 use crate::args::queue::Work;
 use crate::output::{Failure, Output, exit};
@@ -49,9 +49,14 @@ impl StopSignals {
         self.count
     }
 
+    /// Collects the signals that have arrived, and returns true if there has been any.
+    fn poll_any(&mut self) -> bool {
+        self.poll_count() > 0
+    }
+
     /// Collects the signals that have arrived, and counts one that a job's supervisor has received
     /// as a request to stop this worker. A signal that reached both processes counts once.
-    fn poll_with_supervisor(&mut self, supervised: &Outcome) {
+    fn count_signal_to_supervisor(&mut self, supervised: &Outcome) {
         self.poll_count();
         if supervised.signalled {
             self.count = self.count.max(1);
@@ -121,24 +126,24 @@ struct Worker<'a> {
     jobs: Vec<Job>,
     pending_acks: Vec<PendingAck>,
     /// The last time at which a job was running.
-    busy_at: Instant,
-    reaped_at: Instant,
+    last_busy_at: Instant,
+    last_reaped_at: Instant,
     ack_error: Option<Error>,
 }
 
 /// Runs the command for each message until the worker must stop, and then waits for the running
 /// jobs.
-pub fn work(client: &Scope<'_>, work: &Work, output: &Output) -> Result<(), Failure> {
+pub fn work(scope: &Scope<'_>, work: &Work, output: &Output) -> Result<(), Failure> {
     let stop_signals =
         StopSignals { signals: Signals::new(not_ignored(&ENDING)?)?, count: 0, first_at: None };
 
-    let how = ConsumerOptions {
+    let options = ConsumerOptions {
         visibility: work.visibility,
         overflow: work.overflow,
         ..ConsumerOptions::DEFAULT
     };
-    super::coverage::warn_of_deleted_default(&topic(client, &work.name), output)?;
-    let mut consumer = topic(client, &work.name).consumer(how);
+    super::coverage::warn_of_deleted_default(&topic_handle(scope, &work.name), output)?;
+    let mut consumer = topic_handle(scope, &work.name).consumer(options);
 
     let now = Instant::now();
     let mut worker = Worker {
@@ -147,8 +152,8 @@ pub fn work(client: &Scope<'_>, work: &Work, output: &Output) -> Result<(), Fail
         stop_signals,
         jobs: Vec::new(),
         pending_acks: Vec::new(),
-        busy_at: now,
-        reaped_at: now,
+        last_busy_at: now,
+        last_reaped_at: now,
         ack_error: None,
     };
     let mut result = worker.receive(&mut consumer);
@@ -157,7 +162,7 @@ pub fn work(client: &Scope<'_>, work: &Work, output: &Output) -> Result<(), Fail
     // once the jobs have ended.
     let pending_drain = consumer.drain();
 
-    // See the running jobs to their end even after an error, and return the first error.
+    // Wait for the running jobs even after an error, and return the first error.
     while worker.busy_slots() > 0 {
         worker.sleep_until_next_check();
         result = result.and(worker.advance_jobs_and_acks());
@@ -178,17 +183,17 @@ impl Worker<'_> {
         self.jobs.len() + self.pending_acks.len()
     }
 
-    /// Starts a job for each message, until the worker must stop.
+    /// Starts a job for each message, until `--count` jobs have started, a termination signal
+    /// arrives, or the worker has been idle for the time that `--idle` allows.
     fn receive(&mut self, consumer: &mut Consumer) -> Result<(), Failure> {
         let mut intake = Intake { jobs_left: self.work.count.unwrap_or(u64::MAX), refusal: None };
         let mut pending_receive = None;
-        while intake.jobs_left > 0 && self.stop_signals.poll_count() == 0 {
+        while intake.jobs_left > 0 && !self.stop_signals.poll_any() {
             self.advance_jobs_and_acks()?;
 
             // Receive nothing while all slots are busy, or if a signal has just arrived.
-            if self.busy_slots() >= self.work.concurrency.get()
-                || self.stop_signals.poll_count() > 0
-            {
+            let are_all_slots_busy = self.busy_slots() >= self.work.concurrency.get();
+            if are_all_slots_busy || self.stop_signals.poll_any() {
                 self.sleep_until_next_check();
                 continue;
             }
@@ -200,8 +205,8 @@ impl Worker<'_> {
             pending_receive = None;
 
             self.note_consumer_error(consumer, &mut intake)?;
-            let flow = self.on_received(received, &mut intake)?;
-            if flow.is_break() {
+            let is_idle_too_long = self.on_received(received, &mut intake)?.is_break();
+            if is_idle_too_long {
                 break;
             }
         }
@@ -250,7 +255,7 @@ impl Worker<'_> {
 
     /// True if the worker has had no job for the time that `--idle` allows.
     fn is_idle_limit_reached(&self) -> bool {
-        self.busy_slots() == 0 && self.work.idle.is_some_and(|it| self.busy_at.elapsed() >= it)
+        self.busy_slots() == 0 && self.work.idle.is_some_and(|it| self.last_busy_at.elapsed() >= it)
     }
 
     /// Starts a job for a message, or gives the message back if a termination signal has arrived.
@@ -259,7 +264,7 @@ impl Worker<'_> {
         message: Received,
         intake: &mut Intake,
     ) -> Result<(), Failure> {
-        let is_stopping = self.stop_signals.poll_count() > 0;
+        let is_stopping = self.stop_signals.poll_any();
         if is_stopping {
             message.give_back().wait()?;
         } else {
@@ -285,7 +290,7 @@ impl Worker<'_> {
     /// or nack is answered.
     fn advance_jobs_and_acks(&mut self) -> Result<(), Failure> {
         if self.busy_slots() > 0 {
-            self.busy_at = Instant::now();
+            self.last_busy_at = Instant::now();
         }
 
         // Each step runs even if an earlier one has failed.
@@ -303,12 +308,12 @@ impl Worker<'_> {
 
         // Go backwards, so that a removal does not shift the jobs that are still to come.
         for at in (0..self.jobs.len()).rev() {
-            // If the supervisor's state cannot be read, `finish` waits for it and reports the
+            // If the supervisor's state cannot be read, `finish_job` waits for it and reports the
             // error.
             let has_ended = self.jobs[at].supervisor.has_ended().unwrap_or(true);
             if has_ended {
                 let job = self.jobs.remove(at);
-                result = result.and(self.finish(job));
+                result = result.and(self.finish_job(job));
             } else {
                 self.jobs[at].extend(self.work, must_kill);
             }
@@ -335,9 +340,9 @@ impl Worker<'_> {
 
     /// Reaps the exited processes that commands have left behind, at most once per `REAP_EVERY`.
     fn reap_orphans(&mut self) -> Result<(), Failure> {
-        let was_busy_since_reap = self.busy_at >= self.reaped_at;
-        if was_busy_since_reap && self.reaped_at.elapsed() >= REAP_EVERY {
-            self.reaped_at = Instant::now();
+        let was_busy_since_reap = self.last_busy_at >= self.last_reaped_at;
+        if was_busy_since_reap && self.last_reaped_at.elapsed() >= REAP_EVERY {
+            self.last_reaped_at = Instant::now();
             let kills_running = false;
             process_tree::reap_others(&self.running_supervisor_ids(), kills_running)?;
         }
@@ -349,18 +354,24 @@ impl Worker<'_> {
     }
 
     /// Sends the ack or nack for a job whose supervisor has exited.
-    fn finish(&mut self, Job { message, supervisor, is_overdue, .. }: Job) -> Result<(), Failure> {
-        // If this supervisor was killed, `finish` kills what it left behind, but must spare the
-        // other jobs.
+    fn finish_job(
+        &mut self,
+        Job { message, supervisor, is_overdue, .. }: Job,
+    ) -> Result<(), Failure> {
+        // If this supervisor was killed, it has no report, and the processes that it left behind
+        // are killed here. The other jobs must be spared.
         let report = supervisor.finish(&self.running_supervisor_ids())?;
 
+        // A termination signal to the supervisor also stops this worker.
         if let Some(Report::Ran(outcome)) = &report {
-            self.stop_signals.poll_with_supervisor(outcome);
+            self.stop_signals.count_signal_to_supervisor(outcome);
         }
 
+        // A command without an exit status gets a text to report in its place.
         let status: JobStatus = match report {
             Some(Report::CannotRun(error)) => {
-                return Err(cannot_run(self.work, &message, &io::Error::from_raw_os_error(error)));
+                let why = io::Error::from_raw_os_error(error);
+                return Err(give_back_and_fail(self.work, &message, &why));
             }
             Some(Report::Ran(Outcome { how: Ended::Signal(_), .. })) if is_overdue => {
                 Err("the command exceeded --time-limit")
@@ -385,7 +396,7 @@ impl Worker<'_> {
 
         // Ctrl-C also kills the command, so return the message without counting a failed delivery.
         // An overdue command has failed regardless of the signal.
-        let was_interrupted = self.stop_signals.poll_count() > 0 && !is_overdue;
+        let was_interrupted = self.stop_signals.poll_any() && !is_overdue;
         if was_interrupted {
             (AckKind::GiveBack, "given-back")
         } else {
@@ -407,7 +418,7 @@ impl Worker<'_> {
             let status = pending_ack.status.ok().and_then(|status| status.code());
             let reported =
                 json!({ "id": id_of(id), "status": status, "outcome": outcome, "error": error });
-            self.output.report(&about(&self.work.name, reported));
+            self.output.report(&with_queue_name(&self.work.name, reported));
         }
 
         let status = pending_ack.status.map_or_else(String::from, |status| status.to_string());
@@ -424,7 +435,7 @@ fn exit_status(how: Ended) -> ExitStatus {
 }
 
 /// Returns a message to its queue because its command could not be started.
-fn cannot_run(work: &Work, message: &Received, why: &io::Error) -> Failure {
+fn give_back_and_fail(work: &Work, message: &Received, why: &io::Error) -> Failure {
     if let Err(error) = message.give_back().wait() {
         return error.into();
     }
@@ -452,8 +463,8 @@ fn start(work: &Work, message: &Received, output: &Output) -> io::Result<Supervi
 
 impl Job {
     fn start(work: &Work, message: Received, output: &Output) -> Result<Job, Failure> {
-        let supervisor =
-            start(work, &message, output).map_err(|why| cannot_run(work, &message, &why))?;
+        let supervisor = start(work, &message, output)
+            .map_err(|why| give_back_and_fail(work, &message, &why))?;
 
         let begun = Moment::now();
         Ok(Job {

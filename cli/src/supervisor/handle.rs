@@ -26,7 +26,7 @@ pub struct Supervisor {
     /// them either.
     child_ends: (PipeReader, PipeWriter),
     /// The deadline that was sent last.
-    sent: Option<Moment>,
+    sent_deadline: Option<Moment>,
     /// True once `revoke` has set a final deadline, which can no longer be moved.
     is_revoked: bool,
 }
@@ -43,9 +43,9 @@ impl Supervisor {
         output: &Output,
         prepare: impl FnOnce(&mut Command),
     ) -> io::Result<Supervisor> {
-        // Become a subreaper: if the supervisor is killed, its descendants become children of this
-        // process, and `finish` can kill them.
-        process_tree::adopt()?;
+        // If the supervisor is killed, its descendants must become children of this process, so
+        // that `finish` can kill them.
+        process_tree::become_subreaper()?;
 
         let (child_orders, orders) = pipe()?;
         let (report, child_report) = pipe()?;
@@ -71,7 +71,14 @@ impl Supervisor {
 
         let process = process.spawn()?;
         let child_ends = (child_orders, child_report);
-        Ok(Supervisor { process, orders, report, child_ends, sent: None, is_revoked: false })
+        Ok(Supervisor {
+            process,
+            orders,
+            report,
+            child_ends,
+            sent_deadline: None,
+            is_revoked: false,
+        })
     }
 
     /// Takes the command's standard input, if it is piped.
@@ -82,10 +89,10 @@ impl Supervisor {
     /// Moves the command's deadline to `until`.
     pub fn hold_until(&mut self, until: Moment) {
         let has_moved =
-            self.sent.is_none_or(|sent| until > sent.after(EXTENSION_MIN) || until < sent);
+            self.sent_deadline.is_none_or(|sent| until > sent.after(EXTENSION_MIN) || until < sent);
         if has_moved && !self.is_revoked {
-            self.sent = Some(until);
-            self.order(Order::Held(until));
+            self.sent_deadline = Some(until);
+            self.order(Order::Deadline(until));
         }
     }
 
@@ -93,7 +100,7 @@ impl Supervisor {
     pub fn revoke(&mut self, within: Duration) {
         if !self.is_revoked {
             self.is_revoked = true;
-            self.order(Order::Held(Moment::now().after(within)));
+            self.order(Order::Deadline(Moment::now().after(within)));
         }
     }
 

@@ -35,7 +35,7 @@ impl Moment {
 pub enum Order {
     /// Sets the command's deadline: the time until which its lock or queue message is guaranteed to
     /// be held.
-    Held(Moment),
+    Deadline(Moment),
     /// Send this signal to the command.
     Signal(i32),
     /// Send this signal to the command and its descendants. A nested tool gets it in place of its
@@ -48,7 +48,7 @@ pub enum Order {
 impl Order {
     pub fn send(self, to: &mut impl Write) -> io::Result<()> {
         let (what, value) = match self {
-            Order::Held(until) => (0, until.0),
+            Order::Deadline(until) => (0, until.0),
             Order::Signal(signal) => (1, u64::from(signal.unsigned_abs())),
             Order::SignalAll(signal) => (2, u64::from(signal.unsigned_abs())),
             Order::StopLingering => (3, 0),
@@ -58,7 +58,7 @@ impl Order {
 
     pub fn read(from: &mut impl Read) -> Option<Order> {
         match read_pair(from)? {
-            (0, until) => Some(Order::Held(Moment(until))),
+            (0, until) => Some(Order::Deadline(Moment(until))),
             (1, signal) => Some(Order::Signal(i32::try_from(signal).ok()?)),
             (2, signal) => Some(Order::SignalAll(i32::try_from(signal).ok()?)),
             _ => Some(Order::StopLingering),

@@ -77,23 +77,23 @@ pub struct Pipes {
     pub report: i32,
 }
 
-/// Runs the command, and terminates it by the deadline.
+/// The main function of the supervisor process. Runs the command, and terminates it by the deadline
+/// that the tool (the parent `tercet` process) sends and keeps advancing. Then reports to the tool.
 pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString], output: &Output) -> Done {
     let path = |fd: i32| format!("/proc/{}/fd/{fd}", pipes.process);
     let mut orders = File::open(path(pipes.orders))?;
     let mut report_pipe = OpenOptions::new().write(true).open(path(pipes.report))?;
 
-    // Become a subreaper, so that the command's orphaned descendants become children of this
-    // process.
-    process_tree::adopt()?;
+    // The command's orphaned descendants must not escape the deadline.
+    process_tree::become_subreaper()?;
     let (events, inbox) = sync_channel(EVENTS_MAX);
-    let signalled = watch_signals(events.clone())?;
+    let got_termination_signal = watch_signals(events.clone())?;
 
     // The command must not start without a deadline. None arrives if the tool has already exited.
     let Some(deadline) = await_deadline(&mut orders, &events) else {
         return Ok(ExitCode::FAILURE);
     };
-    watch_orders(orders, events);
+    forward_orders_in_background(orders, events);
 
     // Do not start the command if its deadline has already passed, unless `--on-lost warn` was
     // given. The deadline can have passed if this supervisor process was suspended during its
@@ -101,10 +101,11 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString], output: &Outp
     let is_too_late = terms.on_lost != OnLost::Warn && Moment::now() >= deadline;
     let started = if is_too_late { Err(Report::NotStarted) } else { start(command) };
     let report = match started {
-        Err(report) => report,
+        Err(why_not_started) => why_not_started,
         Ok(child) => {
             let outcome = Supervised::new(child, deadline, terms).run(&inbox, output)?;
-            Report::Ran(Outcome { signalled: signalled.load(Ordering::SeqCst), ..outcome })
+            let signalled = got_termination_signal.load(Ordering::SeqCst);
+            Report::Ran(Outcome { signalled, ..outcome })
         }
     };
 
@@ -119,7 +120,7 @@ fn await_deadline(orders: &mut File, events: &SyncSender<Event>) -> Option<Momen
     let mut until = None;
     while until.is_none() || ioctl_fionread(&*orders).is_ok_and(|bytes| bytes > 0) {
         match Order::read(orders)? {
-            Order::Held(newer) => until = Some(newer),
+            Order::Deadline(newer) => until = Some(newer),
             // Pass other orders to the main loop through `events`. The main loop has not started
             // yet, so `send` would block forever on a full channel. `try_send` drops the order
             // instead. That is acceptable because there are only a few distinct orders, so a full
@@ -172,7 +173,7 @@ fn watch_signals(events: SyncSender<Event>) -> Result<Arc<AtomicBool>, Failure> 
     Ok(signalled)
 }
 
-fn watch_orders(mut orders: File, events: SyncSender<Event>) {
+fn forward_orders_in_background(mut orders: File, events: SyncSender<Event>) {
     std::thread::spawn(move || {
         while let Some(order) = Order::read(&mut orders) {
             let Ok(()) = events.send(Event::Order(order)) else { return };

@@ -1,6 +1,6 @@
 //! Finds, signals and reaps this process's descendants, in any process group or session.
 //!
-//! [`adopt`] makes this process a subreaper, so an orphaned descendant becomes its child and cannot
+//! After [`become_subreaper`], an orphaned descendant becomes a child of this process, and cannot
 //! escape.
 
 use rustix::io::Errno;
@@ -13,7 +13,7 @@ use std::io;
 use std::path::Path;
 
 /// Makes this process a subreaper, so that orphaned descendants become its children.
-pub fn adopt() -> io::Result<()> {
+pub fn become_subreaper() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
 }
 
@@ -46,7 +46,7 @@ pub fn descendants_except(is_skipped: impl Fn(Process) -> bool) -> io::Result<Ve
 
 /// Like [`descendants_except`], but does not read all of `/proc` if the kernel lists children. That
 /// list can miss a child while another one exits.
-pub fn most_descendants() -> io::Result<Vec<Process>> {
+pub fn descendants_best_effort() -> io::Result<Vec<Process>> {
     if !Path::new("/proc/thread-self/children").exists() {
         return descendants_except(|_| false);
     }

@@ -27,14 +27,15 @@ pub(super) struct Supervised {
     /// The exit status and exit time of the command itself. Its descendants may still run.
     command_exit: Option<Exit>,
     /// The time of the next search for processes that may not be signalled.
-    search_at: Moment,
+    next_search_at: Moment,
     /// The pause before that search.
     search_pause: Duration,
     lost: bool,
     stopped: bool,
     /// True if termination began because descendants outlived the command by the linger time.
     has_linger_expired: bool,
-    overran: bool,
+    /// True if a descendant could not be sent SIGKILL, because it belongs to another user.
+    has_kill_failed: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -45,7 +46,7 @@ struct Exit {
 
 impl Supervised {
     pub fn new(child: Pid, deadline: Moment, terms: Terms) -> Supervised {
-        let search_at = match terms.on_lost {
+        let next_search_at = match terms.on_lost {
             OnLost::Term | OnLost::Kill => Moment::now().after(SEARCH_PAUSE_MIN),
             OnLost::Warn => Moment::NEVER,
         };
@@ -56,12 +57,12 @@ impl Supervised {
             terms,
             terminating_since: None,
             command_exit: None,
-            search_at,
+            next_search_at,
             search_pause: SEARCH_PAUSE_MIN,
             lost: false,
             stopped: false,
             has_linger_expired: false,
-            overran: false,
+            has_kill_failed: false,
         }
     }
 
@@ -96,17 +97,18 @@ impl Supervised {
         Outcome {
             how: self.command_exit.expect("the command is one of those that were reaped").how,
             lost: self.lost || now > self.deadline,
-            stopped: self.stopped && !self.overran,
-            leftovers_ended: self.has_linger_expired && !self.overran,
-            overran: self.overran,
+            stopped: self.stopped && !self.has_kill_failed,
+            leftovers_ended: self.has_linger_expired && !self.has_kill_failed,
+            overran: self.has_kill_failed,
             signalled: false,
         }
     }
 
-    /// Carries out an order from the tool.
+    /// Carries out an order from the parent `tercet` process. The command may itself run `tercet`,
+    /// which then starts a nested supervisor.
     fn obey(&mut self, order: Order) -> Result<(), Failure> {
         match order {
-            Order::Held(deadline) => self.deadline = deadline,
+            Order::Deadline(deadline) => self.deadline = deadline,
             Order::Signal(signal) => {
                 // Once the command has been reaped, another process may have its ID.
                 if self.command_exit.is_none()
@@ -159,8 +161,8 @@ impl Supervised {
     fn enforce_deadline(&mut self, now: Moment, output: &Output) -> Result<Duration, Failure> {
         // Termination begins when the deadline is near, or when the command has exited and its
         // descendants have used up the linger time.
-        let term_at = self.terms.term_at(self.deadline);
-        if now >= term_at {
+        let sigterm_at = self.terms.sigterm_at(self.deadline);
+        if now >= sigterm_at {
             self.terminate_for_deadline(now)?;
         }
         let linger_until = self.linger_until();
@@ -170,14 +172,14 @@ impl Supervised {
         }
 
         let Some(terminating_since) = self.terminating_since else {
-            let next_due = term_at.min(linger_until);
+            let next_due = sigterm_at.min(linger_until);
             return Ok(next_due.since(now));
         };
 
         // Termination has begun, and SIGKILL follows after the grace period.
-        let kill_at = self.terms.kill_at(self.deadline, terminating_since);
-        if now < kill_at {
-            return Ok(kill_at.since(now));
+        let sigkill_at = self.terms.sigkill_at(self.deadline, terminating_since);
+        if now < sigkill_at {
+            return Ok(sigkill_at.since(now));
         }
         let until_next_kill = self.kill_descendants(output)?;
         Ok(until_next_kill)
@@ -206,9 +208,9 @@ impl Supervised {
         let Some(&process) = refused.first() else { return Ok(KILL_EVERY) };
 
         // A process of another user cannot be killed. Warn once, and wait for it to exit.
-        if !self.overran {
-            self.overran = true;
-            warn(output, process, "and cannot be stopped. It is still running");
+        if !self.has_kill_failed {
+            self.has_kill_failed = true;
+            warn_of_other_user(output, process, "and cannot be stopped. It is still running");
         }
         Ok(WAIT_MAX)
     }
@@ -225,7 +227,7 @@ impl Supervised {
         self.terminating_since = Some(now);
         self.stopped = self.command_exit.is_none() && test_kill_process(self.child).is_ok();
 
-        if now < self.terms.kill_at(self.deadline, now) {
+        if now < self.terms.sigkill_at(self.deadline, now) {
             // A nested tool passes the signal on to its own command.
             signal_each(descendants_outside_nested_supervisors()?, Signal::TERM);
             // Resume processes that Ctrl-Z suspended, so that they can handle SIGTERM within the
@@ -235,23 +237,25 @@ impl Supervised {
         Ok(())
     }
 
-    /// Warns of the first descendant that could not be stopped at the deadline.
+    /// Searches, at growing intervals, for a descendant that belongs to another user and so cannot
+    /// be signalled. Warns of the first one, so that the user learns of it before the deadline.
     fn warn_of_unstoppable_descendant(
         &mut self,
         now: Moment,
         output: &Output,
     ) -> Result<(), Failure> {
-        if now < self.search_at || self.overran {
+        // A failed kill has already printed its own warning.
+        if now < self.next_search_at || self.has_kill_failed {
             return Ok(());
         }
 
         self.search_pause = SEARCH_PAUSE_MAX.min(2 * self.search_pause);
-        self.search_at = now.after(self.search_pause);
+        self.next_search_at = now.after(self.search_pause);
 
-        let descendants = process_tree::most_descendants()?;
+        let descendants = process_tree::descendants_best_effort()?;
         if let Some(process) = descendants.into_iter().find(|it| it.is_unstoppable()) {
-            self.search_at = Moment::NEVER;
-            warn(
+            self.next_search_at = Moment::NEVER;
+            warn_of_other_user(
                 output,
                 process,
                 "so it cannot be stopped if the lock or message is lost. Run tercet as that user, for example with sudo before it",
@@ -281,7 +285,7 @@ fn signal_each(mut processes: Vec<Process>, signal: Signal) -> Vec<Process> {
 }
 
 /// Prints a warning from this process, because the tool may be suspended or gone.
-fn warn(output: &Output, process: Process, consequence: &str) {
+fn warn_of_other_user(output: &Output, process: Process, consequence: &str) {
     let pid = process.pid;
     let text = format!(
         "tercet: warning: the command's process {pid} belongs to another user, {consequence}"

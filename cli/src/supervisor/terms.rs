@@ -18,7 +18,7 @@ pub struct Terms {
 
 impl Terms {
     /// Returns the time at which termination begins, unless the deadline `until` is advanced.
-    pub(super) fn term_at(&self, until: Moment) -> Moment {
+    pub(super) fn sigterm_at(&self, until: Moment) -> Moment {
         match self.on_lost {
             OnLost::Term => until.before(self.grace),
             OnLost::Kill => until,
@@ -27,7 +27,7 @@ impl Terms {
     }
 
     /// Returns the time at which to send SIGKILL, given that termination began at `since`.
-    pub(super) fn kill_at(&self, until: Moment, since: Moment) -> Moment {
+    pub(super) fn sigkill_at(&self, until: Moment, since: Moment) -> Moment {
         match self.on_lost {
             OnLost::Term | OnLost::Kill => until.min(since.after(self.grace)),
             OnLost::Warn => since.after(self.grace),
@@ -48,29 +48,29 @@ mod tests {
     #[test]
     fn a_command_has_its_whole_grace_before_the_deadline() {
         let terms = terms(OnLost::Term);
-        assert_eq!(terms.term_at(UNTIL), Moment(700));
-        assert_eq!(terms.kill_at(UNTIL, Moment(700)), UNTIL);
+        assert_eq!(terms.sigterm_at(UNTIL), Moment(700));
+        assert_eq!(terms.sigkill_at(UNTIL, Moment(700)), UNTIL);
     }
 
     #[test]
     fn a_command_is_killed_by_the_deadline_however_late_its_termination_began() {
         for terms in [terms(OnLost::Term), terms(OnLost::Kill)] {
-            assert!(terms.term_at(UNTIL) <= UNTIL);
+            assert!(terms.sigterm_at(UNTIL) <= UNTIL);
             for since in [701, 1_000, 5_000] {
-                assert_eq!(terms.kill_at(UNTIL, Moment(since)), UNTIL);
+                assert_eq!(terms.sigkill_at(UNTIL, Moment(since)), UNTIL);
             }
         }
     }
 
     #[test]
     fn a_termination_long_before_the_deadline_takes_only_the_grace() {
-        assert_eq!(terms(OnLost::Term).kill_at(UNTIL, Moment(100)), Moment(400));
+        assert_eq!(terms(OnLost::Term).sigkill_at(UNTIL, Moment(100)), Moment(400));
     }
 
     #[test]
     fn a_command_that_is_only_warned_has_no_deadline() {
         let terms = terms(OnLost::Warn);
-        assert_eq!(terms.term_at(UNTIL), Moment::NEVER);
-        assert_eq!(terms.kill_at(UNTIL, Moment(5_000)), Moment(5_300));
+        assert_eq!(terms.sigterm_at(UNTIL), Moment::NEVER);
+        assert_eq!(terms.sigkill_at(UNTIL, Moment(5_000)), Moment(5_300));
     }
 }

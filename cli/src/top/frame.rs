@@ -5,6 +5,7 @@
 //! samples of the same node. A node that restarted between the samples has no rates in that frame.
 
 use super::sample::{Listed, SAMPLING_KINDS, Sample, rows};
+use crate::cluster::table::shard_count;
 use crate::output::name;
 use client::locks::Activity;
 use client::namespaces::Namespace;
@@ -18,28 +19,29 @@ use wire::request::Family;
 /// Computes a display frame from two samples. `rows_max` is the maximum length of each list of the
 /// busiest locks, queues and namespaces.
 pub fn between(before: &Sample, now: &Sample, rows_max: usize) -> Value {
-    let seconds = (now.at - before.at).as_secs_f64();
+    let seconds = (now.probed_at - before.probed_at).as_secs_f64();
     let (nodes, requests) = node_and_request_rows(before, now, seconds);
 
-    // A sample's listings are read after its probes, so their rates have an interval of their own.
     // Locks report their own rates, and need no earlier sample.
-    let seconds_between_listings = (now.listed_at - before.listed_at).as_secs_f64();
     let locks = now.locks.clone().map(|locks| locks.iter().map(lock_row).collect());
-    let queues =
-        rate_rows(&before.queues, &now.queues, |it| &it.name, queue_row, seconds_between_listings);
+
+    // Queues and namespaces are listed after the nodes are probed, so their rates have an interval
+    // of their own.
+    let listing_seconds = (now.listed_at - before.listed_at).as_secs_f64();
+    let queues = rate_rows(&before.queues, &now.queues, |it| &it.name, queue_row, listing_seconds);
     let namespaces = rate_rows(
         &before.namespaces,
         &now.namespaces,
         |it| &it.name,
         namespace_row,
-        seconds_between_listings,
+        listing_seconds,
     );
 
-    // A listing that is unavailable has no rows, and `unknown` gives the reason.
-    let mut unknown = Map::new();
+    // A listing that is unavailable has no rows, and the frame gives the reason.
+    let mut why_unavailable = Map::new();
     for (field, listing) in [("locks", &locks), ("queues", &queues), ("namespaces", &namespaces)] {
         if let Err(why) = listing {
-            unknown.insert(field.into(), json!(why));
+            why_unavailable.insert(field.into(), json!(why));
         }
     }
 
@@ -47,14 +49,14 @@ pub fn between(before: &Sample, now: &Sample, rows_max: usize) -> Value {
     json!({
         "cluster": now.view.cluster,
         "state": now.view.state().name(),
-        "shards": now.view.groups.len() - 1,
+        "shards": shard_count(&now.view),
         "seconds": seconds,
         "nodes": nodes,
         "requests": busiest_rows(requests, no_limit),
         "locks": busiest_rows(locks.unwrap_or_default(), rows_max),
         "queues": busiest_rows(queues.unwrap_or_default(), rows_max),
         "namespaces": busiest_rows(namespaces.unwrap_or_default(), rows_max),
-        "unknown": unknown,
+        "unknown": why_unavailable,
     })
 }
 
@@ -71,7 +73,7 @@ fn node_and_request_rows(before: &Sample, now: &Sample, seconds: f64) -> (Vec<Va
         nodes.push(node_row(node, now, increase.as_ref(), seconds));
 
         let Some(increase) = increase else { continue };
-        for (kind, took) in &increase.kinds {
+        for (kind, took) in &increase.latencies_by_kind {
             latencies.entry(kind).or_default().add(took);
         }
     }
@@ -83,14 +85,14 @@ fn node_and_request_rows(before: &Sample, now: &Sample, seconds: f64) -> (Vec<Va
 /// A table row.
 struct Row {
     /// The activity score by which rows are sorted.
-    heat: f64,
+    activity: f64,
     content: Value,
 }
 
 /// Returns at most `count` rows, the most active first. Rows without activity are left out.
 fn busiest_rows(mut rows: Vec<Row>, count: usize) -> Vec<Value> {
-    rows.retain(|row| row.heat > 0.0);
-    rows.sort_by(|a, b| b.heat.total_cmp(&a.heat));
+    rows.retain(|row| row.activity > 0.0);
+    rows.sort_by(|a, b| b.activity.total_cmp(&a.activity));
     rows.into_iter().take(count).map(|row| row.content).collect()
 }
 
@@ -112,7 +114,8 @@ fn rate_rows<T>(
 
 fn node_row(node: &Node, now: &Sample, more: Option<&Increase>, seconds: f64) -> Value {
     let journals = now.statuses.get(&node.id).map(|status| rows(&status["journals"]));
-    let answered = |more: &Increase| more.kinds.values().map(Histogram::count).sum::<u64>();
+    let answered =
+        |more: &Increase| more.latencies_by_kind.values().map(Histogram::count).sum::<u64>();
 
     json!({
         "id": node.id,
@@ -122,7 +125,7 @@ fn node_row(node: &Node, now: &Sample, more: Option<&Increase>, seconds: f64) ->
         "leads": now.view.groups(|it| it.group > 0 && it.leader == Some(node.id)).len(),
         "connections": journals.map(|journals| total(journals, "connections")),
         "requests_per_s": more.map(|more| answered(more) as f64 / seconds),
-        "slow_per_s": more.map(|more| more.slow as f64 / seconds),
+        "slow_per_s": more.map(|more| more.slow_requests as f64 / seconds),
         "syncs_per_s": more.map(|more| more.syncs.count() as f64 / seconds),
         "sync_p99_below_us": more.and_then(|more| more.syncs.below(0.99)),
     })
@@ -138,7 +141,7 @@ fn request_row(kind: &str, took: &Histogram, seconds: f64) -> Row {
         "p99_below_us": took.below(0.99),
         "max_below_us": took.below(1.0),
     });
-    Row { heat: rate, content: row }
+    Row { activity: rate, content: row }
 }
 
 /// Builds a lock's row. Its grant rate and wait time come from the shard leader's recent lock
@@ -152,7 +155,7 @@ fn lock_row(lock: &Activity) -> Row {
         "waits": lock.waits,
         "wait_us": lock.wait().map(|wait| wait.as_micros() as u64),
     });
-    Row { heat: lock.rate(), content: row }
+    Row { activity: lock.rate(), content: row }
 }
 
 /// Builds a queue's row. A plain queue and its counters are deleted with its last message, so a
@@ -171,22 +174,21 @@ fn queue_row(before: Option<&Stats>, now: &Stats, seconds: f64) -> Row {
         "in_flight": total.in_flight,
         "dead": total.dead,
     });
-    Row { heat: pushed + acked, content: row }
+    Row { activity: pushed + acked, content: row }
 }
 
 fn namespace_row(before: Option<&Namespace>, now: &Namespace, seconds: f64) -> Row {
     let hits = now.hits.saturating_sub(before.map_or(0, |it| it.hits)) as f64 / seconds;
     let misses = now.misses.saturating_sub(before.map_or(0, |it| it.misses)) as f64 / seconds;
     let row = json!({ "namespace": name(&now.name), "hits_per_s": hits, "misses_per_s": misses });
-    Row { heat: hits + misses, content: row }
+    Row { activity: hits + misses, content: row }
 }
 
 /// The increase of one node's counters between two samples.
 struct Increase {
-    /// Maps each request kind to its latency histogram.
-    kinds: BTreeMap<&'static str, Histogram>,
+    latencies_by_kind: BTreeMap<&'static str, Histogram>,
     syncs: Histogram,
-    slow: u64,
+    slow_requests: u64,
 }
 
 impl Increase {
@@ -195,29 +197,32 @@ impl Increase {
     fn between(before: &Value, now: &Value) -> Option<Increase> {
         let has_less_uptime = now["uptime_ms"].as_u64() < before["uptime_ms"].as_u64();
         let has_restarted = now["pid"] != before["pid"] || has_less_uptime;
-        if has_restarted || !now["requests"].is_array() {
+        let reports_requests = now["requests"].is_array();
+        if has_restarted || !reports_requests {
             return None;
         }
 
         let latencies_of = |status: &Value, kind: &str| {
             let rows_of_kind = rows(&status["requests"]).iter().filter(|row| row["kind"] == kind);
-            Histogram::of(rows_of_kind.map(|row| &row["duration_us"]))
+            Histogram::sum_of(rows_of_kind.map(|row| &row["duration_us"]))
         };
 
         // A counter that has decreased also means a restart, so each subtraction may return `None`.
-        let mut kinds = BTreeMap::new();
+        let mut latencies_by_kind = BTreeMap::new();
         for kind in displayed_request_kinds() {
-            kinds.insert(kind, latencies_of(now, kind).since(&latencies_of(before, kind))?);
+            let latencies = latencies_of(now, kind).minus(&latencies_of(before, kind))?;
+            latencies_by_kind.insert(kind, latencies);
         }
 
         let cores_before = rows(&before["cores"]);
         let cores_now = rows(&now["cores"]);
-        let syncs_of = |cores: &[Value]| Histogram::of(cores.iter().map(|core| &core["sync_us"]));
-        let syncs = syncs_of(cores_now).since(&syncs_of(cores_before))?;
+        let syncs_of =
+            |cores: &[Value]| Histogram::sum_of(cores.iter().map(|core| &core["sync_us"]));
+        let syncs = syncs_of(cores_now).minus(&syncs_of(cores_before))?;
         let slow_of = |cores: &[Value]| total(cores, "requests_slow");
-        let slow = slow_of(cores_now).checked_sub(slow_of(cores_before))?;
+        let slow_requests = slow_of(cores_now).checked_sub(slow_of(cores_before))?;
 
-        Some(Increase { kinds, syncs, slow })
+        Some(Increase { latencies_by_kind, syncs, slow_requests })
     }
 }
 
@@ -245,7 +250,7 @@ struct Histogram {
 
 impl Histogram {
     /// Parses and sums histograms.
-    fn of<'a>(reported: impl Iterator<Item = &'a Value>) -> Histogram {
+    fn sum_of<'a>(reported: impl Iterator<Item = &'a Value>) -> Histogram {
         let mut all = Histogram::default();
         for one in reported {
             let number = |it: &Value| it.as_u64().unwrap_or_default();
@@ -263,7 +268,7 @@ impl Histogram {
     }
 
     /// Subtracts an earlier histogram. Returns `None` if any count has decreased.
-    fn since(mut self, before: &Histogram) -> Option<Histogram> {
+    fn minus(mut self, before: &Histogram) -> Option<Histogram> {
         for (bucket, then) in self.buckets.iter_mut().zip(before.buckets) {
             *bucket = bucket.checked_sub(then)?;
         }
@@ -304,9 +309,13 @@ mod tests {
     fn percentiles_cover_only_the_last_round() {
         let (before, now) = (status(1, &[5_000, 0, 2]), status(2, &[5_000, 0, 101, 0, 0, 1]));
         let more = Increase::between(&before, &now).unwrap();
-        let took = &more.kinds["CachePut"];
+        let took = &more.latencies_by_kind["CachePut"];
         assert_eq!([0.5, 0.99, 1.0].map(|share| took.below(share)), [Some(4), Some(4), Some(32)]);
-        assert_eq!(more.kinds.values().map(Histogram::count).sum::<u64>(), 100, "only the puts");
+        assert_eq!(
+            more.latencies_by_kind.values().map(Histogram::count).sum::<u64>(),
+            100,
+            "only the puts"
+        );
         assert_eq!(more.syncs.below(0.5), None);
     }
 

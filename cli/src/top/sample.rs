@@ -26,10 +26,10 @@ const QUEUES_MAX: u64 = 10_000;
 /// The cluster's status and counters at one point in time.
 pub struct Sample {
     /// The time at which the nodes were asked for their status.
-    pub at: Instant,
+    pub probed_at: Instant,
     /// The time at which locks, queues and namespaces were listed. Listing follows the status
-    /// requests, so this is a second later than `at` if the request to an unresponsive node had to
-    /// time out.
+    /// requests, so this is a second later than `probed_at` if the request to an unresponsive node
+    /// had to time out.
     pub listed_at: Instant,
     pub view: View,
     /// The status document of each responding node, by node ID.
@@ -66,36 +66,34 @@ impl Sampler {
             self.topology = topology;
         }
 
-        let at = Instant::now();
+        let probed_at = Instant::now();
         let probes = transport.probe_all(&self.topology.nodes);
         let view = View::new(&self.topology, &probes);
         let reported = self.topology.nodes.iter().zip(statuses(&probes));
         let statuses = reported.filter_map(|(node, status)| Some((node.id, status?))).collect();
 
         let client = &self.client;
-        Sample {
-            at,
-            listed_at: Instant::now(),
-            locks: list(&view, || history::all(client.locks().busiest())),
-            queues: match queue_count(&statuses) {
-                ..=QUEUES_MAX => list(&view, || client.topics().list("").wait()),
-                _ => Err(format!("there are over {QUEUES_MAX}; see tercet queue ls")),
-            },
-            namespaces: list(&view, || client.cache().namespaces().list().wait()),
-            view,
-            statuses,
-        }
+        let listed_at = Instant::now();
+        let locks = query_leaders(&view, || history::all(client.locks().busiest()));
+        let queues = if queue_count(&statuses) <= QUEUES_MAX {
+            query_leaders(&view, || client.topics().list("").wait())
+        } else {
+            Err(format!("there are over {QUEUES_MAX}; see tercet queue ls"))
+        };
+        let namespaces = query_leaders(&view, || client.cache().namespaces().list().wait());
+
+        Sample { probed_at, listed_at, view, statuses, locks, queues, namespaces }
     }
 }
 
-/// Runs `ask`, a query to every shard's leader. If a shard has no leader, returns an error without
-/// running it, because the query would stall the display until the request deadline.
-fn list<T>(view: &View, ask: impl FnOnce() -> Result<Vec<T>, Error>) -> Listed<T> {
+/// Runs a query that goes to every shard's leader. If a shard has no leader, returns an error
+/// without running it, because the query would stall the display until the request deadline.
+fn query_leaders<T>(view: &View, query: impl FnOnce() -> Result<Vec<T>, Error>) -> Listed<T> {
     if view.groups.iter().skip(1).any(|shard| shard.state() >= State::NoLeader) {
         return Err(String::from("a shard has no leader"));
     }
 
-    ask().map_err(|error| match error.code() {
+    query().map_err(|error| match error.code() {
         Some(Code::LevelTooLow) => String::from("the cluster's feature level is too low"),
         _ => error.to_string(),
     })

@@ -6,21 +6,8 @@ use crate::output::Output;
 use crate::output::colour::{BOLD, GREEN, RED, YELLOW};
 use serde_json::Value;
 
-/// A column of a table.
-struct Column {
-    heading: &'static str,
-    /// The column's JSON key in a row.
-    field: &'static str,
-    format: fn(&Value) -> String,
-}
-
-const fn column(
-    heading: &'static str,
-    field: &'static str,
-    format: fn(&Value) -> String,
-) -> Column {
-    Column { heading, field, format }
-}
+/// A column's heading, and its JSON key in a row. The key also selects the format: see [`cell`].
+type Column = (&'static str, &'static str);
 
 /// A table's definition.
 struct Table {
@@ -36,58 +23,58 @@ const TABLES: [Table; 5] = [
         field: "nodes",
         empty: "",
         columns: &[
-            column("node", "id", plain),
-            column("state", "up", |up| String::from(if *up == true { "up" } else { "down" })),
-            column("phi", "phi", tenths),
-            column("leads", "leads", plain),
-            column("conns", "connections", plain),
-            column("req/s", "requests_per_s", tenths),
-            column("slow/s", "slow_per_s", tenths),
-            column("sync p99", "sync_p99_below_us", below),
-            column("address", "address", plain),
+            ("node", "id"),
+            ("state", "up"),
+            ("phi", "phi"),
+            ("leads", "leads"),
+            ("conns", "connections"),
+            ("req/s", "requests_per_s"),
+            ("slow/s", "slow_per_s"),
+            ("sync p99", "sync_p99_below_us"),
+            ("address", "address"),
         ],
     },
     Table {
         field: "requests",
         empty: "none in this interval",
         columns: &[
-            column("req/s", "per_s", tenths),
-            column("mean", "mean_us", micros),
-            column("p50", "p50_below_us", below),
-            column("p99", "p99_below_us", below),
-            column("max", "max_below_us", below),
-            column("request", "kind", plain),
+            ("req/s", "per_s"),
+            ("mean", "mean_us"),
+            ("p50", "p50_below_us"),
+            ("p99", "p99_below_us"),
+            ("max", "max_below_us"),
+            ("request", "kind"),
         ],
     },
     Table {
         field: "locks",
         empty: "none released recently",
         columns: &[
-            column("grants/s", "grants_per_s", tenths),
-            column("waits", "waits", plain),
-            column("wait", "wait_us", micros),
-            column("lock", "lock", plain),
+            ("grants/s", "grants_per_s"),
+            ("waits", "waits"),
+            ("wait", "wait_us"),
+            ("lock", "lock"),
         ],
     },
     Table {
         field: "queues",
         empty: "no pushes or acknowledgements in this interval",
         columns: &[
-            column("pushed/s", "pushed_per_s", tenths),
-            column("acked/s", "acked_per_s", tenths),
-            column("ready", "ready", plain),
-            column("in flight", "in_flight", plain),
-            column("dead", "dead", plain),
-            column("queue", "queue", plain),
+            ("pushed/s", "pushed_per_s"),
+            ("acked/s", "acked_per_s"),
+            ("ready", "ready"),
+            ("in flight", "in_flight"),
+            ("dead", "dead"),
+            ("queue", "queue"),
         ],
     },
     Table {
         field: "namespaces",
         empty: "no reads in namespaces that have a policy",
         columns: &[
-            column("hits/s", "hits_per_s", tenths),
-            column("misses/s", "misses_per_s", tenths),
-            column("namespace", "namespace", plain),
+            ("hits/s", "hits_per_s"),
+            ("misses/s", "misses_per_s"),
+            ("namespace", "namespace"),
         ],
     },
 ];
@@ -158,9 +145,9 @@ fn table_lines(frame: &Value, table: &Table, shown: usize, output: &Output) -> V
 /// Returns a line of headings and a line for each row. All columns but the last are right-aligned.
 fn aligned_lines(columns: &[Column], rows: &[Value]) -> Vec<String> {
     let (last, numbers) = columns.split_last().expect("a table has columns");
-    let cells_of = |column: &Column| -> Vec<String> {
-        let cells = rows.iter().map(|row| (column.format)(&row[column.field]));
-        [String::from(column.heading)].into_iter().chain(cells).collect()
+    let cells_of = |&(heading, field): &Column| -> Vec<String> {
+        let cells = rows.iter().map(|row| cell(field, &row[field]));
+        [String::from(heading)].into_iter().chain(cells).collect()
     };
 
     // A minimum width keeps columns from shifting between frames. Tables with many columns have no
@@ -178,6 +165,19 @@ fn aligned_lines(columns: &[Column], rows: &[Value]) -> Vec<String> {
         *line += &cell;
     }
     lines
+}
+
+/// Formats the value of a row's `field`. The unit at the end of the field's name selects the
+/// format.
+fn cell(field: &str, value: &Value) -> String {
+    match field {
+        "up" => String::from(if *value == true { "up" } else { "down" }),
+        "phi" => tenths(value),
+        _ if field.ends_with("per_s") => tenths(value),
+        _ if field.ends_with("_below_us") => below(value),
+        _ if field.ends_with("_us") => micros(value),
+        _ => plain(value),
+    }
 }
 
 /// Formats a value. Names are untrusted, so their control characters are escaped.
