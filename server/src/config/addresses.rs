@@ -14,22 +14,25 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
+    /// Fills in the defaults of the listen address and of the advertised address of `node`. Adds a
+    /// warning if the advertised address had to be detected.
     pub fn resolve(
-        s: &Settings,
+        settings: &Settings,
         node: NodeId,
         peers: &Peers,
         warnings: &mut Vec<String>,
     ) -> Result<Addresses, ConfigError> {
         // Without an advertised address or peers, the node listens only on loopback.
-        let is_standalone = s.advertise.is_none() && peers.is_empty();
-        let ip = default_ip(s.advertise.as_deref().or(peers.address(node)), is_standalone);
-        let listen = s.listen.unwrap_or_else(|| SocketAddr::from((ip, PORT)));
+        let is_standalone = settings.advertise.is_none() && peers.is_empty();
+        let own_address = settings.advertise.as_deref().or(peers.address(node));
+        let ip = default_ip(own_address, is_standalone);
+        let listen = settings.listen.unwrap_or_else(|| SocketAddr::from((ip, PORT)));
 
         // `advertise` may omit its port. It then gets that of `listen`, unless that is 0 (any
         // port).
         let port = if listen.port() == 0 { PORT } else { listen.port() };
         let advertise =
-            s.advertise.as_ref().map(|text| wire::text::address(text, port)).transpose();
+            settings.advertise.as_ref().map(|text| wire::text::address(text, port)).transpose();
         let advertise =
             advertise.map_err(|why| invalid("advertise", format!("advertise: {why}")))?;
 

@@ -16,6 +16,7 @@ impl Config {
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         self.check_ranges()?;
 
+        // The WAL is written in whole pages.
         if !self.segment_bytes.is_multiple_of(4096) {
             let why = format!(
                 "segment-size is {}; it must be a multiple of 4096, such as any whole number of MiB",
@@ -44,6 +45,7 @@ impl Config {
         self.check_addresses()
     }
 
+    /// Checks that each numeric setting is within its inclusive range.
     fn check_ranges(&self) -> Result<(), ConfigError> {
         let within = |name: &'static str, value: u64, min: u64, max: u64| {
             if (min..=max).contains(&value) {
@@ -69,13 +71,17 @@ impl Config {
         within("segment-size", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
         within("segments-max", u64::from(self.segments_max), u64::from(SEGMENTS_MIN), 4096)?;
 
-        // An optional limit that is not set is checked with a value that passes.
-        let http = self.http_connections.unwrap_or(CONNECTIONS_MIN);
-        within("http-connections", http.into(), CONNECTIONS_MIN.into(), 1_000_000)?;
-        within("resp-connections", self.resp_connections.unwrap_or(1).into(), 1, 1_000_000)?;
+        if let Some(connections) = self.http_connections {
+            within("http-connections", connections.into(), CONNECTIONS_MIN.into(), 1_000_000)?;
+        }
+        if let Some(connections) = self.resp_connections {
+            within("resp-connections", connections.into(), 1, 1_000_000)?;
+        }
 
         within("queue-memory", self.queue_bytes(), QUEUE_MEMORY_MIN, QUEUE_MEMORY_MAX)?;
-        within("queue-disk", self.queue_disk.unwrap_or(u64::MAX), QUEUE_DISK_MIN, u64::MAX)?;
+        if let Some(bytes) = self.queue_disk {
+            within("queue-disk", bytes, QUEUE_DISK_MIN, u64::MAX)?;
+        }
         within("cache-size", self.cache_bytes(), CACHE_BYTES_MIN, CACHE_BYTES_MAX)?;
 
         let millis = |d: Duration| u64::try_from(d.as_millis()).expect("it came from a u32");
@@ -137,6 +143,7 @@ impl Config {
         if let Ok(address) = Address::parse(&advertised)
             && address.ip().is_some_and(|ip| ip.is_unspecified())
         {
+            // Blame the setting that the address came from.
             let key = if self.advertise.is_some() { "advertise" } else { "peers" };
             let port = address.port().unwrap_or(PORT);
             return refuse(

@@ -22,6 +22,7 @@ pub struct Collector {
 impl FromStr for Collector {
     type Err = String;
 
+    /// Parses `http://HOST[:PORT][/PATH]`. A missing port or path gets OTLP's default.
     fn from_str(url: &str) -> Result<Collector, String> {
         let wrong = |why: &str| format!("{url:?} {why}; write http://HOST:{PORT}");
         let uri: hyper::Uri = url.parse().map_err(|_| wrong("is not a URL"))?;

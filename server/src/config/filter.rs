@@ -16,11 +16,11 @@ const ROOTS: [&str; 3] = ["engine", "tercetd", "glommio"];
 pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<String, String> {
     let mut kept = Vec::new();
     let mut unknown = Vec::new();
-    let mut has_level = false;
+    let mut has_default_level = false;
     for directive in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
         if let Some(level) = parse_level(directive) {
             kept.push(level);
-            has_level = true;
+            has_default_level = true;
         } else if has_known_target(directive) {
             kept.push(respell_level(directive));
         } else {
@@ -29,7 +29,8 @@ pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<String, St
     }
 
     // Fall back to `info` if nothing is left, or if a dropped word may be a misspelt level.
-    if !has_level && (kept.is_empty() || !unknown.is_empty()) {
+    let may_have_misspelt_level = !has_default_level && !unknown.is_empty();
+    if kept.is_empty() || may_have_misspelt_level {
         kept.insert(0, String::from("info"));
     }
 

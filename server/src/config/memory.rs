@@ -18,7 +18,8 @@ const MEMORY_BYTES_MIN: u64 = 128 << 20;
 pub struct MemoryBudget(pub u64);
 
 impl MemoryBudget {
-    /// Returns `--memory`, or else the limit of the host or container.
+    /// Returns `asked`, the value of `--memory`, or else `limit`, the memory of the host or
+    /// container in bytes.
     pub(super) fn resolve(
         asked: Option<Bytes>,
         limit: u64,
@@ -26,6 +27,7 @@ impl MemoryBudget {
     ) -> Result<MemoryBudget, ConfigError> {
         let Some(Bytes(bytes)) = asked else { return Ok(MemoryBudget(limit)) };
 
+        // A host with less than the usual minimum may still ask for all that it has.
         if bytes < MEMORY_BYTES_MIN.min(limit) {
             let least = Bytes(MEMORY_BYTES_MIN);
             return Err(invalid(

@@ -37,7 +37,7 @@ use addresses::Addresses;
 use clap::{Parser, Subcommand};
 use engine::ids::NodeId;
 use engine::level::Level;
-use engine::limits::WAL_BATCH_BYTES_MAX;
+use engine::limits::{CHECK_EVERY, WAL_BATCH_BYTES_MAX};
 use engine::raft;
 use engine::timing::{Observed, Traced};
 use serde::Serialize;
@@ -613,72 +613,73 @@ impl Config {
     }
 
     /// Fills in the defaults, some of which depend on `host`, and validates the result.
-    fn resolve_on(host: &Host, s: Settings) -> Result<Config, ConfigError> {
-        let security = SecurityConfig::resolve(&s)?;
+    fn resolve_on(host: &Host, settings: Settings) -> Result<Config, ConfigError> {
+        let security = SecurityConfig::resolve(&settings)?;
         let mut warnings = Vec::from_iter(security.ignored());
 
         // The defaults below are sized for the node's memory budget, not for the host's memory.
-        let memory = MemoryBudget::resolve(s.memory, host.memory_bytes, &mut warnings)?;
+        let memory = MemoryBudget::resolve(settings.memory, host.memory_bytes, &mut warnings)?;
         let budgeted_host = host.with_memory(memory.0);
 
-        let node = NodeId(s.node.unwrap_or(1));
-        let peers = s.peers.clone().unwrap_or_default();
+        let node = NodeId(settings.node.unwrap_or(1));
+        let peers = settings.peers.clone().unwrap_or_default();
         let Counts { cores, threads_max, engines, shards } =
-            Counts::resolve(&s, &budgeted_host, peers.len());
+            Counts::resolve(&settings, &budgeted_host, peers.len());
         let (log, Addresses { listen, advertise, detected }) =
-            resolve_log_and_addresses(&s, node, &peers, &mut warnings)?;
+            resolve_log_and_addresses(&settings, node, &peers, &mut warnings)?;
 
         // These defaults assume an empty WAL. `segments_in` later allows for existing segments.
         let existing_segments = 0;
         let wal_space = WalSpace::of(budgeted_host.disk_bytes, engines);
-        let segment_bytes = s.segment_size.map_or(wal_space.segment_bytes(), |b| b.0);
+        let segment_bytes = settings.segment_size.map_or(wal_space.segment_bytes(), |b| b.0);
         let default_segments_max = wal_space.segments(segment_bytes, existing_segments);
 
-        let ms = |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));
+        let millis_or =
+            |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));
         let config = Config {
             node,
             peers,
-            data_dir: s.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
+            data_dir: settings.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
             engines,
-            engines_asked: s.engines,
+            engines_asked: settings.engines,
             shards,
-            shards_asked: s.shards,
-            zone: s.zone,
-            is_voting: s.non_voting != Some(true),
+            shards_asked: settings.shards,
+            zone: settings.zone,
+            is_voting: settings.non_voting != Some(true),
             memory,
             listen,
             advertise,
             detected,
-            http: s.http.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
-            http_connections: s.http_connections,
-            resp: s.resp,
-            resp_connections: s.resp_connections,
-            resp_layout: s.resp_layout.and_then(|it| it.parse().ok()),
-            cors_origins: s.cors_origins,
+            http: settings.http.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
+            http_connections: settings.http_connections,
+            resp: settings.resp,
+            resp_connections: settings.resp_connections,
+            resp_layout: settings.resp_layout.and_then(|it| it.parse().ok()),
+            cors_origins: settings.cors_origins,
             security,
             cores,
             threads_max,
-            pin: s.pin.unwrap_or_default(),
-            io: s.io.unwrap_or_default(),
-            wal: s.wal.unwrap_or_default(),
+            pin: settings.pin.unwrap_or_default(),
+            io: settings.io.unwrap_or_default(),
+            wal: settings.wal.unwrap_or_default(),
             segment_bytes,
-            has_segment_size: s.segment_size.is_some(),
-            segments_max: s.segments_max.unwrap_or(default_segments_max),
-            has_segments_max: s.segments_max.is_some(),
-            cache_bytes_max: s.cache_size.map(|b| b.0),
-            queue_memory: s.queue_memory.map(|b| b.0),
-            queue_disk: s.queue_disk.map(|b| b.0),
-            election_timeout_min: ms(s.election_timeout_min_ms, 150),
-            election_timeout_max: ms(s.election_timeout_max_ms, 300),
-            heartbeat: ms(s.heartbeat_ms, 50),
-            check_every: s.state_check_ms.map_or(engine::limits::CHECK_EVERY, engine::time::millis),
-            level_max: s.level_max.map_or(Level::NEWEST, Level),
-            reads: s.reads.unwrap_or_default().into(),
+            has_segment_size: settings.segment_size.is_some(),
+            segments_max: settings.segments_max.unwrap_or(default_segments_max),
+            has_segments_max: settings.segments_max.is_some(),
+            cache_bytes_max: settings.cache_size.map(|b| b.0),
+            queue_memory: settings.queue_memory.map(|b| b.0),
+            queue_disk: settings.queue_disk.map(|b| b.0),
+            election_timeout_min: millis_or(settings.election_timeout_min_ms, 150),
+            election_timeout_max: millis_or(settings.election_timeout_max_ms, 300),
+            heartbeat: millis_or(settings.heartbeat_ms, 50),
+            check_every: settings.state_check_ms.map_or(CHECK_EVERY, engine::time::millis),
+            level_max: settings.level_max.map_or(Level::NEWEST, Level),
+            reads: settings.reads.unwrap_or_default().into(),
             log,
-            log_format: s.log_format.unwrap_or_default(),
-            slow_after: s.slow_ms.map_or(SLOW_AFTER_DEFAULT, engine::time::millis),
-            otlp: s.otlp,
-            trace_one_in: s.trace_one_in.unwrap_or(TRACE_ONE_IN_DEFAULT),
+            log_format: settings.log_format.unwrap_or_default(),
+            slow_after: settings.slow_ms.map_or(SLOW_AFTER_DEFAULT, engine::time::millis),
+            otlp: settings.otlp,
+            trace_one_in: settings.trace_one_in.unwrap_or(TRACE_ONE_IN_DEFAULT),
             warnings,
         };
 

@@ -41,6 +41,7 @@ impl Peers {
 
 impl FromStr for Peers {
     type Err = String;
+    /// Parses a list of `ID=HOST:PORT` items, in which the port is optional.
     fn from_str(text: &str) -> Result<Peers, String> {
         // White space separates peers, so first remove it around each `=`, to keep `1 = a` as one
         // item.

@@ -1,7 +1,7 @@
 //! Measures the node's memory and disk space for its engines, which decide what the node can still
 //! take.
 
-use super::Cores;
+use super::WeakDataPlane;
 use crate::config::MemoryBudget;
 use crate::telemetry::status::describe_shortage;
 use engine::budget::node::{Measurement, Shortage};
@@ -22,13 +22,13 @@ const CHANGE_PART: u64 = 32;
 const DISK_ATTEMPTS_MAX: usize = 3;
 
 /// Sends measurements to all data threads. Returns once the data plane has been dropped.
-pub(super) async fn measure(cores: Cores, data_dir: PathBuf, budget: MemoryBudget) {
+pub(super) async fn measure(data_plane: WeakDataPlane, data_dir: PathBuf, budget: MemoryBudget) {
     let memory_limit = environment::memory_max().min(budget.0);
 
     // The first measurement is due at once, and replaces this placeholder.
     let mut last = Measurement::UNLIMITED;
     let mut due = Instant::now();
-    while let Some(threads) = data_thread_count(&cores) {
+    while let Some(threads) = data_thread_count(&data_plane) {
         let resident = environment::resident_bytes();
         if has_changed_much(&last, resident, &data_dir) || Instant::now() >= due {
             // Above half of the limit, this makes the allocator trade speed for memory.
@@ -40,7 +40,7 @@ pub(super) async fn measure(cores: Cores, data_dir: PathBuf, budget: MemoryBudge
             // The first `threads` engines run on different threads, so this reaches each thread
             // once. If a mailbox is full, drop this measurement: another follows soon.
             for engine in 0..threads {
-                let _ = cores.try_send(engine, ToCore::Measured(last));
+                let _ = data_plane.try_send(engine, ToCore::Measured(last));
             }
         }
 
@@ -49,8 +49,8 @@ pub(super) async fn measure(cores: Cores, data_dir: PathBuf, budget: MemoryBudge
 }
 
 /// Returns the number of data threads, or `None` once the data plane has been dropped.
-fn data_thread_count(cores: &Cores) -> Option<u32> {
-    cores.0.upgrade().map(|plane| plane.threads() as u32)
+fn data_thread_count(data_plane: &WeakDataPlane) -> Option<u32> {
+    data_plane.upgrade().map(|plane| plane.threads() as u32)
 }
 
 /// Returns true if the resident memory or the free disk space has changed since `last` by more than

@@ -38,8 +38,8 @@ impl Leaders {
         self.leaderless.remove(&group);
     }
 
-    /// Logs the changes since the last call.
-    pub fn log_changes(&mut self, me: NodeId) {
+    /// Logs the leader changes since the last call, with one line for each leader and term.
+    pub fn log_changes(&mut self, this_node: NodeId) {
         while let Some(((leader, term), changed)) = self.changes.pop_first() {
             // Both log fields list the same changes: one by group number, the other by shard.
             let list = |name: fn(GroupId) -> String| {
@@ -51,7 +51,7 @@ impl Leaders {
 
             let names = describe(changed);
             match leader {
-                Some(leader) if leader == me => {
+                Some(leader) if leader == this_node => {
                     info!(groups, shards, "this node became the leader of {names} in term {term}");
                 }
                 Some(leader) => {

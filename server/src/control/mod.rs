@@ -47,7 +47,7 @@ use node::fatal::Fatal;
 use node::io::executor::{self, Async};
 use node::mailbox::{Inbox, Post, ToControl, ToCore};
 use node::storage::data_dir::{DataDir, Manifest};
-use pages::Pagers;
+use pages::PageWorkers;
 use queries::Queries;
 use snapshots::{Job, SnapshotWriters};
 use std::cell::{Cell, RefCell};
@@ -60,8 +60,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tracing::{error, info, warn};
 use workers::Workers;
-use writers::SegmentJob::{Make, Remove};
-use writers::{Nodes, Slot, Writers};
+use writers::{Nodes, SegmentJob, Writers};
 
 /// The pause before retrying a send to a full mailbox.
 const FULL_RETRY: Duration = Duration::from_millis(1);
@@ -204,27 +203,27 @@ async fn reload(guard: Arc<Guard>) {
 /// Starts the control plane's threads and tasks, and handles the data threads' messages until the
 /// node has resigned or failed. Then stops the data plane, and waits for the threads.
 async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
-    // Roll calls go to the peers to which this node has no link.
+    // Roll calls tell each peer without a link that this cluster expects it at its address.
     let tls = site.guard.tls().cloned();
     let mut roll_calls = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers, tls);
 
     let Setup { inbox, facts, plane, dir, manifest, segments_max, nodes, stop, .. } = setup;
     let node = facts.node;
-    let cores = Cores(plane);
-    let state = Rc::new(State::new(facts, cores.clone(), nodes, Arc::clone(&site.guard)));
+    let data_plane = WeakDataPlane(plane);
+    let state = Rc::new(State::new(facts, data_plane.clone(), nodes, Arc::clone(&site.guard)));
 
     // Start the threads that do blocking file I/O.
     let Manifest { writer, segment_bytes, .. } = manifest;
     let writers = Writers { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
     let segment_writers = writers
-        .start_segments(&cores, Arc::clone(&state.segments_made))
+        .start_segments(&data_plane, Arc::clone(&state.segments_made))
         .map_err(|e| Fatal::WalWrite(format!("cannot start the segment threads: {e}")))?;
     let (manifest_updates, manifest_writer) =
         writers::start_manifest(Arc::clone(&dir), manifest, setup.check_every, &state)
             .map_err(|e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")))?;
-    let pagers = Pagers::start(dir.path(), &cores)
+    let page_workers = PageWorkers::start(dir.path(), &data_plane)
         .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
-    let snapshot_writers = SnapshotWriters::start(dir.path(), &cores)
+    let snapshot_writers = SnapshotWriters::start(dir.path(), &data_plane)
         .map_err(|e| Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}")))?;
 
     // Give the HTTP handlers access to the running node.
@@ -237,8 +236,8 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     http::spawn(await_policy(Rc::clone(&state)));
     // Timings are collected from now on, until `finish_timings` is awaited at shutdown.
     let finish_timings = timings::observe(&state);
-    http::spawn(headroom::measure(cores.clone(), dir.path().to_owned(), site.memory));
-    http::spawn(watch_files(cores.clone()));
+    http::spawn(headroom::measure(data_plane.clone(), dir.path().to_owned(), site.memory));
+    http::spawn(watch_files(data_plane.clone()));
     http::spawn(leaders::watch(Rc::clone(&state)));
 
     let mut bell = doorbell(&inbox)?;
@@ -248,12 +247,12 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         dir: &dir,
         segment_writers: &segment_writers,
         snapshot_writers: &snapshot_writers,
-        pagers: &pagers,
+        page_workers: &page_workers,
         manifest_updates: &manifest_updates,
         roll_calls: &mut roll_calls,
         on_members: &setup.on_members,
     };
-    while state.shutdown.get() != Shutdown::Done && state.fatal.borrow().is_none() {
+    while !state.has_ended() {
         if stop.is_asked() {
             start_resigning(&state, site, &stop, setup.resign_within);
         }
@@ -268,7 +267,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
 
     // The watchdog limits the time of the shutdown, so it starts before any of the waits below.
     (setup.start_watchdog)();
-    cores.stop();
+    data_plane.stop();
     finish_timings.await;
 
     // Wait for the file threads. The manifest's writer ends only once its sender is dropped.
@@ -277,9 +276,10 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     segment_writers.join();
     // The panic hook has already reported any panic.
     let _ = manifest_writer.join();
-    pagers.join();
+    page_workers.join();
 
-    let fatal = state.fatal.take().or_else(|| cores.lost_files());
+    // A deleted data directory does not stop the node, but makes its exit a failure.
+    let fatal = state.fatal.take().or_else(|| data_plane.lost_files());
     fatal.map_or(Ok(()), Err)
 }
 
@@ -288,9 +288,9 @@ struct Recipients<'a> {
     state: &'a Rc<State>,
     site: &'a Site,
     dir: &'a DataDir,
-    segment_writers: &'a Workers<Slot>,
+    segment_writers: &'a Workers<SegmentJob>,
     snapshot_writers: &'a SnapshotWriters,
-    pagers: &'a Pagers,
+    page_workers: &'a PageWorkers,
     manifest_updates: &'a Sender<Nodes>,
     roll_calls: &'a mut RollCalls,
     on_members: &'a dyn Fn(),
@@ -306,16 +306,18 @@ impl Recipients<'_> {
             dir,
             segment_writers,
             snapshot_writers,
-            pagers,
+            page_workers,
             manifest_updates,
             on_members,
             ..
         } = *self;
 
         match message {
-            ToControl::MakeSegment { engine, slot } => segment_writers.send(engine, (Make, slot)),
+            ToControl::MakeSegment { engine, slot } => {
+                segment_writers.send(engine, SegmentJob::Make { slot })
+            }
             ToControl::RemoveSegment { engine, slot } => {
-                segment_writers.send(engine, (Remove, slot))
+                segment_writers.send(engine, SegmentJob::Remove { slot })
             }
             ToControl::SaveSnapshot { engine, part } => {
                 snapshot_writers.send(engine, Job::Save(part))
@@ -327,7 +329,7 @@ impl Recipients<'_> {
                 snapshot_writers.send(engine, Job::Read(read))
             }
             ToControl::File { engine, job } => snapshot_writers.send_file_job(engine, job),
-            ToControl::Page { engine, job } => pagers.send(engine, job),
+            ToControl::Page { engine, job } => page_workers.send(engine, job),
             ToControl::Note { engine, note } => {
                 state.count_note(&note);
                 state.log_note(engine, note);
@@ -338,26 +340,29 @@ impl Recipients<'_> {
                 if is_newer {
                     publish_members(site, state, on_members);
                     self.roll_calls.on_members(state.nodes.borrow().clone());
-                    deliver(manifest_updates, nodes).await;
+                    send_when_room(manifest_updates, nodes).await;
                 }
             }
+            // A client asks which node listens at an address.
             ToControl::Reach { asker, question, .. } => state.prober.send(asker, question),
+            // A roll call says which member another node expects here. It can reveal that this node
+            // must stop, for example because it has founded a second cluster.
             ToControl::RollCall { caller, call, .. } => {
                 if let Err(halt) = self.roll_calls.on_call(caller, &call) {
                     state.halt(dir, halt);
                 }
             }
             ToControl::Linked(peers) => self.roll_calls.on_links(peers),
-            ToControl::Report { engine } => report(state, engine),
+            ToControl::Report { engine } => send_status_report(state, engine),
             ToControl::Status { ticket, status } => state.queries.answer(ticket, *status),
         }
     }
 }
 
 /// Checks that the data directory still exists.
-async fn watch_files(cores: Cores) {
+async fn watch_files(data_plane: WeakDataPlane) {
     loop {
-        cores.has_lost_files();
+        data_plane.has_lost_files();
         executor::sleep(CHECK_FILES_EVERY).await;
     }
 }
@@ -375,7 +380,7 @@ fn publish_members(site: &Site, state: &State, on_members: &dyn Fn()) {
 /// - This thread's copy of the policy, in `state.nodes`, is at least as new as every engine's.
 async fn await_policy(state: Rc<State>) {
     while state.guard.awaits_policy() {
-        let engines = state.queries.ask_uncached(&state.cores, state.facts.engines).await;
+        let engines = state.queries.ask_uncached(&state.data_plane, state.facts.engines).await;
         let known = state.nodes.borrow().policy().version;
         let is_ready = |engine: &&EngineStatus| {
             !engine.access.awaits_policy && engine.access.policy_version <= known
@@ -402,7 +407,7 @@ async fn wait_for_message(state: &State, bell: &mut Async<File>) {
     // Check for a failed data thread before waiting. A failure right after this check is not
     // missed: a data thread first records its failure and then signals `bell`, which ends the wait
     // below.
-    if let Some((_, reason)) = state.cores.broken() {
+    if let Some((_, reason)) = state.data_plane.broken() {
         state.fatal.borrow_mut().get_or_insert(reason);
         return;
     }
@@ -432,16 +437,16 @@ enum Shutdown {
 
 /// Starts the task [`resign`], unless it has been started already. The request to stop stays set,
 /// so this is called repeatedly.
-fn start_resigning(state: &Rc<State>, site: &Arc<Site>, stop: &Stop, within: Duration) {
+fn start_resigning(state: &Rc<State>, site: &Arc<Site>, stop: &Stop, transfer_timeout: Duration) {
     let before = state.shutdown.replace(Shutdown::Resigning);
     if before == Shutdown::Running {
-        http::spawn(resign(Rc::clone(state), Arc::clone(site), stop.clone(), within));
+        http::spawn(resign(Rc::clone(state), Arc::clone(site), stop.clone(), transfer_timeout));
     }
 }
 
 /// Transfers the leadership of every shard. The node stops once that is done and HTTP requests have
 /// finished, or at the timeout.
-async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration) {
+async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, transfer_timeout: Duration) {
     info!("stopping");
     systemd::notify_stopping();
     site.stop();
@@ -449,30 +454,11 @@ async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration)
     // Even if the transfers finish at once, keep redirecting clients to the new leaders for a
     // while.
     let redirects_until = Instant::now() + REDIRECTS_FOR;
-    let handed_over = async {
-        for engine in 0..state.facts.engines {
-            state.send_to_engine(engine, ToCore::Resign { engine }).await;
-        }
-
-        loop {
-            // Bypass the status cache, because a cached status may predate the request to transfer
-            // leadership.
-            let engines = state.queries.ask_uncached(&state.cores, state.facts.engines).await;
-            let is_done =
-                |engine: &&EngineStatus| !engine.groups.iter().any(|it| it.awaits_new_leader);
-            let are_all_done =
-                engines.iter().filter(is_done).count() == state.facts.engines as usize;
-            if are_all_done && Instant::now() >= redirects_until {
-                return;
-            }
-            executor::sleep(POLL_EVERY).await;
-        }
-    };
-
-    let finished = executor::timeout(REDIRECTS_FOR + within, handed_over).await;
+    let transfer = transfer_leadership(&state, redirects_until);
+    let finished = executor::timeout(REDIRECTS_FOR + transfer_timeout, transfer).await;
     if finished.is_none() {
         warn!(
-            "leadership transfer did not finish for every shard within {within:?}; stopping anyway"
+            "leadership transfer did not finish for every shard within {transfer_timeout:?}; stopping anyway"
         );
     }
 
@@ -482,12 +468,33 @@ async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration)
         executor::sleep(POLL_EVERY).await;
     }
 
+    // Wake the control plane's loop, which then ends.
     state.shutdown.set(Shutdown::Done);
     stop.bell.ring();
 }
 
+/// Asks every engine to transfer the leadership of its shards. Returns once no shard waits for its
+/// new leader any more, but not before `not_before`.
+async fn transfer_leadership(state: &State, not_before: Instant) {
+    for engine in 0..state.facts.engines {
+        state.send_to_engine(engine, ToCore::Resign { engine }).await;
+    }
+
+    loop {
+        // Bypass the status cache, because a cached status may predate the request above.
+        let engines = state.queries.ask_uncached(&state.data_plane, state.facts.engines).await;
+        let have_all_answered = engines.len() == state.facts.engines as usize;
+        let mut groups = engines.iter().flat_map(|engine| &engine.groups);
+        let is_transferred = have_all_answered && groups.all(|it| !it.awaits_new_leader);
+        if is_transferred && Instant::now() >= not_before {
+            return;
+        }
+        executor::sleep(POLL_EVERY).await;
+    }
+}
+
 /// Sends to another thread's bounded channel, waiting asynchronously while the channel is full.
-async fn deliver<T>(to: &Sender<T>, mut message: T) {
+async fn send_when_room<T>(to: &Sender<T>, mut message: T) {
     use crossbeam::channel::TrySendError::{Disconnected, Full};
     loop {
         match to.try_send(message) {
@@ -501,9 +508,14 @@ async fn deliver<T>(to: &Sender<T>, mut message: T) {
 /// A weak handle to the data plane. It is upgraded only for the duration of a method call, because
 /// at shutdown `daemon::serve` needs sole ownership of the `DataPlane` to join the data threads.
 #[derive(Clone)]
-struct Cores(Weak<DataPlane>);
+struct WeakDataPlane(Weak<DataPlane>);
 
-impl Cores {
+impl WeakDataPlane {
+    /// Returns the data plane, unless it has been dropped.
+    fn upgrade(&self) -> Option<Arc<DataPlane>> {
+        self.0.upgrade()
+    }
+
     /// Sends a message to an engine's thread. Returns the message if the mailbox is full.
     fn try_send(&self, engine: u32, message: ToCore) -> Result<(), ToCore> {
         self.0.upgrade().map_or(Ok(()), |plane| plane.send(plane.thread_of(engine), message))
@@ -535,7 +547,7 @@ impl Cores {
     }
 
     /// Counts a failed write as done if the data directory was deleted.
-    fn unless_files_lost(&self, written: io::Result<()>) -> io::Result<()> {
+    fn ignore_error_if_files_lost(&self, written: io::Result<()>) -> io::Result<()> {
         written.or_else(|error| if self.has_lost_files() { Ok(()) } else { Err(error) })
     }
 
@@ -573,7 +585,7 @@ impl Cores {
 /// The state that the control plane's tasks share.
 struct State {
     facts: Arc<Facts>,
-    cores: Cores,
+    data_plane: WeakDataPlane,
     notes: Cell<NoteCounts>,
     leaders: RefCell<Leaders>,
     /// The number of WAL segments that the segment threads have created.
@@ -596,10 +608,10 @@ struct State {
 }
 
 impl State {
-    fn new(facts: Facts, cores: Cores, nodes: Meta, guard: Arc<Guard>) -> State {
+    fn new(facts: Facts, data_plane: WeakDataPlane, nodes: Meta, guard: Arc<Guard>) -> State {
         State {
             facts: Arc::new(facts),
-            cores,
+            data_plane,
             notes: Cell::default(),
             leaders: RefCell::default(),
             segments_made: Arc::default(),
@@ -638,11 +650,16 @@ impl State {
     /// Stops serving at once, and records that the node must stay stopped. The server reports the
     /// reason as it exits.
     fn halt(&self, dir: &DataDir, halt: Halt) {
-        self.cores.stop();
+        self.data_plane.stop();
         if let Err(error) = dir.write_halt(Some(halt)) {
             self.fail(0, Fatal::ManifestWrite(format!("the node conflicts with another cluster and must stay stopped, but recording that failed: {error}")));
         }
         self.shutdown.set(Shutdown::Done);
+    }
+
+    /// True once the graceful shutdown is complete, or a fatal error has occurred.
+    fn has_ended(&self) -> bool {
+        self.shutdown.get() == Shutdown::Done || self.fatal.borrow().is_some()
     }
 
     /// Records a fatal error, which stops the node. Only the first one is kept.
@@ -653,7 +670,7 @@ impl State {
 
     /// Sends a message to an engine, waiting while its mailbox is full.
     async fn send_to_engine(&self, engine: u32, mut message: ToCore) {
-        while let Err(back) = self.cores.try_send(engine, message) {
+        while let Err(back) = self.data_plane.try_send(engine, message) {
             message = back;
             executor::sleep(FULL_RETRY).await;
         }
@@ -675,8 +692,8 @@ impl State {
     }
 
     /// Collects the node's state from the engines, the counters and the control plane.
-    async fn gathered(&self) -> Gathered {
-        let mut engines = self.queries.ask(&self.cores, self.facts.engines).await;
+    async fn gather_status(&self) -> Gathered {
+        let mut engines = self.queries.ask(&self.data_plane, self.facts.engines).await;
         // Skip shards that a split is still creating: they have no leader yet, which is not an
         // outage.
         for engine in &mut engines {
@@ -685,7 +702,7 @@ impl State {
 
         let lacking = self.replicas_lacking_at_startup(&engines);
 
-        let counters = self.cores.counters();
+        let counters = self.data_plane.counters();
         let dropped_by_data_threads: u64 = counters.iter().map(|it| it.spans_dropped.get()).sum();
         let segments_made = self.segments_made.load(Ordering::Relaxed);
         let spans_exported = self.spans.exported();
@@ -702,7 +719,7 @@ impl State {
             counters,
             notes: NoteCounts { segments_made, spans_exported, spans_dropped, ..self.notes.get() },
             phase: if is_stopping { Phase::Stopping } else { Phase::Running },
-            fatal: fatal.or_else(|| self.cores.lost_files()),
+            fatal: fatal.or_else(|| self.data_plane.lost_files()),
             nodes: self.nodes.borrow().clone(),
             security: self.guard.status(),
         }
@@ -712,10 +729,10 @@ impl State {
 /// Sends the node's status document to `engine`, whose clients requested it. Building the document
 /// waits for every engine, so it runs in a separate task. Each engine requests one document at a
 /// time, so there is at most one task per engine.
-fn report(state: &Rc<State>, engine: u32) {
+fn send_status_report(state: &Rc<State>, engine: u32) {
     let state = Rc::clone(state);
     let task = async move {
-        let json = Report::new(&state.facts, &state.gathered().await).json_for_frame();
+        let json = Report::new(&state.facts, &state.gather_status().await).json_for_frame();
         state.send_to_engine(engine, ToCore::Report { engine, json }).await;
     };
     executor::spawn(task).detach();
@@ -748,7 +765,7 @@ fn start_gathering(state: &Rc<State>) -> http::Gather {
             let state = Rc::clone(&state);
             http::spawn(async move {
                 // Give up as soon as the caller no longer waits for the reply.
-                let gather = async { drop(reply.try_send(state.gathered().await)) };
+                let gather = async { drop(reply.try_send(state.gather_status().await)) };
                 futures_lite::future::or(reply.closed(), gather).await;
             });
         }

@@ -2,7 +2,7 @@
 //! removes pages in order. Another reads them, so that a read never waits for a sync.
 
 use super::workers::{Jobs, Workers};
-use super::{Cores, FULL_RETRY};
+use super::{FULL_RETRY, WeakDataPlane};
 use engine::effects::PageJob;
 use engine::ids::GroupId;
 use engine::limits::PAGES_AT_ONCE_MAX;
@@ -15,22 +15,22 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 /// The page writer and page reader threads.
-pub struct Pagers {
+pub struct PageWorkers {
     writers: Workers<PageJob>,
     readers: Workers<PageJob>,
 }
 
-impl Pagers {
-    pub fn start(data_dir: &Path, cores: &Cores) -> io::Result<Pagers> {
+impl PageWorkers {
+    pub fn start(data_dir: &Path, data_plane: &WeakDataPlane) -> io::Result<PageWorkers> {
         let start = |name| {
             let dir = data_dir.to_owned();
-            Workers::start(name, cores, move |jobs, cores| {
-                if let Err((engine, why)) = work(&dir, jobs, cores) {
-                    cores.fail(engine, fatal(&dir, &why));
+            Workers::start(name, data_plane, move |jobs, data_plane| {
+                if let Err((engine, why)) = run_page_jobs(&dir, jobs, data_plane) {
+                    data_plane.fail(engine, fatal(&dir, &why));
                 }
             })
         };
-        Ok(Pagers { writers: start("tercet-page-out")?, readers: start("tercet-page-in")? })
+        Ok(PageWorkers { writers: start("tercet-page-out")?, readers: start("tercet-page-in")? })
     }
 
     pub fn send(&self, engine: u32, job: PageJob) {
@@ -50,7 +50,11 @@ impl Pagers {
 /// Runs page jobs until the channel closes. Jobs are taken in small batches, so that the pages that
 /// an engine saves in one batch share a directory sync. An error includes the index of the affected
 /// engine.
-fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32, io::Error)> {
+fn run_page_jobs(
+    data_dir: &Path,
+    jobs: &Jobs<PageJob>,
+    data_plane: &WeakDataPlane,
+) -> Result<(), (u32, io::Error)> {
     let mut logged_failures = BTreeSet::new();
     for first in jobs {
         let mut save_reports = Vec::new();
@@ -60,12 +64,16 @@ fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32
             match job {
                 PageJob::Save { group, page, file } => {
                     let written = pages::save(&dir, group, page, &file);
-                    cores.unless_files_lost(written).map_err(|why| (engine, why))?;
+                    data_plane.ignore_error_if_files_lost(written).map_err(|why| (engine, why))?;
                     save_reports.push((engine, ToCore::PageSaved { engine, group, page }));
                 }
                 PageJob::Load { group, page } => {
                     let file = load(&dir, (group, page), &mut logged_failures);
-                    send_to_engine(cores, engine, ToCore::PageLoaded { engine, group, page, file });
+                    send_to_engine(
+                        data_plane,
+                        engine,
+                        ToCore::PageLoaded { engine, group, page, file },
+                    );
                 }
                 PageJob::SetAside { group, page } => {
                     if let Err(why) = pages::quarantine(&dir, group, page) {
@@ -82,7 +90,7 @@ fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32
             }
         }
 
-        sync_and_report(data_dir, cores, save_reports)?;
+        sync_and_report(data_dir, data_plane, save_reports)?;
     }
     Ok(())
 }
@@ -91,24 +99,24 @@ fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32
 /// engine. A page may be reported as saved only after its directory is synced.
 fn sync_and_report(
     data_dir: &Path,
-    cores: &Cores,
+    data_plane: &WeakDataPlane,
     reports: Vec<(u32, ToCore)>,
 ) -> Result<(), (u32, io::Error)> {
     let engines: BTreeSet<u32> = reports.iter().map(|(engine, _)| *engine).collect();
     for engine in engines {
         let synced = pages::sync(&engine_dir(data_dir, engine));
-        cores.unless_files_lost(synced).map_err(|why| (engine, why))?;
+        data_plane.ignore_error_if_files_lost(synced).map_err(|why| (engine, why))?;
     }
 
     for (engine, report) in reports {
-        send_to_engine(cores, engine, report);
+        send_to_engine(data_plane, engine, report);
     }
     Ok(())
 }
 
 /// Sends a message to an engine, and waits while its mailbox is full.
-fn send_to_engine(cores: &Cores, engine: u32, mut message: ToCore) {
-    while let Err(back) = cores.try_send(engine, message) {
+fn send_to_engine(data_plane: &WeakDataPlane, engine: u32, mut message: ToCore) {
+    while let Err(back) = data_plane.try_send(engine, message) {
         message = back;
         std::thread::sleep(FULL_RETRY);
     }

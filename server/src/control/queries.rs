@@ -1,6 +1,6 @@
 //! Status queries to all engines. Only one query runs at a time, and its result is cached briefly.
 
-use super::Cores;
+use super::WeakDataPlane;
 use crate::http::GATHERED_FOR;
 use async_channel::Sender;
 use async_lock::Mutex;
@@ -36,23 +36,27 @@ impl Default for Queries {
 impl Queries {
     /// Returns the status of each engine that answers within `ANSWER_WITHIN`, sorted by engine
     /// index. A result younger than `GATHERED_FOR` is reused.
-    pub async fn ask(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
+    pub async fn ask(&self, data_plane: &WeakDataPlane, engines: u32) -> Vec<EngineStatus> {
         let _guard = self.serial.lock().await;
         if let Some((at, answers)) = &*self.last.borrow()
             && at.elapsed() < GATHERED_FOR
         {
             return answers.clone();
         }
-        self.ask_uncached(cores, engines).await
+        self.ask_uncached(data_plane, engines).await
     }
 
     /// Queries the engines' status, bypassing the cache. The result reflects every message sent to
     /// the engines before this call.
-    pub async fn ask_uncached(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
+    pub async fn ask_uncached(
+        &self,
+        data_plane: &WeakDataPlane,
+        engines: u32,
+    ) -> Vec<EngineStatus> {
         let ticket = self.next_ticket.replace(self.next_ticket.get() + 1);
         let (sender, receiver) = async_channel::bounded(engines as usize);
         self.open.borrow_mut().insert(ticket, sender);
-        cores.ask(ticket);
+        data_plane.ask(ticket);
 
         let mut answers = Vec::with_capacity(engines as usize);
         let until = Instant::now() + ANSWER_WITHIN;

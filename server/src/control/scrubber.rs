@@ -1,7 +1,7 @@
 //! The thread that verifies the files which the engines scrub. There is one for the node, so that
 //! its pace limits the load on the disk.
 
-use super::{Cores, FULL_RETRY};
+use super::{FULL_RETRY, WeakDataPlane};
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};
 use engine::effects::FileCheck;
 use node::mailbox::ToCore;
@@ -27,10 +27,11 @@ pub struct Scrubber {
 }
 
 impl Scrubber {
-    pub fn start(data_dir: &Path, cores: &Cores) -> io::Result<Scrubber> {
+    pub fn start(data_dir: &Path, data_plane: &WeakDataPlane) -> io::Result<Scrubber> {
         let (checks, wanted) = crossbeam::channel::unbounded();
         let (running, stopped) = crossbeam::channel::bounded(0);
-        let reader = Reader { data_dir: data_dir.to_owned(), cores: cores.clone(), stopped };
+        let reader =
+            Reader { data_dir: data_dir.to_owned(), data_plane: data_plane.clone(), stopped };
 
         let builder = std::thread::Builder::new().name("tercet-scrub".into());
         let thread = builder.spawn(move || _ = reader.run(&wanted))?;
@@ -52,7 +53,7 @@ impl Scrubber {
 
 struct Reader {
     data_dir: PathBuf,
-    cores: Cores,
+    data_plane: WeakDataPlane,
     stopped: Receiver<()>,
 }
 
@@ -68,9 +69,9 @@ impl Reader {
             }
 
             // A deleted directory has its own report, and cannot be repaired.
-            let is_intact = checked.unwrap_or(true) || self.cores.has_lost_files();
+            let is_intact = checked.unwrap_or(true) || self.data_plane.has_lost_files();
             let result = || ToCore::Checked { engine, file: Box::new(file), is_intact };
-            while let Err(_full) = self.cores.try_send(engine, result()) {
+            while let Err(_full) = self.data_plane.try_send(engine, result()) {
                 self.pause(FULL_RETRY)?;
             }
         }

@@ -2,7 +2,7 @@
 
 use super::scrubber::Scrubber;
 use super::workers::Workers;
-use super::{Cores, FULL_RETRY};
+use super::{FULL_RETRY, WeakDataPlane};
 use engine::effects::{FileJob, PieceRead, SnapshotPart, SnapshotRead};
 use engine::ids::{GroupId, Index, NodeId};
 use node::fatal::Fatal;
@@ -38,15 +38,20 @@ pub struct SnapshotWriters {
 }
 
 impl SnapshotWriters {
-    pub fn start(data_dir: &Path, cores: &Cores) -> io::Result<SnapshotWriters> {
-        let scrubber = Scrubber::start(data_dir, cores)?;
+    pub fn start(data_dir: &Path, data_plane: &WeakDataPlane) -> io::Result<SnapshotWriters> {
+        let scrubber = Scrubber::start(data_dir, data_plane)?;
 
         let data_dir = data_dir.to_owned();
         let flag = Arc::default();
         let is_stopping = Arc::clone(&flag);
-        let workers = Workers::start("tercet-snapshot", cores, move |jobs, cores| {
-            Writer { data_dir, cores: cores.clone(), is_stopping, unfinished: BTreeMap::new() }
-                .run(jobs)
+        let workers = Workers::start("tercet-snapshot", data_plane, move |jobs, data_plane| {
+            Writer {
+                data_dir,
+                data_plane: data_plane.clone(),
+                is_stopping,
+                unfinished: BTreeMap::new(),
+            }
+            .run(jobs)
         })?;
         Ok(SnapshotWriters { workers, scrubber, is_stopping: flag })
     }
@@ -76,7 +81,7 @@ impl SnapshotWriters {
 
 struct Writer {
     data_dir: PathBuf,
-    cores: Cores,
+    data_plane: WeakDataPlane,
     is_stopping: Arc<AtomicBool>,
     /// The files whose last part has not arrived.
     unfinished: BTreeMap<(GroupId, Index), Writing>,
@@ -88,6 +93,8 @@ impl Writer {
         for (engine, job) in jobs {
             let dir = segments::engine_dir(&self.data_dir, engine);
             match job {
+                // These two jobs record a divergence or a conflict, and run even while the node
+                // stops.
                 Job::SetAside(group, index) => set_aside(&dir, group, index),
                 Job::SaveConflict(group, leader) => {
                     if let Err(e) = conflicts::save(&dir, group, leader) {
@@ -98,20 +105,21 @@ impl Writer {
                 _ if self.is_stopping.load(Relaxed) => {}
                 Job::Save(part) => {
                     let written = self.write(&dir, &part);
-                    if let Err(e) = self.cores.unless_files_lost(written) {
-                        self.cores.fail(engine, cannot_save(&dir, part.group, &e));
+                    if let Err(e) = self.data_plane.ignore_error_if_files_lost(written) {
+                        self.data_plane.fail(engine, cannot_save(&dir, part.group, &e));
                         return;
                     }
-                    self.report(engine, &part);
+                    self.report_written(engine, &part);
                 }
                 Job::Read(SnapshotRead::Piece(read)) => self.read_piece(engine, &dir, read),
                 Job::Read(SnapshotRead::Whole(group, index)) => {
                     if let Err(why) = self.read_whole(engine, &dir, group, index) {
-                        self.cores.fail(engine, Fatal::SnapshotRead(why));
+                        self.data_plane.fail(engine, Fatal::SnapshotRead(why));
                         return;
                     }
                 }
                 Job::Drop(group, index) => {
+                    // The snapshot may still be being written.
                     let removed = match self.unfinished.remove(&(group, index)) {
                         Some(file) => file.abandon(),
                         None => snapshots::remove(&dir, group, index),
@@ -185,8 +193,8 @@ impl Writer {
         Ok(())
     }
 
-    fn report(&self, engine: u32, part: &SnapshotPart) {
-        self.cores.wrote(engine, part.bytes.len() as u64);
+    fn report_written(&self, engine: u32, part: &SnapshotPart) {
+        self.data_plane.wrote(engine, part.bytes.len() as u64);
         if part.last {
             self.send(engine, || ToCore::SnapshotSaved {
                 engine,
@@ -197,7 +205,7 @@ impl Writer {
     }
 
     fn send(&self, engine: u32, message: impl Fn() -> ToCore) {
-        while let Err(_full) = self.cores.try_send(engine, message()) {
+        while let Err(_full) = self.data_plane.try_send(engine, message()) {
             if self.is_stopping.load(Relaxed) {
                 return;
             }

@@ -1,7 +1,7 @@
 //! Consumes the engines' request timings: slow requests are logged, and traced requests are
 //! exported as spans.
 
-use super::{Cores, State};
+use super::{State, WeakDataPlane};
 use crate::telemetry::otlp::Exporter;
 use engine::timing::{TimePart, Timing, Trace};
 use node::io::executor;
@@ -26,9 +26,14 @@ pub fn observe(state: &State) -> impl Future<Output = ()> + use<> {
             .ok()
     });
 
-    let cores = state.cores.clone();
-    let observer =
-        Observer { cores, exporter, slowest: None, logged_at: None, slow_total_at_last_log: 0 };
+    let data_plane = state.data_plane.clone();
+    let observer = Observer {
+        data_plane,
+        exporter,
+        slowest: None,
+        logged_at: None,
+        slow_total_at_last_log: 0,
+    };
     let observer = Rc::new(RefCell::new(observer));
     let periodic = executor::spawn(process_periodically(Rc::clone(&observer)));
 
@@ -50,7 +55,7 @@ async fn process_periodically(observer: Rc<RefCell<Observer>>) {
 }
 
 struct Observer {
-    cores: Cores,
+    data_plane: WeakDataPlane,
     exporter: Option<Exporter>,
     /// The slowest request since the last log line, with the number of the engine that served the
     /// request.
@@ -66,13 +71,10 @@ impl Observer {
     /// Takes the waiting timings from the data threads, and passes them to the exporter. Logs the
     /// slowest request, at most once per `SLOW_LOGGED_EVERY`.
     fn process_timings(&mut self) {
-        let Some(plane) = self.cores.0.upgrade() else { return };
+        let Some(plane) = self.data_plane.upgrade() else { return };
 
         for (engine, timing) in plane.take_timings() {
-            let is_slower = |(_, slowest): &(u32, Timing)| {
-                timing.latency_without_wait() > slowest.latency_without_wait()
-            };
-            if timing.is_slow && self.slowest.as_ref().is_none_or(is_slower) {
+            if timing.is_slow && self.is_slowest_so_far(&timing) {
                 self.slowest = Some((engine, timing));
             }
             if let Some(exporter) = &self.exporter {
@@ -91,6 +93,12 @@ impl Observer {
             self.logged_at = Some(Instant::now());
             self.slow_total_at_last_log = slow_total;
         }
+    }
+
+    /// True if `timing` took longer than every slow request since the last log line.
+    fn is_slowest_so_far(&self, timing: &Timing) -> bool {
+        let Some((_, slowest)) = &self.slowest else { return true };
+        timing.latency_without_wait() > slowest.latency_without_wait()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The background writers of WAL segments and the manifest.
 
 use super::workers::{Jobs, Workers};
-use super::{Cores, FULL_RETRY, State};
+use super::{FULL_RETRY, State, WeakDataPlane};
 use crossbeam::channel::{RecvTimeoutError, Select, Sender};
 use node::fatal::Fatal;
 use node::mailbox::ToCore;
@@ -22,15 +22,12 @@ const NODES_WAITING_MAX: usize = 64;
 /// whole node, but every fatal error names an engine.
 const MANIFEST_FAILURE_ENGINE: u32 = 0;
 
-/// An operation on a WAL segment's file.
+/// An operation on the file of the WAL segment with number `slot`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SegmentJob {
-    Make,
-    Remove,
+    Make { slot: u32 },
+    Remove { slot: u32 },
 }
-
-/// A job, and the segment's slot number in its WAL.
-pub type Slot = (SegmentJob, u32);
 
 /// The cluster's membership, as a snapshot of the meta shard's state.
 pub type Nodes = Arc<[u8]>;
@@ -45,26 +42,38 @@ pub struct Writers {
 }
 
 impl Writers {
-    /// Starts the threads that create WAL segment files, and count the finished ones in `made`.
-    pub fn start_segments(self, cores: &Cores, made: Arc<AtomicU64>) -> io::Result<Workers<Slot>> {
-        Workers::start("tercet-segments", cores, move |jobs, cores| {
-            self.run_segment_jobs(jobs, cores, &made)
+    /// Starts the threads that create WAL segment files, and count the finished ones in
+    /// `segments_made`.
+    pub fn start_segments(
+        self,
+        data_plane: &WeakDataPlane,
+        segments_made: Arc<AtomicU64>,
+    ) -> io::Result<Workers<SegmentJob>> {
+        Workers::start("tercet-segments", data_plane, move |jobs, data_plane| {
+            self.run_segment_jobs(jobs, data_plane, &segments_made)
         })
     }
 
     /// Runs `jobs`, each of which prepares or removes a WAL segment, until their channel closes or
-    /// the node stops. Counts each prepared segment in `made`, and reports it to its engine.
-    fn run_segment_jobs(&self, jobs: &Jobs<Slot>, cores: &Cores, made: &AtomicU64) {
-        for (engine, (job, slot)) in jobs {
+    /// the node stops. Counts each prepared segment in `segments_made`, and reports it to its
+    /// engine.
+    fn run_segment_jobs(
+        &self,
+        jobs: &Jobs<SegmentJob>,
+        data_plane: &WeakDataPlane,
+        segments_made: &AtomicU64,
+    ) {
+        for (engine, job) in jobs {
+            let (SegmentJob::Make { slot } | SegmentJob::Remove { slot }) = job;
             let path = segments::path(&segments::engine_dir(&self.data_dir, engine), slot);
-            if job == SegmentJob::Remove {
+            if matches!(job, SegmentJob::Remove { .. }) {
                 remove_segment(&path);
                 continue;
             }
 
             // The pace of the zero-filling depends on the WAL writes of the engine's data thread.
             // That thread's counters are gone once the data plane has been dropped.
-            let Some(counters) = cores.counters_of(engine) else { return };
+            let Some(counters) = data_plane.counters_of(engine) else { return };
             let wal_bytes_written = || counters.write_bytes.sum.get();
             let is_urgent = || self.is_urgent(slot, jobs);
             let pace = Pace::Throttled { written: &wal_bytes_written, is_urgent: &is_urgent };
@@ -72,15 +81,15 @@ impl Writers {
             let prepare = || segments::prepare(&path, self.segment_bytes, self.writer, pace);
             match files::retry_for_descriptor("a segment", prepare) {
                 Ok(()) => {
-                    made.fetch_add(1, Ordering::Relaxed);
-                    report_segment_ready(cores, engine, slot);
+                    segments_made.fetch_add(1, Ordering::Relaxed);
+                    report_segment_ready(data_plane, engine, slot);
                 }
                 // If the data directory was deleted, keep running: memory may have the only copy of
                 // the data.
-                Err(_) if cores.has_lost_files() => {}
+                Err(_) if data_plane.has_lost_files() => {}
                 // Stop the node, because the engine would wait for this segment forever.
                 Err(e) => {
-                    cores.fail(engine, wal::fatal(&path, &e));
+                    data_plane.fail(engine, wal::fatal(&path, &e));
                     return;
                 }
             }
@@ -95,7 +104,7 @@ impl Writers {
     /// - `jobs` is closed, because the node is stopping.
     /// - `slot` is the last segment that the WAL may have, so no further request will come to
     ///   signal the first case.
-    fn is_urgent(&self, slot: u32, jobs: &Jobs<Slot>) -> bool {
+    fn is_urgent(&self, slot: u32, jobs: &Jobs<SegmentJob>) -> bool {
         let mut select = Select::new();
         select.recv(jobs);
         slot + 1 >= self.segments_max || select.try_ready().is_ok()
@@ -111,9 +120,9 @@ fn remove_segment(path: &Path) {
 }
 
 /// Notifies an engine that the segment in `slot` is ready. Blocks while its mailbox is full.
-fn report_segment_ready(cores: &Cores, engine: u32, slot: u32) {
+fn report_segment_ready(data_plane: &WeakDataPlane, engine: u32, slot: u32) {
     let mut message = ToCore::SegmentReady { engine, slot };
-    while let Err(unsent) = cores.try_send(engine, message) {
+    while let Err(unsent) = data_plane.try_send(engine, message) {
         message = unsent;
         std::thread::sleep(FULL_RETRY);
     }
@@ -128,8 +137,8 @@ pub(super) fn start_manifest(
     check_every: Duration,
     state: &State,
 ) -> io::Result<(Sender<Nodes>, JoinHandle<()>)> {
-    let cores = state.cores.clone();
-    let damaged = Arc::clone(&state.manifests_damaged);
+    let data_plane = state.data_plane.clone();
+    let damage_count = Arc::clone(&state.manifests_damaged);
     let (sender, receiver) = crossbeam::channel::bounded::<Nodes>(NODES_WAITING_MAX);
 
     let maintain = move || {
@@ -138,15 +147,15 @@ pub(super) fn start_manifest(
                 Ok(nodes) => manifest.nodes = nodes.to_vec(),
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
-                    repair_manifest(&dir, &manifest, &cores, &damaged);
+                    repair_manifest(&dir, &manifest, &data_plane, &damage_count);
                     continue;
                 }
             }
 
             // The meta shard's state has changed, so write the manifest.
             let written = files::retry_for_descriptor("the MANIFEST", || dir.replace(&manifest));
-            if let Err(e) = cores.unless_files_lost(written) {
-                cores.fail(MANIFEST_FAILURE_ENGINE, manifest_error(dir.path(), &e));
+            if let Err(e) = data_plane.ignore_error_if_files_lost(written) {
+                data_plane.fail(MANIFEST_FAILURE_ENGINE, manifest_error(dir.path(), &e));
                 return;
             }
         }
@@ -158,12 +167,17 @@ pub(super) fn start_manifest(
 
 /// Writes the manifest again if its file is unreadable. A failure does not stop the node, and the
 /// next check tries again.
-fn repair_manifest(dir: &DataDir, manifest: &Manifest, cores: &Cores, damaged: &AtomicU64) {
-    if matches!(dir.read_any(), Ok(Some(_))) || cores.has_lost_files() {
+fn repair_manifest(
+    dir: &DataDir,
+    manifest: &Manifest,
+    data_plane: &WeakDataPlane,
+    damage_count: &AtomicU64,
+) {
+    if matches!(dir.read_any(), Ok(Some(_))) || data_plane.has_lost_files() {
         return;
     }
 
-    damaged.fetch_add(1, Ordering::Relaxed);
+    damage_count.fetch_add(1, Ordering::Relaxed);
     match dir.replace(manifest) {
         Ok(()) => tracing::error!("the MANIFEST was damaged, and is written again. Check the disk"),
         Err(e) => tracing::error!("the MANIFEST is unreadable, and cannot be written again: {e}"),
@@ -188,7 +202,7 @@ mod tests {
         let writers = Writers { data_dir, writer, segment_bytes: 1 << 20, segments_max: 12 };
         let (wants, wanted) = crossbeam::channel::bounded(1);
         assert_eq!([10, 11].map(|slot| writers.is_urgent(slot, &wanted)), [false, true]);
-        wants.send((0, (SegmentJob::Make, 3))).unwrap();
+        wants.send((0, SegmentJob::Make { slot: 3 })).unwrap();
         assert!(writers.is_urgent(2, &wanted));
         wanted.recv().unwrap();
         assert!(!writers.is_urgent(3, &wanted));

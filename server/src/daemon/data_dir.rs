@@ -19,7 +19,7 @@ const CONFIGURED: &str = "configured";
 
 /// Creates the manifest of a new data directory, with a fresh incarnation and no cluster.
 pub(super) fn make(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
-    let manifest = blank(dir, config)?;
+    let manifest = blank_manifest(dir, config)?;
     dir.write(&manifest)?;
 
     info!(
@@ -55,7 +55,7 @@ pub(super) fn adjust(
 }
 
 /// Builds a manifest from the configuration, for a node that does not belong to a cluster yet.
-pub(super) fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
+pub(super) fn blank_manifest(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
     let (writer, writer_why) = match config.wal {
         Wal::Mapped => (Writer::Mapped, CONFIGURED.to_owned()),
         Wal::Direct => {

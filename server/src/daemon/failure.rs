@@ -13,6 +13,8 @@ use node::storage::data_dir::DirError;
 use std::io;
 use std::net::SocketAddr;
 
+/// The exit code for a failure that has no code of its own.
+const EXIT_FAILURE: u8 = 1;
 /// The exit code for a full disk. It equals ENOSPC.
 const EXIT_DISK_FULL: u8 = 28;
 
@@ -66,7 +68,7 @@ impl Failure {
             Failure::Machine(_) | Failure::Files(_) | Failure::System(_) => EXIT_SYSTEM,
             Failure::Dir(_) => EXIT_CANNOT_CREATE,
             Failure::Bind { .. } => EXIT_UNAVAILABLE,
-            Failure::Unready(_) | Failure::Unwritten(_) => 1,
+            Failure::Unready(_) | Failure::Unwritten(_) => EXIT_FAILURE,
 
             Failure::Join(JoinError::Listen(_)) => EXIT_UNAVAILABLE,
             Failure::Join(_) => EXIT_CANNOT_CREATE,
@@ -89,6 +91,7 @@ impl Failure {
 
             Failure::Recover(RecoverError::Io { why, .. }) if is_disk_full(why) => EXIT_DISK_FULL,
             Failure::Recover(RecoverError::Io { .. }) => EXIT_IO,
+            // `With` is an error in a file that `--with` names.
             Failure::Recover(RecoverError::With(
                 RestoreError::Unreadable { .. } | RestoreError::Encrypted { .. },
             )) => EXIT_NO_INPUT,

@@ -2,7 +2,7 @@
 //! how to change the value instead.
 
 use super::LOG_TARGET;
-use crate::config::{Bytes, Config, REPLICATION, Wal};
+use crate::config::{Bytes, Config, MemoryBudget, REPLICATION, Wal};
 use engine::level::Level;
 use engine::limits::CACHE_MEMORY_PERCENT_MAX;
 use engine::machine::meta::Meta;
@@ -17,8 +17,10 @@ const REPLACE: &str = "To change it, start the node with an empty data directory
 /// override.
 pub(super) fn warn_of_flags(config: &Config, manifest: &Manifest) {
     let meta = manifest.record().members();
-    let cluster = of_cluster(config, manifest, &meta);
-    for warning in cluster.into_iter().chain(of_data_dir(config, manifest)) {
+    let mut warnings = of_cluster(config, manifest, &meta);
+    warnings.extend(of_memory(config, manifest, &meta));
+    warnings.extend(of_data_dir(config, manifest));
+    for warning in warnings {
         warn!(target: LOG_TARGET, "{warning}");
     }
 }
@@ -32,8 +34,7 @@ pub(super) fn cache_bytes(manifest: &Manifest, meta: &Meta) -> u64 {
     }
 }
 
-/// Returns warnings about the flags that the cluster's state overrides, and about a cache or queues
-/// that can outgrow this node's memory.
+/// Returns warnings about the flags that the cluster's state overrides.
 fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> {
     let shards = meta.target_shards();
     let cache_per_shard = cache_bytes(manifest, meta);
@@ -54,35 +55,44 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
     }
 
     // `--zone` needs `Level::SCALING`, so warn if the cluster's feature level is lower. A new
-    // cluster (`meta.epoch()` is 0) is about to raise its level automatically, so assume that it
-    // reaches `level_max`.
-    let level = if meta.epoch() > 0 { meta.level() } else { config.level_max };
+    // cluster is about to raise its level automatically, so assume that it reaches `level_max`.
+    let is_new_cluster = meta.epoch() == 0;
+    let level = if is_new_cluster { config.level_max } else { meta.level() };
     if let Some(zone) = &config.zone
         && !level.rules().scaling
     {
-        let role = if config.is_voting { "" } else { " and --non-voting" };
+        let also_ignored = if config.is_voting { "" } else { " and --non-voting" };
         warnings.push(format!(
-            "ignoring --zone {zone}{role} until the cluster has feature level {}. Upgrade every node, and remove any lower --level-max",
+            "ignoring --zone {zone}{also_ignored} until the cluster has feature level {}. Upgrade every node, and remove any lower --level-max",
             Level::SCALING
         ));
     }
+    warnings
+}
 
-    let cache_here = cache_per_shard.saturating_mul(shards_here(manifest, meta));
-    if cache_here > config.memory.0 / 100 * CACHE_MEMORY_PERCENT_MAX {
-        warnings.push(format!(
+/// Returns a warning if the cache, alone or together with the queues, can outgrow this node's
+/// memory.
+fn of_memory(config: &Config, manifest: &Manifest, meta: &Meta) -> Option<String> {
+    let MemoryBudget(memory_bytes) = config.memory;
+    let cache_here = cache_bytes(manifest, meta).saturating_mul(shards_here(manifest, meta));
+    let cache_allowed = memory_bytes / 100 * CACHE_MEMORY_PERCENT_MAX;
+
+    if cache_here > cache_allowed {
+        return Some(format!(
             "this node's share of the cache can grow to {} MiB, and it has {} MiB of memory. Add memory, or run `tercet cluster config set cache-size` with a smaller size",
             cache_here >> 20,
-            config.memory.0 >> 20
+            memory_bytes >> 20
         ));
-    } else if cache_here.saturating_add(config.queue_bytes()) > config.memory.0 {
-        warnings.push(format!(
+    }
+    if cache_here.saturating_add(config.queue_bytes()) > memory_bytes {
+        return Some(format!(
             "queues can grow to {} MiB and this node's share of the cache to {} MiB, and it has {} MiB of memory. Add memory, or lower --queue-memory",
             config.queue_bytes() >> 20,
             cache_here >> 20,
-            config.memory.0 >> 20
+            memory_bytes >> 20
         ));
     }
-    warnings
+    None
 }
 
 /// The number of shards that have a replica on this node. If the placement does not list the node

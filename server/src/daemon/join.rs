@@ -41,11 +41,12 @@ pub(super) struct Node {
     pub control: ControlPlane,
     /// The state of the Redis port, which exists even if the port is off.
     pub redis: Arc<redis::Port>,
-    pub http: SocketAddr,
-    pub resp: Option<SocketAddr>,
-    pub bound: SocketAddr,
+    pub http_address: SocketAddr,
+    pub redis_address: Option<SocketAddr>,
+    /// The address that `listener` is bound to.
+    pub data_address: SocketAddr,
     pub advertised: String,
-    pub post: Post<ToControl>,
+    pub to_control: Post<ToControl>,
     pub inbox: Inbox<ToControl>,
     pub stop: Stop,
     pub security: Option<Arc<tls::Security>>,
@@ -81,6 +82,7 @@ pub(super) fn join(
     };
     let prepared_manifest = prepare(&config, &dir, stored_manifest)?;
 
+    // Serve HTTP from now on, so that probes can report what the node is waiting for.
     let http_address = http_listener.local_addr().unwrap_or(config.http);
     let startup = Startup::default();
     startup.set("it is contacting its peers to find its cluster");
@@ -88,9 +90,9 @@ pub(super) fn join(
     let (control, redis) =
         start_control(&config, http_listener, redis_listener, startup.clone(), guard)?;
 
-    let (post, inbox) = mailbox(CONTROL_MAILBOX_MAX)
+    let (to_control, inbox) = mailbox(CONTROL_MAILBOX_MAX)
         .map_err(|e| Failure::System(format!("cannot create the control plane's mailbox: {e}")))?;
-    let stop = Stop::new(post.clone());
+    let stop = Stop::new(to_control.clone());
     watch_signals(&stop)?;
 
     let data_address = listener.local_addr().map_err(|e| Failure::Join(JoinError::Listen(e)))?;
@@ -123,11 +125,11 @@ pub(super) fn join(
         listener,
         control,
         redis,
-        http: http_address,
-        resp: redis_address,
-        bound: data_address,
+        http_address,
+        redis_address,
+        data_address,
         advertised,
-        post,
+        to_control,
         inbox,
         stop,
         security,
@@ -151,11 +153,12 @@ fn watch_signals(stop: &Stop) -> Result<(), Failure> {
         .map_err(|e| Failure::System(format!("cannot install the signal handlers: {e}")))
 }
 
-/// Starts the control plane, which serves HTTP on `listener`, and Redis clients on `redis`.
+/// Starts the control plane, which serves HTTP on `http_listener`, and Redis clients on
+/// `redis_listener`. Also returns the Redis port's state, which exists even if that port is off.
 fn start_control(
     config: &Config,
-    listener: TcpListener,
-    redis: Option<TcpListener>,
+    http_listener: TcpListener,
+    redis_listener: Option<TcpListener>,
     startup: Startup,
     guard: Guard,
 ) -> Result<(ControlPlane, Arc<redis::Port>), Failure> {
@@ -166,17 +169,19 @@ fn start_control(
     let origins = config.cors_origins.clone().unwrap_or_default();
     let handlers = router::handlers(origins, console::Configured::of(config));
     let connections = config.http_connections_max() as usize;
-    let mut port =
-        Port::open(listener, connections, config.memory, startup, Arc::new(guard), handlers)
+    let mut http_port =
+        Port::open(http_listener, connections, config.memory, startup, Arc::new(guard), handlers)
             .map_err(|e| Failure::System(format!("cannot serve the HTTP port: {e}")))?;
 
-    let state = redis::Port::new(Arc::clone(&port.site), config);
-    if let Some(listener) = redis {
-        port.add_redis(listener, state.admit())
+    // The Redis port shares the HTTP port's threads.
+    let redis_port = redis::Port::new(Arc::clone(&http_port.site), config);
+    if let Some(listener) = redis_listener {
+        http_port
+            .add_redis(listener, redis_port.admit())
             .map_err(|e| Failure::System(format!("cannot serve the Redis port: {e}")))?;
     }
 
-    Ok((control::start(port).map_err(Failure::System)?, state))
+    Ok((control::start(http_port).map_err(Failure::System)?, redis_port))
 }
 
 /// Binds an address, retrying for `BIND_WITHIN` while it is in use. A quick restart needs the

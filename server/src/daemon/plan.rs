@@ -16,7 +16,7 @@ use node::storage::data_dir::Manifest;
 use tracing::{info, warn};
 
 /// Returns the CPU to pin each data thread to, or `None` if the threads are not pinned.
-pub(super) fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
+pub(super) fn choose_cpus(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
     match pin {
         Pin::None => None,
         Pin::Cpus(cpus) => {
@@ -35,7 +35,7 @@ pub(super) fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
 /// Collects the quantities that determine how many file descriptors this node needs. `links` counts
 /// connections to the current peers only. `descriptors::connection_limits` doubles that count, to
 /// leave room for nodes and engines that are added later.
-pub(super) fn file_needs(config: &Config, record: &NodeRecord) -> descriptors::Needs {
+pub(super) fn descriptor_needs(config: &Config, record: &NodeRecord) -> descriptors::Needs {
     let members = record.members();
     let peers = || members.nodes().filter(|it| it.node != record.node);
     let peer_engines = || peers().map(|peer| peer.engines.max(1));
@@ -54,7 +54,7 @@ pub(super) fn file_needs(config: &Config, record: &NodeRecord) -> descriptors::N
 }
 
 /// The division of the open-file limit between data and gateway threads.
-pub(super) struct FileShares {
+pub(super) struct DescriptorShares {
     /// The connection limits of each data thread.
     pub connection_limits: ConnectionLimits,
     pub gateway_threads: usize,
@@ -63,8 +63,11 @@ pub(super) struct FileShares {
 }
 
 /// Divides the file descriptors between data and gateway threads, and warns if they are scarce.
-pub(super) fn divide_files(config: &Config, manifest: &Manifest) -> Result<FileShares, Failure> {
-    let needs = file_needs(config, &manifest.record());
+pub(super) fn divide_descriptors(
+    config: &Config,
+    manifest: &Manifest,
+) -> Result<DescriptorShares, Failure> {
+    let needs = descriptor_needs(config, &manifest.record());
     let threads = needs.threads;
     let files = descriptors::files_max();
 
@@ -91,7 +94,7 @@ pub(super) fn divide_files(config: &Config, manifest: &Manifest) -> Result<FileS
         );
     }
 
-    Ok(FileShares {
+    Ok(DescriptorShares {
         connection_limits: limits,
         gateway_threads: gateways as usize,
         principals_max: descriptors::principals(files, needs) as usize,
@@ -109,7 +112,7 @@ pub(super) fn make_config(
     let manifest = manifest.clone();
 
     let wal_bytes = u64::from(segment_limits.iter().sum::<u32>()) * manifest.segment_bytes;
-    let queues =
+    let queue_budget =
         engine::engine::QueueBudget::of(config.queue_bytes(), config.queue_disk_bytes(wal_bytes));
     let segments_ceiling =
         super::wal_size::ceiling(&config, manifest.segment_bytes, manifest.engines);
@@ -148,8 +151,9 @@ pub(super) fn make_config(
         segment_bytes: manifest.segment_bytes,
         segments_max: segment_limits[engine as usize],
         cache_bytes_max: manifest.cache_bytes_max,
-        queue_budget: queues,
+        queue_budget,
         segments_ceiling,
+        // The engines share the node's memory for Raft logs equally.
         log_bytes: config.memory.logs() / u64::from(manifest.engines),
         observed: config.observed(),
     })

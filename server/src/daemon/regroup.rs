@@ -3,7 +3,7 @@
 
 use super::LOG_TARGET;
 use super::failure::Failure;
-use super::plan::file_needs;
+use super::plan::descriptor_needs;
 use crate::config::{Config, WalSpace};
 use crate::descriptors;
 use engine::cluster::regroup::{Decision, Wanted, decide};
@@ -24,6 +24,7 @@ pub(super) fn regroup(
     dir.finish_regroup(&manifest)?;
 
     let old_engines = manifest.engines;
+    // Without --engines, aim for one engine per data thread that this host can run.
     let cores = config.threads(config.cores);
     let wanted = config.engines_asked.map_or(Wanted::Cores(cores), Wanted::Exactly);
     let (Wanted::Cores(asked) | Wanted::Exactly(asked)) = wanted;
@@ -45,7 +46,7 @@ pub(super) fn regroup(
     let began = Instant::now();
 
     // The new engines must leave enough file descriptors for clients.
-    let needs = file_needs(config, &new_record);
+    let needs = descriptor_needs(config, &new_record);
     if let Err(why) = descriptors::connection_limits(descriptors::files_max(), needs) {
         warn_unchanged(&why);
         return Ok(manifest);

@@ -2,7 +2,7 @@
 //! backup.
 
 use super::LOG_TARGET;
-use super::data_dir::blank;
+use super::data_dir::blank_manifest;
 use super::failure::Failure;
 use crate::config::{Config, ConfigError, RestoreArguments, SecurityMode};
 use crate::manifest::CODEC;
@@ -17,7 +17,7 @@ use tracing::warn;
 /// Makes a data directory from a backup.
 pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(), Failure> {
     let backup = Backup::open(&arguments.file, &arguments.identity)?;
-    let (shards, cache_bytes_max) = size(config, backup.source())?;
+    let (shards, cache_bytes_max) = shards_and_cache_size(config, backup.source())?;
 
     // Without --engines, use one engine per core but no more engines than shards, as a new node
     // does.
@@ -37,12 +37,13 @@ pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(
 
     let dir = DataDir::take(&config.data_dir, CODEC)?;
     dir.begin_restore()?;
+    // The origin lets this node recognize roll calls from the cluster that the backup came from.
     dir.write_origin(Origin::Restored { from: ClusterId(backup.head().cluster) })?;
     if config.security.mode != SecurityMode::Open {
         super::security_mode::record(config.security.mode, &dir)?;
     }
 
-    let manifest = Manifest { engines, shards, cache_bytes_max, ..blank(&dir, config)? };
+    let manifest = Manifest { engines, shards, cache_bytes_max, ..blank_manifest(&dir, config)? };
     backup.restore(&dir, manifest, address.clone())?;
 
     let node = config.node;
@@ -55,7 +56,7 @@ pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(
 
 /// Returns the restored cluster's shard count, and the cache size per shard in bytes. Without
 /// `--cache-size`, the backup's total cache size is divided among the new shards.
-fn size(config: &Config, source: &Source) -> Result<(u32, u64), Failure> {
+fn shards_and_cache_size(config: &Config, source: &Source) -> Result<(u32, u64), Failure> {
     let count = source.layout.count();
     let least = source.shards_min();
     let shards = config.shards_asked.unwrap_or(least);

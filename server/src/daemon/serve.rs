@@ -5,7 +5,7 @@ use super::LOG_TARGET;
 use super::data_dir::ensure_durable_writer;
 use super::failure::Failure;
 use super::join::Node;
-use super::plan::{FileShares, divide_files, make_config, place};
+use super::plan::{DescriptorShares, choose_cpus, divide_descriptors, make_config};
 use super::regroup::regroup;
 use super::wal_size;
 use crate::config::Config;
@@ -39,13 +39,13 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
 
     // Each WAL gets its own limit. Code that needs one limit for all of them, such as the budget of
     // file descriptors, uses the largest.
-    let segment_limits = wal_size::fit(&node.config, &node.manifest);
+    let segment_limits = wal_size::segment_limits(&node.config, &node.manifest);
     node.config.segments_max = segment_limits.iter().copied().fold(0, u32::max);
 
     let threads = node.config.threads(node.manifest.engines);
     log_unused_cores(threads, node.config.cores);
-    let cpus = place(&node.config.pin, threads);
-    let mut facts = facts(&node, threads, cpus.clone(), backend::current()?);
+    let cpus = choose_cpus(&node.config.pin, threads);
+    let mut facts = collect_facts(&node, threads, cpus.clone(), backend::current()?);
 
     let data_dir = node.dir.path().to_owned();
     let engine_dirs = prepare_engine_dirs(&data_dir, node.manifest.engines)?;
@@ -54,8 +54,8 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     let nodes = make_config(0).known_nodes();
 
     let Manifest { writer, segment_bytes, .. } = node.manifest;
-    let FileShares { connection_limits, gateway_threads, principals_max } =
-        divide_files(&node.config, &node.manifest)?;
+    let DescriptorShares { connection_limits, gateway_threads, principals_max } =
+        divide_descriptors(&node.config, &node.manifest)?;
     let repair = Arc::new(Repair::new(Arc::clone(&node.dir), node.manifest));
 
     // The engines load their snapshots while the data plane starts. Record which ones, so that the
@@ -71,7 +71,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         segment_bytes,
         make_config,
         peers: node.config.peers.addresses().into_iter().collect(),
-        to_control: node.post.clone(),
+        to_control: node.to_control.clone(),
         connection_limits,
         buffer_limits: node.config.memory.wire_buffers(threads),
         load_snapshot: snapshot_loader(&data_dir, Arc::clone(&loaded_snapshots)),
@@ -80,9 +80,10 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     };
 
     // The data threads also serve Redis connections (as fronts), unless file descriptors are
-    // scarce. They are scarce if there are fewer gateway threads than data threads.
-    let has_fronts = node.resp.is_some() && gateway_threads == threads as usize;
-    let make_front = has_fronts.then(|| node.redis.make_front(threads).into());
+    // scarce. Only a shortage leaves the node with fewer gateway threads than data threads.
+    let has_enough_descriptors = gateway_threads == threads as usize;
+    let serves_redis_on_data_threads = node.redis_address.is_some() && has_enough_descriptors;
+    let make_front = serves_redis_on_data_threads.then(|| node.redis.make_front(threads).into());
     let plane = Arc::new(data_plane::start_with(plan, make_front).map_err(Failure::Start)?);
     node.redis.attach(&plane);
     remove_unused_snapshots(&engine_dirs, &loaded_snapshots)?;
@@ -114,7 +115,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
     });
 
-    finish(ended, plane)?;
+    stop_data_plane(ended, plane)?;
 
     // A node that has halted itself exits with the reason, which is stored in its data directory.
     if let Some(halt) = node.dir.halt()? {
@@ -172,7 +173,7 @@ fn snapshots_failed(engine_dir: &Path, e: &io::Error) -> Failure {
 }
 
 /// Collects the facts about this node that do not change while it runs.
-fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chosen) -> Facts {
+fn collect_facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chosen) -> Facts {
     let Node { config, manifest, .. } = node;
 
     // Report the sizes that are in effect, which may differ from the configured ones.
@@ -196,10 +197,10 @@ fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chosen) -> Fa
         io_why: io.why.clone(),
         writer: manifest.writer.name(),
         writer_why: manifest.writer_why.clone(),
-        listen: node.bound.to_string(),
+        listen: node.data_address.to_string(),
         advertise: node.advertised.clone(),
-        http: node.http.to_string(),
-        resp: node.resp.map(|it| it.to_string()),
+        http: node.http_address.to_string(),
+        resp: node.redis_address.map(|it| it.to_string()),
         started: node.started,
         startup: node.started.elapsed(),
         settings: effective.settings(),
@@ -242,7 +243,10 @@ fn start_watchdog() {
 }
 
 /// Stops the data plane and waits for it, for at most [`STOP_WITHIN`].
-fn finish(ended: Result<Option<Fatal>, String>, plane: Arc<DataPlane>) -> Result<(), Failure> {
+fn stop_data_plane(
+    ended: Result<Option<Fatal>, String>,
+    plane: Arc<DataPlane>,
+) -> Result<(), Failure> {
     start_watchdog();
     plane.stop();
     let plane = Arc::into_inner(plane).expect("the control plane has ended and held it weakly");

@@ -10,7 +10,7 @@ use tracing::warn;
 
 /// Returns the maximum number of segments in each engine's WAL, and warns if they do not fit the
 /// disk. First deletes the temporary files of half-created segments.
-pub(super) fn fit(config: &Config, manifest: &Manifest) -> Vec<u32> {
+pub(super) fn segment_limits(config: &Config, manifest: &Manifest) -> Vec<u32> {
     let mut allocated_counts = Vec::with_capacity(manifest.engines as usize);
     for engine in 0..manifest.engines {
         let dir = segments::engine_dir(&config.data_dir, engine);
@@ -20,18 +20,18 @@ pub(super) fn fit(config: &Config, manifest: &Manifest) -> Vec<u32> {
     }
 
     // This is the free space plus the space that the WALs already occupy.
-    let available = segments::available_bytes(&config.data_dir);
-    let space = WalSpace::of(available, manifest.engines);
+    let available_bytes = segments::available_bytes(&config.data_dir);
+    let space = WalSpace::of(available_bytes, manifest.engines);
     let limit_of = |allocated| config.segments_in(space, manifest.segment_bytes, allocated);
     let limits = Vec::from_iter(allocated_counts.into_iter().map(limit_of));
 
-    let needed = u64::from(limits.iter().sum::<u32>()) * manifest.segment_bytes;
-    if needed > available {
+    let needed_bytes = u64::from(limits.iter().sum::<u32>()) * manifest.segment_bytes;
+    if needed_bytes > available_bytes {
         warn!(
             target: LOG_TARGET,
             "the WALs can grow to {} MiB, which the disk cannot hold. Free {} MiB, and more for the data, or lower --segments-max or --engines",
-            needed >> 20,
-            (needed - available).div_ceil(1 << 20)
+            needed_bytes >> 20,
+            (needed_bytes - available_bytes).div_ceil(1 << 20)
         );
     }
     limits

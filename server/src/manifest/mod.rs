@@ -100,6 +100,16 @@ impl Form {
     }
 }
 
+/// Returns the oldest format that the cluster's feature level allows, so that an older release can
+/// read the file after a rollback.
+fn oldest_format_for(manifest: &Manifest) -> u32 {
+    match manifest.known_nodes().map(|nodes| nodes.level()) {
+        Some(level) if level.rules().lending => FORMAT,
+        Some(level) if level.rules().stored_level => FORMAT_LEVELS,
+        _ => FORMAT_OLDEST,
+    }
+}
+
 /// Encodes a manifest, and appends its checksum.
 fn print(manifest: &Manifest) -> String {
     let initial_member = |member: &InitialMember| InitialMemberForm {
@@ -109,13 +119,7 @@ fn print(manifest: &Manifest) -> String {
     };
 
     let form = Form {
-        // Use the oldest format that the cluster's feature level allows, so that an older release
-        // can read the file after a rollback.
-        format: match manifest.known_nodes().map(|nodes| nodes.level()) {
-            Some(level) if level.rules().lending => FORMAT,
-            Some(level) if level.rules().stored_level => FORMAT_LEVELS,
-            _ => FORMAT_OLDEST,
-        },
+        format: oldest_format_for(manifest),
         cluster: manifest.cluster.to_string(),
         node: manifest.node.0,
         incarnation: manifest.incarnation.to_string(),

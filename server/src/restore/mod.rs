@@ -152,6 +152,7 @@ impl Backup {
     /// [`RestoreError`] if the file is unreadable, damaged, truncated, or from an incompatible
     /// version.
     pub fn open(file: &Path, identities: &[PathBuf]) -> Result<Backup, RestoreError> {
+        // Keep only the file's head and the meta shard's section, which describe the old cluster.
         let mut head = None;
         let mut bytes = 0;
         let mut current_group = 0;
@@ -172,7 +173,8 @@ impl Backup {
         })?;
 
         let head = head.expect("a whole backup has a head");
-        let source = Source::of(&head, &meta).map_err(|why| unknown(file, GroupId::META, why))?;
+        let source =
+            Source::of(&head, &meta).map_err(|why| undecodable(file, GroupId::META, why))?;
         Ok(Backup { file: file.to_owned(), identities: identities.to_vec(), head, source, bytes })
     }
 
@@ -187,7 +189,7 @@ impl Backup {
     }
 
     /// Restores the backup into a directory that [`DataDir::begin_restore`] has prepared, and
-    /// returns the written manifest. `blank` is a template for that manifest. It supplies the
+    /// returns the written manifest. That manifest is based on `template`, which supplies the
     /// node's identity, the new cache size, and a shard count that [`Source::can_become`] accepts.
     /// `address` is the node's advertised address.
     ///
@@ -196,7 +198,7 @@ impl Backup {
     pub fn restore(
         &self,
         dir: &DataDir,
-        blank: Manifest,
+        template: Manifest,
         address: String,
     ) -> Result<Manifest, RestoreError> {
         let now_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
@@ -207,18 +209,18 @@ impl Backup {
             );
         }
 
-        let Manifest { node, incarnation, .. } = blank;
+        let Manifest { node, incarnation, .. } = template;
         let conversion = Restoration {
             from: ClusterId(self.head.cluster),
             to: new_cluster(),
             source: self.source,
-            shards: blank.shards,
-            cache_bytes_max: blank.cache_bytes_max,
+            shards: template.shards,
+            cache_bytes_max: template.cache_bytes_max,
             times: Times { taken_us: self.head.taken_us, now_us },
             node: Node {
                 node,
                 incarnation,
-                engines: blank.engines,
+                engines: template.engines,
                 standing: Standing::In,
                 address: address.clone(),
             },
@@ -226,9 +228,9 @@ impl Backup {
         };
 
         let failed = |why| RestoreError::Write { path: dir.path().to_owned(), why };
-        let engine_dirs = prepare_engine_dirs(dir, blank.engines).map_err(failed)?;
+        let engine_dirs = prepare_engine_dirs(dir, template.engines).map_err(failed)?;
         let (groups, meta_state) = self.restore_groups(&conversion, &engine_dirs, &failed)?;
-        create_wals(dir, &engine_dirs, &blank, &groups).map_err(failed)?;
+        create_wals(dir, &engine_dirs, &template, &groups).map_err(failed)?;
         sync_dir(dir.path()).map_err(failed)?;
 
         // The manifest is the commit point, so it is written last.
@@ -236,7 +238,7 @@ impl Backup {
             cluster: conversion.to,
             initial_members: vec![InitialMember { node, incarnation, address }],
             nodes: meta_state,
-            ..blank
+            ..template
         };
         dir.replace(&manifest).map_err(failed)?;
         dir.end_restore()?;
@@ -286,7 +288,7 @@ impl Backup {
         carried: &BackupPages,
     ) -> Result<RestoredGroup, RestoreError> {
         let restored = conversion.group(group, snapshot, carried);
-        let restored = restored.map_err(|why| unknown(&self.file, source, why))?;
+        let restored = restored.map_err(|why| undecodable(&self.file, source, why))?;
         for messages in &restored.lost {
             warn!(%group, shard = %group.label(), "{messages} are left out: no survivor had their bodies");
         }
@@ -323,7 +325,7 @@ impl GroupSaver<'_> {
         let group = GroupId(header.group);
         unsaved.extend_from_slice(piece);
 
-        let undecodable = |why| unknown(&self.backup.file, group, why);
+        let undecodable = |why| undecodable(&self.backup.file, group, why);
         loop {
             let complete_page = saved_pages.take(unsaved).map_err(undecodable)?;
             let Some((page, length)) = complete_page else { return Ok(()) };
@@ -373,7 +375,7 @@ impl GroupSaver<'_> {
 }
 
 /// Builds the error for a snapshot that was read intact from the backup file but cannot be decoded.
-fn unknown(file: &Path, group: GroupId, why: Corrupt) -> RestoreError {
+fn undecodable(file: &Path, group: GroupId, why: Corrupt) -> RestoreError {
     let file = file.to_owned();
     let what = format!("group {group}: {why}");
     match why {
@@ -409,14 +411,14 @@ pub(super) fn read(
         };
 
         // The parser's callback cannot fail, so keep the first error and skip the later parts.
-        let mut done = Ok(());
-        let fed = parser.feed(&piece[..count], &mut |part| {
-            if done.is_ok() {
-                done = each(part);
+        let mut callback_result = Ok(());
+        let parse_result = parser.feed(&piece[..count], &mut |part| {
+            if callback_result.is_ok() {
+                callback_result = each(part);
             }
         });
-        done?;
-        fed.map_err(refused)?;
+        callback_result?;
+        parse_result.map_err(refused)?;
     }
 
     parser.finish().map_err(refused)

@@ -14,10 +14,11 @@ const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 /// The first bytes of a file in age's text format.
 const ARMOR_MAGIC: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
 
-/// Opens a backup. `identities` are the files with the private keys that may decrypt it.
+/// Opens a backup, and decrypts it while it is read if it is encrypted with age. `identities` are
+/// the files with the private keys that may decrypt it.
 pub(super) fn open(path: &Path, identities: &[PathBuf]) -> Result<Box<dyn Read>, RestoreError> {
     let unreadable = |why| RestoreError::Unreadable { file: path.to_owned(), why };
-    let locked = |what: String| RestoreError::Encrypted { file: path.to_owned(), what };
+    let cannot_decrypt = |what: String| RestoreError::Encrypted { file: path.to_owned(), what };
 
     if !std::fs::metadata(path).map_err(unreadable)?.is_file() {
         let why = "it is not a regular file, and a restore reads the backup twice. Save it to a file first";
@@ -25,27 +26,29 @@ pub(super) fn open(path: &Path, identities: &[PathBuf]) -> Result<Box<dyn Read>,
     }
 
     let mut file = BufReader::new(File::open(path).map_err(unreadable)?);
-    let front = file.fill_buf().map_err(unreadable)?;
-    if front.starts_with(ARMOR_MAGIC) {
-        return Err(locked("it is in age's text format. Decrypt it with `age -d` first".into()));
+    let first_bytes = file.fill_buf().map_err(unreadable)?;
+    if first_bytes.starts_with(ARMOR_MAGIC) {
+        return Err(cannot_decrypt(
+            "it is in age's text format. Decrypt it with `age -d` first".into(),
+        ));
     }
-    if !front.starts_with(AGE_MAGIC) {
+    if !first_bytes.starts_with(AGE_MAGIC) {
         return Ok(Box::new(file));
     }
 
     if identities.is_empty() {
         let what = "no key was given. Pass `tercetd restore` the file with the private key as --identity FILE, or decrypt the backup with `age -d` first";
-        return Err(locked(what.into()));
+        return Err(cannot_decrypt(what.into()));
     }
     let mut keys = Vec::new();
     for identity in identities {
-        keys.extend(read_identities(identity).map_err(locked)?);
+        keys.extend(read_identities(identity).map_err(cannot_decrypt)?);
     }
 
     let keys = keys.iter().map(|key| &**key as &dyn Identity);
     match Decryptor::new_buffered(file).and_then(|file| file.decrypt(keys)) {
         Ok(plain) => Ok(Box::new(plain)),
-        Err(DecryptError::NoMatchingKeys) => Err(locked(format!(
+        Err(DecryptError::NoMatchingKeys) => Err(cannot_decrypt(format!(
             "it is encrypted to none of the keys in {identities:?}. Pass the private key of one of its recipients as --identity FILE"
         ))),
         Err(DecryptError::Io(why)) => Err(failed(path, why)),

@@ -89,14 +89,20 @@ impl Guard {
         method: &Method,
         path: &str,
     ) -> Result<(), Refusal> {
-        let refusal = match (&caller.standing, access.verb()) {
-            _ if access == Access::Public => return Ok(()),
+        if access == Access::Public {
+            return Ok(());
+        }
+
+        let required_verb = access.verb();
+        let refusal = match (&caller.standing, required_verb) {
             (Standing::Refused(refusal), _) => refusal.clone(),
             (Standing::Known(identity), Some(verb)) if !identity.rights.allows_all(verb) => {
                 let denial = Denial::Lacks(Need { verbs: verb.into(), scope: Scope::Cluster });
                 let name = &identity.name;
                 Refusal::new(Code::NotAllowed, format!("{denial}, which \"{name}\" does not have"))
             }
+            // A caller is `Anonymous` only if the security mode admits callers without a
+            // credential.
             (Standing::Anonymous | Standing::Known(_), _) => return Ok(()),
         };
 

@@ -215,6 +215,7 @@ impl Guard {
             name: it.name,
             expires_unix_ms: it.unix_ms,
         };
+        // A node without security has no certificates, so this yields nothing for it.
         let tls = || self.tls.iter();
         let fingerprints = tls().flat_map(|it| it.fingerprints());
         let counts = &self.counts;

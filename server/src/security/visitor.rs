@@ -159,14 +159,14 @@ impl<'a> Visitor<'a> {
         slots: Fill,
         renews: impl Fn() -> bool,
     ) -> Result<(), Refusal> {
-        let own = || {
+        let own_connections = || {
             lock(&self.guard.connections).get(&identity.principal).map_or(0, |it| u64::from(*it))
         };
-        let is_within_share = identity.rights.allows_all(Verb::ClusterAdmin)
-            || slots.admits(1, own)
-            || (renews() && slots.admits_renewal(own()));
-        if is_within_share {
-            return self.count_for(identity, renews);
+        let is_admin = identity.rights.allows_all(Verb::ClusterAdmin);
+        let fits_share = || slots.admits(1, own_connections);
+        let fits_renewal_share = || renews() && slots.admits_renewal(own_connections());
+        if is_admin || fits_share() || fits_renewal_share() {
+            return self.count_against_quota(identity, renews);
         }
 
         self.guard.counts.quota_refusals.fetch_add(1, Relaxed);
@@ -197,7 +197,11 @@ impl<'a> Visitor<'a> {
 
     /// Counts the connection against the quota of `identity`, instead of any earlier principal's.
     /// Fails with `Busy` at the quota, unless the request `is_exempt` from it.
-    fn count_for(&self, identity: &Identity, is_exempt: impl Fn() -> bool) -> Result<(), Refusal> {
+    fn count_against_quota(
+        &self,
+        identity: &Identity,
+        is_exempt: impl Fn() -> bool,
+    ) -> Result<(), Refusal> {
         // A connection that is counted within the quota needs no further check. One that was
         // admitted above the quota is checked again for each request.
         if self.counted.get() == Some(identity.principal) && !self.exceeds_quota.get() {

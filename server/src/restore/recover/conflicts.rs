@@ -1,6 +1,7 @@
 //! Finds sources whose histories have forked. The newer one then lacks writes of the other that may
 //! have been acknowledged, so the operator must choose, with `--prefer`.
 
+use super::lineage::Origin;
 use super::{RecoverError, Survivor, list};
 use engine::ids::{GroupId, Index, Term};
 use engine::shard::salvage::History;
@@ -14,16 +15,15 @@ pub(super) struct Conflicts {
     preferred: Option<PathBuf>,
     /// The groups whose replica on this node had committed entries that its leader lacked.
     pub(super) ahead: BTreeSet<GroupId>,
-    /// The states that lost to a preferred one, each as its `Candidate::other` and its group.
-    pub(super) rejected: BTreeSet<(Option<usize>, GroupId)>,
+    /// The states that lost to a preferred one, each as its origin and its group.
+    pub(super) rejected: BTreeSet<(Origin, GroupId)>,
     /// Maps two sources to the groups in which they conflict, and neither is preferred.
     open: BTreeMap<[PathBuf; 2], Vec<u32>>,
 }
 
 /// One source's history of a group. A source is this node or a `--with` file.
 struct SourceHistory<'a> {
-    /// The file's position in `Survivor::others`, or `None` for this node.
-    other: Option<usize>,
+    origin: Origin,
     path: &'a Path,
     history: History<'a>,
 }
@@ -60,7 +60,7 @@ impl Conflicts {
     fn compare(&mut self, group: GroupId, earlier: &SourceHistory<'_>, added: &SourceHistory<'_>) {
         // If this node's replica had committed entries that its leader lacked, a newer history
         // counts as a fork too.
-        let was_ahead_of_leader = earlier.other.is_none() && self.ahead.contains(&group);
+        let was_ahead_of_leader = earlier.origin == Origin::ThisNode && self.ahead.contains(&group);
         let has_forked = earlier.history.conflicts_with(&added.history)
             || (was_ahead_of_leader && earlier.history.last < added.history.last);
         if !has_forked {
@@ -71,7 +71,7 @@ impl Conflicts {
         let preferred = self.choose(group, sources.map(|source| source.path));
         if let Some(preferred) = preferred {
             let loser = sources[1 - preferred];
-            self.rejected.insert((loser.other, group));
+            self.rejected.insert((loser.origin, group));
         }
     }
 
@@ -90,7 +90,7 @@ impl Conflicts {
 impl Survivor {
     /// Compares each group's state in the last added file with those of this node and of the
     /// earlier files, and records the forks in `self.conflicts`.
-    pub(super) fn compare_last_file(&mut self) {
+    pub(super) fn record_forks_of_last_file(&mut self) {
         let Survivor { data_dir, groups, others, conflicts, .. } = self;
         let Some(last_file) = others.last() else { return };
         let last_position = others.len() - 1;
@@ -101,13 +101,16 @@ impl Survivor {
             let in_file = |position: usize| {
                 let file = &others[position];
                 let history = history_of_file(file.last(group)?);
-                Some(SourceHistory { other: Some(position), path: &file.path, history })
+                Some(SourceHistory { origin: Origin::File(position), path: &file.path, history })
             };
             let Some(added) = in_file(last_position) else { continue };
 
             if let Some(replica) = groups.get(&group) {
-                let on_this_node =
-                    SourceHistory { other: None, path: data_dir, history: replica.history() };
+                let on_this_node = SourceHistory {
+                    origin: Origin::ThisNode,
+                    path: data_dir,
+                    history: replica.history(),
+                };
                 conflicts.compare(group, &on_this_node, &added);
             }
             for earlier in (0..last_position).filter_map(in_file) {

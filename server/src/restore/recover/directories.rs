@@ -67,7 +67,8 @@ impl Directory {
         manifest: &Manifest,
         make_config: &MakeConfig,
     ) -> Result<(Engine, Option<String>), RecoverError> {
-        // One engine accepts all groups, and without an incarnation it creates none.
+        // Pretend that this is the node's only engine, so that it accepts every group in the WAL.
+        // Without an incarnation, it creates no new replicas.
         let config = EngineConfig {
             engine: 0,
             engines: 1,

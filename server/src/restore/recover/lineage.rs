@@ -17,11 +17,18 @@ use node::host::environment::random_secret;
 use std::borrow::Cow;
 use std::io;
 
+/// The place that a state comes from.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Origin {
+    ThisNode,
+    /// The `--with` file at this position in `Survivor::others`.
+    File(usize),
+}
+
 /// The state of one Raft group, as salvaged from one surviving node.
 #[derive(Clone, Copy)]
 pub(super) struct Candidate {
-    /// The index in `Survivor::others` of the survivor that has this state; `None` for this node.
-    pub(super) other: Option<usize>,
+    pub(super) origin: Origin,
     pub(super) group: GroupId,
     /// The term and the index of the state's last log entry.
     pub(super) last: (Term, Index),
@@ -43,7 +50,7 @@ impl Survivor {
 
     /// Advances the shard layout to the latest split in any survivor's state. Adds an empty state
     /// for each shard of that layout that this node lacks.
-    pub(super) fn follow_splits(&mut self) -> Result<(), RecoverError> {
+    pub(super) fn adopt_latest_layout(&mut self) -> Result<(), RecoverError> {
         let mut layout = self.layout;
         let last = self.groups.keys().last().map_or(0, |group| group.0).max(layout.count());
         for candidate in (1..=last).flat_map(|group| self.states_of(GroupId(group))) {
@@ -121,21 +128,23 @@ impl Survivor {
 
     /// Returns a candidate's snapshot, which contains the group's membership and its state machine.
     pub(super) fn snapshot(&self, candidate: Candidate) -> Result<Cow<'_, [u8]>, RecoverError> {
-        Ok(match candidate.other {
-            None => Cow::Borrowed(&self.groups[&candidate.group].snapshot),
-            Some(other) => Cow::Owned(self.others[other].snapshot(candidate.group)?),
+        Ok(match candidate.origin {
+            Origin::ThisNode => Cow::Borrowed(&self.groups[&candidate.group].snapshot),
+            Origin::File(position) => Cow::Owned(self.others[position].snapshot(candidate.group)?),
         })
     }
 
     fn states_of(&self, group: GroupId) -> impl Iterator<Item = Candidate> {
-        let own = self.groups.get(&group).map(|kept| (None, (kept.index_term, kept.index)));
+        let own =
+            self.groups.get(&group).map(|kept| (Origin::ThisNode, (kept.index_term, kept.index)));
         let others = self.others.iter().enumerate();
-        let others = others.filter_map(move |(at, other)| Some((Some(at), other.last(group)?)));
+        let others =
+            others.filter_map(move |(at, other)| Some((Origin::File(at), other.last(group)?)));
 
         let all = own.into_iter().chain(others);
         let usable =
-            all.filter(move |(other, _)| !self.conflicts.rejected.contains(&(*other, group)));
-        usable.map(move |(other, last)| Candidate { other, group, last })
+            all.filter(move |(origin, _)| !self.conflicts.rejected.contains(&(*origin, group)));
+        usable.map(move |(origin, last)| Candidate { origin, group, last })
     }
 
     fn head(&self, group: GroupId, snapshot: &[u8]) -> Result<Machine, RecoverError> {

@@ -42,7 +42,7 @@ use engine::ids::{ClusterId, GroupId, NodeId};
 use engine::raft::Suffrage;
 use engine::restore::merge::{Merged, SurvivorState, merge};
 use engine::shard::salvage::Salvaged;
-use lineage::{Candidate, unreadable};
+use lineage::{Candidate, Origin, unreadable};
 use node::bootstrap;
 use node::data_plane::MakeConfig;
 use node::storage::data_dir::{DataDir, DirError, Manifest};
@@ -157,12 +157,13 @@ struct GroupPlan {
     /// The outcome of merging the survivors' data.
     merged: Merged,
     /// The state that was chosen.
-    taken: Candidate,
+    chosen: Candidate,
     /// The total size of the group's page files.
     page_bytes: u64,
 }
 
-/// Runs `tercetd recover`, and passes the text of its report to `print`.
+/// Runs `tercetd recover`, which writes a backup from the data of a node whose cluster has lost its
+/// quorum. Passes the text of its report to `print`.
 ///
 /// # Errors
 /// A [`RecoverError`] if any step fails. In that case nothing was written.
@@ -173,38 +174,39 @@ pub fn recover(
     make_config: impl FnOnce(&Manifest) -> Box<MakeConfig>,
     print: &mut dyn FnMut(&str),
 ) -> Result<(), RecoverError> {
-    let nothing = || RecoverError::Nothing { path: data_dir.to_owned() };
+    let nothing_to_recover = || RecoverError::Nothing { path: data_dir.to_owned() };
     if !data_dir.is_dir() {
-        return Err(nothing());
+        return Err(nothing_to_recover());
     }
-    let target = target(&arguments.file)
+    let output_path = resolve_output_path(&arguments.file)
         .map_err(|why| RecoverError::Io { what: format!("writing {:?}", arguments.file), why })?;
 
     let dir = DataDir::take_to_read(data_dir, CODEC)?;
-    let manifest = dir.read_any()?.filter(Manifest::has_cluster).ok_or_else(nothing)?;
+    let manifest = dir.read_any()?.filter(Manifest::has_cluster).ok_or_else(nothing_to_recover)?;
     let config = make_config(&manifest);
     let mut survivor = Survivor::open(&dir, manifest, &config, arguments.prefer.as_deref())?;
     if !arguments.others_are_gone {
-        survivor.check_lost(&survivor.probe_members(security))?;
+        survivor.check_quorum_lost(&survivor.probe_members(security))?;
     }
 
+    // Merge in the files from other survivors, and earlier backups.
     for file in &arguments.with {
-        survivor.add(file)?;
+        survivor.add_file(file)?;
     }
     if survivor.groups.is_empty() && survivor.others.is_empty() {
-        return Err(nothing());
+        return Err(nothing_to_recover());
     }
 
     // Print the report before the last checks, because the operator needs it in order to choose
     // between conflicting sources, and to accept the loss.
     let plan = survivor.plan()?;
-    print(&survivor.table(&plan));
+    print(&survivor.report(&plan));
     survivor.conflicts.check()?;
     if !arguments.accept_loss {
         return Err(RecoverError::Unconfirmed);
     }
 
-    let bytes = survivor.write(&plan, &target)?;
+    let bytes = survivor.write(&plan, &output_path)?;
     let file = arguments.file.display();
     print(&format!(
         "\nwrote {file} ({bytes} bytes). Next, restore it into an empty data directory: tercetd restore {file}\n"
@@ -240,7 +242,7 @@ impl Survivor {
         for source in directories::list(dir, &survivor.manifest)? {
             survivor.read(&source, config)?;
         }
-        survivor.follow_splits()?;
+        survivor.adopt_latest_layout()?;
         Ok(survivor)
     }
 
@@ -281,20 +283,22 @@ impl Survivor {
         let manifest = &self.manifest;
         let members: Vec<(NodeId, String)> = match manifest.known_nodes() {
             Some(nodes) => nodes.nodes().map(|node| (node.node, node.address.clone())).collect(),
-            None => manifest.initial_members.iter().map(|f| (f.node, f.address.clone())).collect(),
+            None => {
+                manifest.initial_members.iter().map(|it| (it.node, it.address.clone())).collect()
+            }
         };
 
         std::thread::scope(|scope| {
             let others = members.iter().filter(|(node, _)| *node != manifest.node);
-            let asked = others.map(|(node, address)| {
-                let ask = || bootstrap::is_member_at(manifest, address, ANSWER_WITHIN, security);
-                (*node, scope.spawn(ask))
+            let probes = others.map(|(node, address)| {
+                let probe = || bootstrap::is_member_at(manifest, address, ANSWER_WITHIN, security);
+                (*node, scope.spawn(probe))
             });
             // Start all probes before waiting for any, so that they run concurrently.
-            let asked: Vec<_> = asked.collect();
+            let probes: Vec<_> = probes.collect();
 
             let mut answering = BTreeSet::new();
-            for (node, probe) in asked {
+            for (node, probe) in probes {
                 let is_member = probe.join().unwrap_or(false);
                 if is_member {
                     answering.insert(node);
@@ -306,16 +310,10 @@ impl Survivor {
 
     /// Checks that quorum is really lost: fails if this node and the `answering` nodes form a
     /// majority of any Raft group, unless this node is damaged and no other answers.
-    fn check_lost(&self, answering: &BTreeSet<NodeId>) -> Result<(), RecoverError> {
-        let is_alive = |node: &&NodeId| **node == self.manifest.node || answering.contains(node);
-        let has_quorum = |replica: &&Salvaged| {
-            let voters = replica.members.iter().filter(|member| member.suffrage == Suffrage::Voter);
-            let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
-            !voters.is_empty() && voters.iter().filter(is_alive).count() > voters.len() / 2
-        };
-        let local_replicas = self.local_states();
-        let groups_with_quorum: Vec<u32> =
-            local_replicas.filter(has_quorum).map(|replica| replica.group.0).collect();
+    fn check_quorum_lost(&self, answering: &BTreeSet<NodeId>) -> Result<(), RecoverError> {
+        let is_alive = |node: NodeId| node == self.manifest.node || answering.contains(&node);
+        let with_quorum = self.local_states().filter(|replica| has_quorum(replica, is_alive));
+        let groups_with_quorum: Vec<u32> = with_quorum.map(|replica| replica.group.0).collect();
 
         // A damaged node that is alone does not start. So it needs a recovery even if it is the
         // only voter.
@@ -340,7 +338,7 @@ impl Survivor {
     /// # Errors
     /// [`RecoverError::With`] if the file is unusable. [`RecoverError::OtherCluster`] if it is from
     /// another cluster.
-    pub fn add(&mut self, file: &Path) -> Result<(), RecoverError> {
+    pub fn add_file(&mut self, file: &Path) -> Result<(), RecoverError> {
         let other = OtherSurvivor::open(file)?;
         let head = other.head;
         let cluster = ClusterId(head.cluster);
@@ -353,10 +351,10 @@ impl Survivor {
 
         self.written_us = self.written_us.min(head.taken_us);
         self.others.push(other);
-        self.compare_last_file();
+        self.record_forks_of_last_file();
 
         self.layout = self.layout.max(layout);
-        self.follow_splits()
+        self.adopt_latest_layout()
     }
 
     /// Does a dry run of the merge of the survivors' data. The result says which state each group
@@ -369,9 +367,9 @@ impl Survivor {
         let mut groups = BTreeMap::new();
         for kept in self.local_states() {
             let mut page_bytes = 0;
-            let (merged, taken) =
+            let (merged, chosen) =
                 self.merge_group(kept.group, &mut |file| page_bytes += file.len() as u64)?;
-            groups.insert(kept.group, GroupPlan { merged, taken, page_bytes });
+            groups.insert(kept.group, GroupPlan { merged, chosen, page_bytes });
         }
         Ok(Plan(groups))
     }
@@ -418,9 +416,11 @@ impl Survivor {
     /// `None` if the candidate lacks the page.
     fn page_of(&self, candidate: Candidate, page: u64) -> Result<Option<Vec<u8>>, RecoverError> {
         let group = candidate.group;
-        match candidate.other {
-            None => self.local_page(&self.groups[&group], page),
-            Some(position) => self.others[position].page(group, page).map_err(RecoverError::With),
+        match candidate.origin {
+            Origin::ThisNode => self.local_page(&self.groups[&group], page),
+            Origin::File(position) => {
+                self.others[position].page(group, page).map_err(RecoverError::With)
+            }
         }
     }
 
@@ -442,7 +442,7 @@ impl Survivor {
     }
 
     /// Renders the recovery report, which lists the data that was found and the possible losses.
-    pub fn table(&self, plan: &Plan) -> String {
+    pub fn report(&self, plan: &Plan) -> String {
         let Manifest { node, cluster, .. } = &self.manifest;
         let mut out = format!("cluster {cluster}, as stored on node {node}:\n\n");
         out.push_str("group  shard  term      index     of term   known committed  voters\n");
@@ -453,7 +453,7 @@ impl Survivor {
         for local in self.local_states() {
             let group = local.group;
             let shard = group.shard().map_or(String::from("-"), |shard| shard.to_string());
-            let chosen = group_plans[&group].taken;
+            let chosen = group_plans[&group].chosen;
             let columns = if self.is_placeholder(chosen) {
                 without_replica.push(group);
                 String::from("no replica on this node")
@@ -475,19 +475,19 @@ impl Survivor {
 
     /// True if `state` is the empty state that stands for a replica that this node lacks.
     fn is_placeholder(&self, state: Candidate) -> bool {
-        state.other.is_none() && self.groups[&state.group].members.is_empty()
+        state.origin == Origin::ThisNode && self.groups[&state.group].members.is_empty()
     }
 
     /// Renders a group's columns of the report from `term` on. `local` is this node's state of the
     /// group, and `chosen` is the state that the recovery uses.
     fn state_columns(&self, local: &Salvaged, chosen: Candidate) -> String {
         // A state that is not this node's own replica shows its origin in the last two columns.
-        let last_columns = match chosen.other {
-            Some(other) => format!("from {}", self.others[other].path.display()),
-            None if chosen.group != local.group => {
+        let last_columns = match chosen.origin {
+            Origin::File(position) => format!("from {}", self.others[position].path.display()),
+            Origin::ThisNode if chosen.group != local.group => {
                 format!("from group {}, before its split", chosen.group)
             }
-            None => {
+            Origin::ThisNode => {
                 let voters = local.members.iter().filter(|it| it.suffrage == Suffrage::Voter);
                 let voters: Vec<String> = voters.map(|member| member.node.to_string()).collect();
                 format!("{:<15}  {}", local.commit, voters.join(", "))
@@ -538,9 +538,9 @@ impl Survivor {
         Ok(bytes)
     }
 
-    /// Writes the backup's content. This repeats the merge that produced `plan`, and writes each
-    /// page file as it is merged. `plan` does not keep the pages, so that only one is in memory at
-    /// a time.
+    /// Writes the backup's content, and returns its size in bytes. This repeats the merge that
+    /// produced `plan`, and writes each page file as it is merged. `plan` does not keep the pages,
+    /// so that only one is in memory at a time.
     fn write_to(
         &self,
         plan: &Plan,
@@ -563,7 +563,7 @@ impl Survivor {
         let mut writer = Writer::begin_version(&head, version_of_level(level.0), &mut out);
         let mut flush = |out: &mut Vec<u8>| file.write_all(&std::mem::take(out));
 
-        for (group, GroupPlan { merged: planned, taken: chosen, page_bytes }) in group_plans {
+        for (group, GroupPlan { merged: planned, chosen, page_bytes }) in group_plans {
             let (term, index) = chosen.last;
             let snapshot = self.snapshot(*chosen)?;
             // A section has the pages, followed by the snapshot.
@@ -600,6 +600,13 @@ impl Survivor {
     }
 }
 
+/// True if a majority of the voters that `replica` knows are alive.
+fn has_quorum(replica: &Salvaged, is_alive: impl Fn(NodeId) -> bool) -> bool {
+    let voters = || replica.members.iter().filter(|member| member.suffrage == Suffrage::Voter);
+    let alive_voters = voters().filter(|voter| is_alive(voter.node)).count();
+    alive_voters > voters().count() / 2
+}
+
 /// Explains what it means for a restore that this node has no replica of `groups`.
 fn describe_missing_replicas(groups: &[GroupId]) -> String {
     let mut out = String::new();
@@ -625,23 +632,29 @@ impl Plan {
     /// Reports which messages came from other survivors, and which are lost.
     fn describe_messages(&self) -> String {
         let mut out = String::new();
-        for (group, plan) in &self.0 {
-            let Merged { borrowed, incomplete, lost, .. } = &plan.merged;
-            if *borrowed > 0 {
+        let Plan(group_plans) = self;
+        for (group, plan) in group_plans {
+            let Merged {
+                borrowed: from_other_survivors,
+                incomplete: lost_pages,
+                lost: lost_messages,
+                ..
+            } = &plan.merged;
+            if *from_other_survivors > 0 {
                 let _ = writeln!(
                     out,
-                    "Group {group}: {borrowed} messages in missing or damaged pages are taken from another survivor."
+                    "Group {group}: {from_other_survivors} messages in missing or damaged pages are taken from another survivor."
                 );
             }
 
-            if !lost.is_empty() {
-                let pages: Vec<String> = incomplete.iter().map(u64::to_string).collect();
+            if !lost_messages.is_empty() {
+                let pages: Vec<String> = lost_pages.iter().map(u64::to_string).collect();
                 let pages = pages.join(", ");
                 let _ = writeln!(
                     out,
                     "LOST: group {group} has no intact copy of pages {pages}. A restore omits:"
                 );
-                for messages in lost {
+                for messages in lost_messages {
                     let _ = writeln!(out, "  {messages}");
                 }
                 out.push_str(
@@ -655,7 +668,7 @@ impl Plan {
 
 /// Resolves the path to write the backup to. A symbolic link is followed; an existing path that is
 /// not a regular file is refused rather than replaced.
-fn target(file: &Path) -> io::Result<PathBuf> {
+fn resolve_output_path(file: &Path) -> io::Result<PathBuf> {
     let refused = || io::Error::other("it is not a regular file. Give the path of a file on disk");
     match std::fs::metadata(file) {
         _ if file == Path::new("-") => Err(refused()),

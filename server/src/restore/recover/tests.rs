@@ -90,14 +90,14 @@ fn answer(nodes: &[u32]) -> BTreeSet<NodeId> {
 #[test]
 fn a_cluster_is_lost_only_where_those_that_answer_are_no_majority_with_this_node() {
     let five = survivor(&[(2, 9, &[1, 2, 3, 4, 5]), (2, 7, &[1, 2, 3])]);
-    assert!(five.check_lost(&answer(&[])).is_ok());
-    assert!(five.check_lost(&answer(&[4])).is_ok());
-    let refused = five.check_lost(&answer(&[1, 4])).unwrap_err().to_string();
+    assert!(five.check_quorum_lost(&answer(&[])).is_ok());
+    assert!(five.check_quorum_lost(&answer(&[4])).is_ok());
+    let refused = five.check_quorum_lost(&answer(&[1, 4])).unwrap_err().to_string();
     assert!(refused.starts_with("E151 ") && refused.contains("groups 0, 1 "), "{refused}");
-    let refused = five.check_lost(&answer(&[2])).unwrap_err().to_string();
+    let refused = five.check_quorum_lost(&answer(&[2])).unwrap_err().to_string();
     assert!(refused.contains("groups 1 ") && refused.contains("nodes 2 answer"), "{refused}");
     let alone = survivor(&[(2, 9, &[3]), (2, 7, &[3])]);
-    assert!(alone.check_lost(&answer(&[])).is_err(), "it is a majority by itself");
+    assert!(alone.check_quorum_lost(&answer(&[])).is_err(), "it is a majority by itself");
 }
 
 #[test]
@@ -109,9 +109,9 @@ fn of_two_survivors_each_group_comes_from_the_one_with_the_newer_entry() {
     let bytes = write(&Survivor { written_us: 500, ..other }, &file);
     assert_eq!(std::fs::metadata(&file).unwrap().len(), bytes);
     let mut ours = survivor(&[(2, 9, voters), (2, 10, voters), (2, 7, voters), (1, 1, &[])]);
-    let table = ours.table(&ours.plan().unwrap());
+    let table = ours.report(&ours.plan().unwrap());
     assert!(table.contains("GONE: groups 3 "), "{table}");
-    ours.add(&file).unwrap();
+    ours.add_file(&file).unwrap();
     write(&ours, &temp.path().join("both"));
     let both = OtherSurvivor::open(&temp.path().join("both")).unwrap();
     for (group, (term, index)) in (0..).zip([(2, 9), (3, 5), (2, 8), (1, 4)]) {
@@ -122,10 +122,10 @@ fn of_two_survivors_each_group_comes_from_the_one_with_the_newer_entry() {
         );
     }
     assert_eq!(ours.written_us, 500, "numbers go on from the older one");
-    let table = ours.table(&ours.plan().unwrap());
+    let table = ours.report(&ours.plan().unwrap());
     assert!(!table.contains("GONE") && table.matches("from ").count() == 3, "{table}");
     ours.manifest.cluster = ClusterId([8; 16]);
-    assert!(ours.add(&file).unwrap_err().to_string().starts_with("E154 "));
+    assert!(ours.add_file(&file).unwrap_err().to_string().starts_with("E154 "));
 }
 
 #[test]
@@ -140,8 +140,9 @@ fn a_state_that_lacks_committed_entries_of_another_wins_only_if_it_is_preferred(
         let mut ours = survivor(&[(2, 9, voters), (2, 50, voters), (2, 20, voters)]);
         ours.data_dir.clone_from(&data_dir);
         ours.conflicts = Conflicts::new(preferred).unwrap();
-        ours.add(&file).unwrap();
-        let taken = ours.plan().unwrap().0.values().map(|it| it.taken.last.1.0).collect::<Vec<_>>();
+        ours.add_file(&file).unwrap();
+        let taken =
+            ours.plan().unwrap().0.values().map(|it| it.chosen.last.1.0).collect::<Vec<_>>();
         ours.conflicts.check().map(|()| taken).map_err(|error| error.to_string())
     };
 
@@ -168,12 +169,12 @@ fn the_file_is_written_through_a_link_and_replaces_nothing_but_a_regular_file() 
     let temp = TempDir::new();
     let (file, link) = (temp.path().join("file"), temp.path().join("link"));
     std::os::unix::fs::symlink(&file, &link).unwrap();
-    assert!(target(&link).is_err(), "it leads nowhere");
-    assert_eq!(target(&file).unwrap(), file);
+    assert!(resolve_output_path(&link).is_err(), "it leads nowhere");
+    assert_eq!(resolve_output_path(&file).unwrap(), file);
     std::fs::write(&file, b"old").unwrap();
-    assert_eq!(target(&link).unwrap(), file.canonicalize().unwrap());
+    assert_eq!(resolve_output_path(&link).unwrap(), file.canonicalize().unwrap());
     for refused in [Path::new("-"), Path::new("/dev/null"), temp.path()] {
-        assert!(target(refused).is_err(), "{refused:?}");
+        assert!(resolve_output_path(refused).is_err(), "{refused:?}");
     }
 }
 
@@ -188,7 +189,7 @@ fn split_survivor(states: Vec<(u32, (u64, u64), Machine)>) -> Survivor {
         let (sealed, like) = (pages.into_iter().collect(), it.groups[&GroupId(1)].clone());
         it.groups.insert(group, Salvaged { group, index_term, index, snapshot, sealed, ..like });
     }
-    it.follow_splits().unwrap();
+    it.adopt_latest_layout().unwrap();
     it
 }
 
@@ -199,7 +200,7 @@ fn each_half_of_a_split_is_recovered_from_the_newest_state_that_has_its_names() 
     let shard = |number| filled(number, 64 << 20);
     let empty = || Machine::new(machine_config(CLUSTER, 64 << 20, random_secret()));
     let taken =
-        |it: &Survivor| Vec::from_iter(it.plan().unwrap().0.values().map(|it| it.taken.group.0));
+        |it: &Survivor| Vec::from_iter(it.plan().unwrap().0.values().map(|it| it.chosen.group.0));
     let with = |parent, child: Option<_>| {
         split_survivor(
             [(1, (5, 90), parent), (2, (2, 7), shard(1))].into_iter().chain(child).collect(),
@@ -213,7 +214,7 @@ fn each_half_of_a_split_is_recovered_from_the_newest_state_that_has_its_names() 
         (with(cut(shard(0), None), Some((3, (3, 12), cut(shard(0), Some(2))))), &[0, 1, 2, 3]),
     ] {
         assert_eq!(taken(&ours), expected);
-        assert!(!ours.table(&ours.plan().unwrap()).contains("GONE"));
+        assert!(!ours.report(&ours.plan().unwrap()).contains("GONE"));
         write(&ours, &file);
         check_restore(&file, 4).unwrap();
     }
@@ -221,14 +222,14 @@ fn each_half_of_a_split_is_recovered_from_the_newest_state_that_has_its_names() 
     // The survivor has no replica of the child, so group 3 is reported as gone. Adding another
     // survivor's file from before the split supplies the missing data.
     let mut ours = with(cut(shard(0), Some(0)), None);
-    assert!(ours.table(&ours.plan().unwrap()).contains("GONE: groups 3 "));
+    assert!(ours.report(&ours.plan().unwrap()).contains("GONE: groups 3 "));
     write(&preparing(), &other);
-    ours.add(&other).unwrap();
+    ours.add_file(&other).unwrap();
     write(&ours, &file);
     check_restore(&file, 4).unwrap();
     // A survivor that missed the split gets the new shard layout from another survivor's file.
     let mut behind = with(shard(0), None);
-    behind.add(&file).unwrap();
+    behind.add_file(&file).unwrap();
     assert_eq!(behind.layout.count(), 3);
 }
 

@@ -63,6 +63,13 @@ impl Collector for Scrape {
     }
 }
 
+/// The largest value that a histogram's bucket counts. Bucket `n` counts integers up to `2^n - 1`,
+/// and the last bucket is unbounded.
+fn upper_bound(bucket: usize) -> f64 {
+    let is_last = bucket + 1 == BUCKETS;
+    if is_last { f64::INFINITY } else { ((1u64 << bucket) - 1) as f64 }
+}
+
 /// An encoder of metric families.
 struct Families<'a>(DescriptorEncoder<'a>);
 
@@ -97,38 +104,33 @@ impl Families<'_> {
     }
 
     /// Writes one gauge without labels.
-    fn number(&mut self, name: &str, help: &str, number: f64) -> fmt::Result {
+    fn single_gauge(&mut self, name: &str, help: &str, number: f64) -> fmt::Result {
         self.0.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&number)
     }
 
     /// Writes one counter without labels.
-    fn total(&mut self, name: &str, help: &str, number: f64) -> fmt::Result {
+    fn single_counter(&mut self, name: &str, help: &str, number: f64) -> fmt::Result {
         let mut counter = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
         counter.encode_counter::<NoLabelSet, _, f64>(&number, None)
     }
 
-    /// Encodes a family of histograms. Bucket bounds and sums are divided by `per` to convert their
-    /// unit.
+    /// Encodes a family of histograms. Bucket bounds and sums are divided by `unit_divisor` to
+    /// convert their unit.
     fn histogram<'h, L: EncodeLabelSet>(
         &mut self,
         name: &str,
         help: &str,
-        per: f64,
+        unit_divisor: f64,
         rows: impl IntoIterator<Item = (L, &'h Histogram)>,
     ) -> fmt::Result {
         let mut family = self.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for (labels, histogram) in rows {
-            // Bucket s counts integers up to 2^s - 1. The last bucket is unbounded.
-            let bound = |step: usize| {
-                let open = step + 1 == BUCKETS;
-                if open { f64::INFINITY } else { ((1u64 << step) - 1) as f64 / per }
-            };
-            let counts = histogram.buckets.iter().map(Count::get);
-            let buckets: Vec<_> =
-                counts.enumerate().map(|(step, count)| (bound(step), count)).collect();
+            let counts = histogram.buckets.iter().map(Count::get).enumerate();
+            let buckets: Vec<(f64, u64)> =
+                counts.map(|(bucket, count)| (upper_bound(bucket) / unit_divisor, count)).collect();
 
-            let count = buckets.iter().map(|(_, n)| n).sum();
-            let sum = histogram.sum.get() as f64 / per;
+            let count = buckets.iter().map(|(_, count)| count).sum();
+            let sum = histogram.sum.get() as f64 / unit_divisor;
             let mut row = family.encode_family(&labels)?;
             row.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
         }
@@ -372,41 +374,41 @@ impl Scrape {
         )?;
 
         let uptime = facts.started.elapsed().as_secs_f64();
-        out.number("node_uptime_seconds", "Time since the process started", uptime)?;
+        out.single_gauge("node_uptime_seconds", "Time since the process started", uptime)?;
         let startup = facts.startup.as_secs_f64();
-        out.number(
+        out.single_gauge(
             "node_startup_seconds",
             "Time from process start until the node began serving",
             startup,
         )?;
 
         let ready = gathered.unready(facts).is_none();
-        out.number(
+        out.single_gauge(
             "node_ready",
             "1 if the node is ready, as reported by /readyz",
-            f64::from(u8::from(ready)),
+            f64::from(ready),
         )?;
         let stopping = gathered.phase == Phase::Stopping;
-        out.number(
+        out.single_gauge(
             "node_stopping",
             "1 while the node is shutting down",
-            f64::from(u8::from(stopping)),
+            f64::from(stopping),
         )?;
 
         let anon = self.process.anon_bytes as f64;
-        out.number(
+        out.single_gauge(
             "process_resident_anon_bytes",
             "Resident anonymous memory of the process, in bytes",
             anon,
         )?;
-        out.total(
+        out.single_counter(
             "process_cpu_seconds",
             "User and system CPU time of the process",
             self.process.cpu_seconds,
         )?;
 
         let what = "Log lines dropped because standard error was blocked or failed";
-        out.total("node_log_lines_dropped", what, super::logs::dropped() as f64)
+        out.single_counter("node_log_lines_dropped", what, super::logs::dropped() as f64)
     }
 
     /// Encodes the control plane's counts of events and of trace spans.
@@ -442,36 +444,41 @@ impl Scrape {
         let label = |core: usize| [("core", core.to_string())];
 
         for (name, help, read) in CORE_COUNTERS {
-            out.counter(name, help, cores().map(|(core, c)| (label(core), read(c).get() as f64)))?;
+            out.counter(
+                name,
+                help,
+                cores().map(|(core, counters)| (label(core), read(counters).get() as f64)),
+            )?;
         }
 
-        let frames = cores().flat_map(|(core, c)| {
-            FAMILIES.into_iter().zip(&c.frames_in).map(move |(family, count)| {
+        let frames = cores().flat_map(|(core, counters)| {
+            FAMILIES.into_iter().zip(&counters.frames_in).map(move |(family, count)| {
                 ([("core", core.to_string()), ("family", family.to_owned())], count.get() as f64)
             })
         });
         out.counter("core_received_frames", "Frames received, by request family", frames)?;
 
-        let open = cores().map(|(core, c)| (label(core), c.connections.get() as f64));
+        let open = cores().map(|(core, counters)| (label(core), counters.connections.get() as f64));
         out.gauge("core_connections", "Open client connections", open)?;
-        let links = cores().map(|(core, c)| (label(core), c.links_up.get() as f64));
+        let links = cores().map(|(core, counters)| (label(core), counters.links_up.get() as f64));
         out.gauge("peer_links", "Established peer connections", links)?;
-        let dropped = cores().map(|(core, c)| (label(core), c.peer_bytes_dropped.get() as f64));
+        let dropped =
+            cores().map(|(core, counters)| (label(core), counters.peer_bytes_dropped.get() as f64));
         out.counter(
             "peer_dropped_bytes",
             "Bytes for peers dropped because the connection was down or too slow",
             dropped,
         )?;
 
-        let syncs = cores().map(|(core, c)| (label(core), &c.sync_us));
+        let syncs = cores().map(|(core, counters)| (label(core), &counters.sync_us));
         out.histogram("journal_sync_seconds", "Duration of WAL syncs", MICROS_PER_SECOND, syncs)?;
-        let writes = cores().map(|(core, c)| (label(core), &c.write_bytes));
+        let writes = cores().map(|(core, counters)| (label(core), &counters.write_bytes));
         out.histogram("journal_write_bytes", "Size of WAL writes", SAME_UNIT, writes)?;
 
-        let slices = cores().map(|(core, c)| (label(core), &c.snapshot_us));
+        let slices = cores().map(|(core, counters)| (label(core), &counters.snapshot_us));
         let help = "CPU time of each step of creating, installing or freeing a snapshot";
         out.histogram("core_snapshot_slice_seconds", help, MICROS_PER_SECOND, slices)?;
-        let batches = cores().map(|(core, c)| (label(core), &c.batch_frames));
+        let batches = cores().map(|(core, counters)| (label(core), &counters.batch_frames));
         out.histogram(
             "core_batch_frames",
             "Frames received per event loop iteration, for iterations that received any",
@@ -512,44 +519,47 @@ impl Scrape {
 
     /// Encodes the metrics of each Raft group's replica on this node, and of a leader's followers.
     fn groups(&self, out: &mut Families<'_>) -> fmt::Result {
-        let groups = || self.gathered.engines.iter().flat_map(|e| &e.groups);
-        let label = |g: &GroupStatus| ("group", g.group.to_string());
+        let groups = || self.gathered.engines.iter().flat_map(|engine| &engine.groups);
+        let label = |group: &GroupStatus| ("group", group.group.to_string());
 
         for (name, help, read) in GROUP_GAUGES {
-            out.gauge(name, help, groups().map(|g| ([label(g)], read(g) as f64)))?;
+            out.gauge(name, help, groups().map(|group| ([label(group)], read(group) as f64)))?;
         }
         for (name, help, read) in GROUP_COUNTERS {
-            out.counter(name, help, groups().map(|g| ([label(g)], read(g))))?;
+            out.counter(name, help, groups().map(|group| ([label(group)], read(group))))?;
         }
 
-        let evictions = groups().map(|g| ([label(g)], g.machine.evictions as f64));
-        let what = "Older name of tercet_cache_evictions_total";
-        out.gauge("cache_evictions_since_start", what, evictions)?;
+        let evictions = groups().map(|group| ([label(group)], group.machine.evictions as f64));
+        let help = "Older name of tercet_cache_evictions_total";
+        out.gauge("cache_evictions_since_start", help, evictions)?;
 
-        let messages = groups().flat_map(|g| {
-            let m = &g.machine;
+        let messages = groups().flat_map(|group| {
+            let machine = &group.machine;
             let rows = [
-                ("ready", m.messages_ready),
-                ("in_flight", m.messages_in_flight),
-                ("delayed", m.messages_delayed),
-                ("dead", m.messages_dead),
-                ("kept", m.messages_retained),
+                ("ready", machine.messages_ready),
+                ("in_flight", machine.messages_in_flight),
+                ("delayed", machine.messages_delayed),
+                ("dead", machine.messages_dead),
+                ("kept", machine.messages_retained),
             ];
-            rows.map(|(state, n)| ([label(g), ("state", state.to_owned())], n as f64))
+            rows.map(|(state, count)| ([label(group), ("state", state.to_owned())], count as f64))
         });
         out.gauge("queue_messages", "Messages by state: ready, in_flight, delayed, dead (dead-lettered) or kept (retained after an ack)", messages)?;
 
-        let peers = || groups().flat_map(move |g| g.peers.iter().map(move |p| (g, p)));
-        let labels = |g: &GroupStatus, node: u32| [label(g), ("peer", node.to_string())];
-        let matched = peers().map(|(g, p)| (labels(g, p.node.0), p.match_index.0 as f64));
+        let peers =
+            || groups().flat_map(move |group| group.peers.iter().map(move |peer| (group, peer)));
+        let labels = |group: &GroupStatus, node: u32| [label(group), ("peer", node.to_string())];
+        let matched =
+            peers().map(|(group, peer)| (labels(group, peer.node.0), peer.match_index.0 as f64));
         out.gauge(
             "raft_peer_match_index",
             "Highest log index known to be durable on a follower; leader only",
             matched,
         )?;
 
-        let silent =
-            peers().filter_map(|(g, p)| Some((labels(g, p.node.0), p.silent?.as_secs_f64())));
+        let silent = peers().filter_map(|(group, peer)| {
+            Some((labels(group, peer.node.0), peer.silent?.as_secs_f64()))
+        });
         out.gauge(
             "raft_peer_silence_seconds",
             "Time since the last message from a follower; leader only",

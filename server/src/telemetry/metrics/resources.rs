@@ -6,12 +6,17 @@ use engine::budget::node::Shortage;
 use node::host::environment::{disk_bytes, disk_free_bytes};
 use std::fmt;
 
+/// Encodes the node's budgets and use of memory and disk space. An unknown size is reported as NaN.
 pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
     let or_nan = |bytes: Option<u64>| bytes.map_or(f64::NAN, |bytes| bytes as f64);
-    let room = gathered.room();
+    let headroom = gathered.room();
 
     let memory = facts.settings.memory;
-    out.number("memory_budget_bytes", "The value of --memory", or_nan(memory.map(|it| it.0)))?;
+    out.single_gauge(
+        "memory_budget_bytes",
+        "The value of --memory",
+        or_nan(memory.map(|it| it.0)),
+    )?;
     let uses = gathered.memory_uses();
     let help = "Memory by use; other has buffers, scripts and the allocator's spare memory";
     out.gauge(
@@ -21,14 +26,15 @@ pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>)
     )?;
 
     let help = "Memory for keys, queues, locks, sessions and idempotency keys together";
-    out.number("memory_state_max_bytes", help, room.state_max as f64)?;
+    out.single_gauge("memory_state_max_bytes", help, headroom.state_max as f64)?;
     let help = "1 while the node's lack of memory or disk space makes its shards refuse writes";
-    out.number("resource_shortage", help, u8::from(room.shortage != Shortage::NONE).into())?;
+    out.single_gauge("resource_shortage", help, f64::from(headroom.shortage != Shortage::NONE))?;
 
     let groups = gathered.engines.iter().flat_map(|engine| &engine.groups);
     let shards = groups.filter(|it| it.group.shard().is_some());
     let limits = shards.flat_map(|shard| {
-        let named = ["cache", "queue_memory", "queue_disk"].into_iter().zip(shard.machine.limits);
+        let [cache, queue_memory, queue_disk] = shard.machine.limits;
+        let named = [("cache", cache), ("queue_memory", queue_memory), ("queue_disk", queue_disk)];
         named.map(|(name, bytes)| {
             ([("group", shard.group.to_string()), ("resource", name.into())], bytes as f64)
         })
@@ -36,12 +42,12 @@ pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>)
     out.gauge("shard_budget_bytes", "The shard's limits after lending and borrowing", limits)?;
 
     let help = "Free disk space below which the node accepts no more data";
-    out.number("disk_reserve_bytes", help, room.disk_reserve() as f64)?;
+    out.single_gauge("disk_reserve_bytes", help, headroom.disk_reserve() as f64)?;
 
     // `disk_bytes` returns `u64::MAX` if the file system reports no size.
     let dir = facts.settings.data_dir.as_deref();
     let size = dir.map(disk_bytes).filter(|size| *size < u64::MAX);
-    out.number("disk_size_bytes", "Size of the data directory's file system", or_nan(size))?;
+    out.single_gauge("disk_size_bytes", "Size of the data directory's file system", or_nan(size))?;
     let help = "Free space in the data directory's file system";
-    out.number("disk_free_bytes", help, or_nan(dir.and_then(disk_free_bytes)))
+    out.single_gauge("disk_free_bytes", help, or_nan(dir.and_then(disk_free_bytes)))
 }

@@ -12,7 +12,7 @@ pub(super) fn encode(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result
     counters(gathered, out)
 }
 
-fn of_cores(gathered: &Gathered, read: fn(&Counters) -> &Count) -> u64 {
+fn sum_over_threads(gathered: &Gathered, read: fn(&Counters) -> &Count) -> u64 {
     gathered.counters.iter().map(|core| read(core).get()).sum()
 }
 
@@ -38,12 +38,12 @@ fn state(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
         (
             "tls_handshakes_waiting",
             "TLS handshakes on the wire port that wait for their share of CPU time",
-            of_cores(gathered, |it| &it.tls_handshakes_waiting) as f64,
+            sum_over_threads(gathered, |it| &it.tls_handshakes_waiting) as f64,
         ),
         (
             "peer_links_plain",
             "Established peer connections without TLS, on a node that is not open",
-            of_cores(gathered, |it| &it.links_plain) as f64,
+            sum_over_threads(gathered, |it| &it.links_plain) as f64,
         ),
         (
             "auth_policy_version",
@@ -56,7 +56,7 @@ fn state(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
             gathered.policy_staleness().as_secs_f64(),
         ),
     ] {
-        out.number(name, help, number)?;
+        out.single_gauge(name, help, number)?;
     }
     Ok(())
 }
@@ -64,30 +64,31 @@ fn state(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
 /// Encodes the counters of handshakes, refusals and lost audit records.
 fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
     let http = gathered.security.http;
-    let cores = |read| of_cores(gathered, read);
-    let engines = |read: fn(&AccessStatus) -> u64| -> u64 {
+    let thread_sum = |read| sum_over_threads(gathered, read);
+    let engine_sum = |read: fn(&AccessStatus) -> u64| -> u64 {
         gathered.engines.iter().map(|engine| read(&engine.access)).sum()
     };
 
     // Each of these counters has one series for the wire port, and one for the HTTP port.
-    let refused = cores(|it| &it.credentials_refused) + engines(|it| it.credentials_refused);
+    let refused =
+        thread_sum(|it| &it.credentials_refused) + engine_sum(|it| it.credentials_refused);
     for (name, help, on_wire, on_http) in [
         (
             "tls_handshakes",
             "Completed TLS handshakes",
-            cores(|it| &it.tls_handshakes),
+            thread_sum(|it| &it.tls_handshakes),
             http.handshakes,
         ),
         (
             "tls_handshakes_failed",
             "TLS handshakes that failed or timed out",
-            cores(|it| &it.tls_handshakes_failed),
+            thread_sum(|it| &it.tls_handshakes_failed),
             http.handshakes_failed,
         ),
         (
             "tls_plain_text_refused",
             "Connections refused because they did not use TLS",
-            cores(|it| &it.plain_text_refused),
+            thread_sum(|it| &it.plain_text_refused),
             http.plain_text_refused,
         ),
         (
@@ -99,7 +100,7 @@ fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
         (
             "auth_denials",
             "Requests refused for a missing permission; an engine's refusal of an HTTP request counts as wire",
-            engines(|it| it.denials),
+            engine_sum(|it| it.denials),
             http.denials,
         ),
     ] {
@@ -111,12 +112,12 @@ fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
     }
 
     let quotas = [
-        ("connections", engines(|it| it.quota_refusals.connections) + http.quota_refusals),
-        ("requests", engines(|it| it.quota_refusals.requests)),
-        ("bytes", engines(|it| it.quota_refusals.bytes)),
-        ("locks", engines(|it| it.quota_refusals.locks)),
-        ("waiters", engines(|it| it.quota_refusals.waiters)),
-        ("share", engines(|it| it.quota_refusals.shares)),
+        ("connections", engine_sum(|it| it.quota_refusals.connections) + http.quota_refusals),
+        ("requests", engine_sum(|it| it.quota_refusals.requests)),
+        ("bytes", engine_sum(|it| it.quota_refusals.bytes)),
+        ("locks", engine_sum(|it| it.quota_refusals.locks)),
+        ("waiters", engine_sum(|it| it.quota_refusals.waiters)),
+        ("share", engine_sum(|it| it.quota_refusals.shares)),
     ];
     let rows = quotas.map(|(quota, count)| ([("quota", quota)], count as f64));
     out.counter(
@@ -125,8 +126,8 @@ fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
         rows,
     )?;
 
-    let lost = gathered.security.audit_lost + cores(|it| &it.audit_dropped);
-    out.total(
+    let lost = gathered.security.audit_lost + thread_sum(|it| &it.audit_dropped);
+    out.single_counter(
         "audit_records_lost",
         "Audit records that could not be queued or written",
         lost as f64,

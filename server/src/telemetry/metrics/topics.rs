@@ -139,6 +139,8 @@ fn states(it: &QueueState<'_>) -> [(&'static str, u64); 5] {
 }
 
 impl TopicScrape {
+    /// Encodes the metrics of each subscription. Counters get a `term` label, so that each
+    /// leadership starts a new time series.
     fn encode_subscriptions(&self, out: &mut Families<'_>) -> fmt::Result {
         let labels = |subscription: &ScrapedSubscription,
                       extra_label: Option<(&'static str, String)>| {
@@ -206,7 +208,7 @@ impl Collector for TopicScrape {
         }
 
         self.encode_subscriptions(&mut out)?;
-        out.number(
+        out.single_gauge(
             "topic_scrape_cut",
             "1 if the scrape reached its partition limit and may be incomplete",
             self.is_cut.into(),

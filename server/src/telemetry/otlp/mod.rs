@@ -115,8 +115,8 @@ fn export(
     let mut was_failing = false;
     while let Ok(first) = timings.recv() {
         // A batch ends `BATCH_WITHIN` after its first timing, or when it is full.
-        let until = Instant::now() + BATCH_WITHIN;
-        let others = std::iter::from_fn(|| timings.recv_deadline(until).ok());
+        let batch_deadline = Instant::now() + BATCH_WITHIN;
+        let others = std::iter::from_fn(|| timings.recv_deadline(batch_deadline).ok());
         let batch: Vec<_> = [first].into_iter().chain(others).take(BATCH_MAX).collect();
 
         let posted = post::post(collector, &encoder.json(&batch));

@@ -75,6 +75,8 @@ impl Gathered {
 }
 
 impl GrowthRow {
+    /// Builds the part of `/status` about the cluster's growth: its shards, a split in progress,
+    /// the Redis layout, and the connected clients that are too old to follow a split.
     pub(super) fn of(facts: &Facts, gathered: &Gathered) -> GrowthRow {
         // A client may be connected to several engines, so add up its connections.
         let mut clients = BTreeMap::<_, u32>::new();

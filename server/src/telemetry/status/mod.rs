@@ -147,16 +147,16 @@ impl Gathered {
             return Some(fatal.to_string());
         }
         if self.engines.len() < facts.engines as usize {
-            let silent = facts.engines as usize - self.engines.len();
-            return Some(format!("{silent} of {} engines did not answer", facts.engines));
+            let unanswered = facts.engines as usize - self.engines.len();
+            return Some(format!("{unanswered} of {} engines did not answer", facts.engines));
         }
 
-        let groups = self.engines.iter().flat_map(|e| &e.groups);
-        let leaderless = groups.filter(|g| g.leader.is_none()).count();
+        let groups = self.engines.iter().flat_map(|engine| &engine.groups);
+        let leaderless = groups.filter(|group| group.leader.is_none()).count();
         if leaderless > 0 {
             return Some(format!(
                 "{leaderless} shards have no known leader{}",
-                self.unheard(facts.node)
+                self.describe_unreachable_peers(facts.node)
             ));
         }
 
@@ -198,9 +198,9 @@ impl Gathered {
     }
 
     /// Lists the unreachable peers, as text to append to a message.
-    fn unheard(&self, own: NodeId) -> String {
-        let unheard = self.nodes.nodes().filter(|it| it.node != own && !self.hears(it.node));
-        unheard.map(|it| format!("; node {} at {} is not heard", it.node, it.address)).collect()
+    fn describe_unreachable_peers(&self, own: NodeId) -> String {
+        let unreachable = self.nodes.nodes().filter(|it| it.node != own && !self.hears(it.node));
+        unreachable.map(|it| format!("; node {} at {} is not heard", it.node, it.address)).collect()
     }
 }
 
@@ -515,6 +515,7 @@ impl<'a> Report<'a> {
             level: gathered.nodes.level().0,
             level_max: facts.settings.level_max.unwrap_or(Level::NEWEST.0),
             security: security::SecurityRow::of(gathered),
+            // `twins` and `journals` are the released JSON keys for peer links and WALs.
             twins: links.collect(),
             groups: groups.collect(),
             journals: engines.iter().map(wal_row).collect(),
@@ -551,19 +552,21 @@ fn member_row(node: &meta::Node, meta: &Meta) -> MemberRow {
     }
 }
 
-fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
-    let peer = |p: &engine::status::PeerStatus| PeerRow {
-        node: p.node.0,
-        match_index: p.match_index.0,
-        next_index: p.next_index.0,
-        state: p.state,
-        silent_ms: p.silent.map(millis),
-        there: g.is_follower_healthy(p),
+/// Builds the `/status` row of this node's replica of a Raft group. The row's field names are
+/// released JSON keys, so some differ from the engine's names.
+fn group_row(engine: u32, group: &GroupStatus) -> GroupRow {
+    let peer_row = |peer: &engine::status::PeerStatus| PeerRow {
+        node: peer.node.0,
+        match_index: peer.match_index.0,
+        next_index: peer.next_index.0,
+        state: peer.state,
+        silent_ms: peer.silent.map(millis),
+        there: group.is_follower_healthy(peer),
     };
-    let member = |m: &Member| GroupMemberRow {
-        node: m.node.0,
-        incarnation: m.incarnation.to_string(),
-        standing: match m.suffrage {
+    let member_row = |member: &Member| GroupMemberRow {
+        node: member.node.0,
+        incarnation: member.incarnation.to_string(),
+        standing: match member.suffrage {
             Suffrage::Voter => "voter",
             Suffrage::Learner => "learner",
         },
@@ -571,40 +574,40 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
 
     GroupRow {
-        group: g.group.0,
-        shard: g.group.shard(),
+        group: group.group.0,
+        shard: group.group.shard(),
         engine,
-        role: g.role,
-        leader: g.leader.map(|n| n.0),
-        preferred: g.preferred.0,
-        serves: g.serves(),
-        confirmed_ms: g.confirmed.map(millis),
-        term: g.term.0,
-        commit: g.commit.0,
-        applied: g.applied.0,
-        first_index: g.first_index.0,
-        last_index: g.last_index.0,
-        durable_index: g.durable.0,
-        members: g.members.iter().map(member).collect(),
-        changing: g.changing,
-        wanted: ids(&g.wanted),
-        observers: ids(&g.observers),
-        split_phase: g.split_phase,
-        split_backlog_bytes: g.split_backlog_bytes,
-        split_waits_for: ids(&g.split_waits_for),
-        checked_index: g.checked.0,
-        diverged: ids(&g.diverged),
-        conflicts_with: g.conflict.map(|leader| leader.0),
-        peers: g.peers.iter().map(peer).collect(),
-        copies: copies_row(&g.near_cache),
+        role: group.role,
+        leader: group.leader.map(|n| n.0),
+        preferred: group.preferred.0,
+        serves: group.serves(),
+        confirmed_ms: group.confirmed.map(millis),
+        term: group.term.0,
+        commit: group.commit.0,
+        applied: group.applied.0,
+        first_index: group.first_index.0,
+        last_index: group.last_index.0,
+        durable_index: group.durable.0,
+        members: group.members.iter().map(member_row).collect(),
+        changing: group.changing,
+        wanted: ids(&group.wanted),
+        observers: ids(&group.observers),
+        split_phase: group.split_phase,
+        split_backlog_bytes: group.split_backlog_bytes,
+        split_waits_for: ids(&group.split_waits_for),
+        checked_index: group.checked.0,
+        diverged: ids(&group.diverged),
+        conflicts_with: group.conflict.map(|leader| leader.0),
+        peers: group.peers.iter().map(peer_row).collect(),
+        copies: copies_row(&group.near_cache),
         pages: PagesRow {
-            memory_bytes: g.pages.memory_bytes,
-            file_bytes: g.pages.file_bytes,
-            lacking: g.pages.lacking,
-            messages_lost: g.pages.messages_lost,
-            loads: g.pages.loads,
+            memory_bytes: group.pages.memory_bytes,
+            file_bytes: group.pages.file_bytes,
+            lacking: group.pages.lacking,
+            messages_lost: group.pages.messages_lost,
+            loads: group.pages.loads,
         },
-        machine: machine_row(&g.machine),
+        machine: machine_row(&group.machine),
     }
 }
 
@@ -626,38 +629,40 @@ fn copies_row(copies: &engine::status::NearCacheStatus) -> CopiesRow {
     }
 }
 
-fn machine_row(m: &MachineStatus) -> MachineRow {
+/// Builds the `/status` row of a shard's state machine. In its released JSON keys, a "line" is a
+/// cache entry.
+fn machine_row(machine: &MachineStatus) -> MachineRow {
     MachineRow {
-        sessions: m.sessions,
-        locks: m.locks,
-        lock_grants: m.lock_grants,
-        lock_waiters: m.lock_waiters,
-        lock_leases_expired: m.lock_leases_expired,
-        lock_deadlocks: m.lock_deadlocks,
-        lock_holds: m.lock_holds.count,
-        lock_held_ms: millis(m.lock_holds.lasted),
-        lock_waits: m.lock_waits.count,
-        lock_waited_ms: millis(m.lock_waits.lasted),
-        queues: m.queues,
-        messages_ready: m.messages_ready,
-        messages_in_flight: m.messages_in_flight,
-        messages_delayed: m.messages_delayed,
-        messages_dead: m.messages_dead,
-        messages_kept: m.messages_retained,
-        message_bytes: m.message_bytes,
-        queue_memory: m.queue_memory,
-        queues_halted: m.queues_halted,
-        lines: m.cache_entries,
-        line_bytes: m.cache_bytes,
-        evictions: m.evictions,
-        line_hits: m.cache_hits,
-        line_misses: m.cache_misses,
-        lines_owned: m.entries_owned,
-        write_backs: m.write_backs,
-        lines_lost: m.entries_lost,
-        shadow_reads: m.shadow.reads,
-        shadow_hits: m.shadow.hits,
-        shadow_other_hits: m.shadow.other_hits,
+        sessions: machine.sessions,
+        locks: machine.locks,
+        lock_grants: machine.lock_grants,
+        lock_waiters: machine.lock_waiters,
+        lock_leases_expired: machine.lock_leases_expired,
+        lock_deadlocks: machine.lock_deadlocks,
+        lock_holds: machine.lock_holds.count,
+        lock_held_ms: millis(machine.lock_holds.lasted),
+        lock_waits: machine.lock_waits.count,
+        lock_waited_ms: millis(machine.lock_waits.lasted),
+        queues: machine.queues,
+        messages_ready: machine.messages_ready,
+        messages_in_flight: machine.messages_in_flight,
+        messages_delayed: machine.messages_delayed,
+        messages_dead: machine.messages_dead,
+        messages_kept: machine.messages_retained,
+        message_bytes: machine.message_bytes,
+        queue_memory: machine.queue_memory,
+        queues_halted: machine.queues_halted,
+        lines: machine.cache_entries,
+        line_bytes: machine.cache_bytes,
+        evictions: machine.evictions,
+        line_hits: machine.cache_hits,
+        line_misses: machine.cache_misses,
+        lines_owned: machine.entries_owned,
+        write_backs: machine.write_backs,
+        lines_lost: machine.entries_lost,
+        shadow_reads: machine.shadow.reads,
+        shadow_hits: machine.shadow.hits,
+        shadow_other_hits: machine.shadow.other_hits,
     }
 }
 
@@ -690,35 +695,37 @@ fn peer_link_row(engine: u32, peer: &LinkStatus) -> PeerLinkRow {
     }
 }
 
-fn core_row(core: usize, c: &Counters) -> CoreRow {
-    let mean = |h: &Histogram| h.sum.get().checked_div(h.count()).unwrap_or(0);
+/// Builds the `/status` row of the data thread with index `core`.
+fn core_row(core: usize, counters: &Counters) -> CoreRow {
+    let mean =
+        |histogram: &Histogram| histogram.sum.get().checked_div(histogram.count()).unwrap_or(0);
     CoreRow {
         core,
-        turns: c.turns.get(),
-        completions: c.completions.get(),
-        enters: c.enters.get(),
-        sleeps: c.sleeps.get(),
-        frames_in: FAMILIES.into_iter().zip(c.frames_in.iter().map(|f| f.get())).collect(),
-        bytes_in: c.bytes_in.get(),
-        bytes_out: c.bytes_out.get(),
-        sends: c.sends.get(),
-        buffers_exhausted: c.buffers_exhausted.get(),
-        connections: c.connections.get(),
-        connections_opened: c.connections_opened.get(),
-        connections_refused: c.connections_refused.get(),
-        connections_bad: c.connections_bad.get(),
-        connections_slow: c.connections_slow.get(),
-        links_up: c.links_up.get(),
-        peer_bytes_dropped: c.peer_bytes_dropped.get(),
-        notes_dropped: c.notes_dropped.get(),
-        syncs: c.sync_us.count(),
-        sync_us_mean: mean(&c.sync_us),
-        write_bytes: c.write_bytes.sum.get(),
-        batch_frames_mean: mean(&c.batch_frames),
-        snapshot_us_max: c.snapshot_us_max.get(),
-        requests_slow: c.requests_slow.get(),
-        sync_us: histogram_row(&c.sync_us),
-        batch_frames: histogram_row(&c.batch_frames),
+        turns: counters.turns.get(),
+        completions: counters.completions.get(),
+        enters: counters.enters.get(),
+        sleeps: counters.sleeps.get(),
+        frames_in: FAMILIES.into_iter().zip(counters.frames_in.iter().map(|f| f.get())).collect(),
+        bytes_in: counters.bytes_in.get(),
+        bytes_out: counters.bytes_out.get(),
+        sends: counters.sends.get(),
+        buffers_exhausted: counters.buffers_exhausted.get(),
+        connections: counters.connections.get(),
+        connections_opened: counters.connections_opened.get(),
+        connections_refused: counters.connections_refused.get(),
+        connections_bad: counters.connections_bad.get(),
+        connections_slow: counters.connections_slow.get(),
+        links_up: counters.links_up.get(),
+        peer_bytes_dropped: counters.peer_bytes_dropped.get(),
+        notes_dropped: counters.notes_dropped.get(),
+        syncs: counters.sync_us.count(),
+        sync_us_mean: mean(&counters.sync_us),
+        write_bytes: counters.write_bytes.sum.get(),
+        batch_frames_mean: mean(&counters.batch_frames),
+        snapshot_us_max: counters.snapshot_us_max.get(),
+        requests_slow: counters.requests_slow.get(),
+        sync_us: histogram_row(&counters.sync_us),
+        batch_frames: histogram_row(&counters.batch_frames),
     }
 }
 
