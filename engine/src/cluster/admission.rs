@@ -159,7 +159,7 @@ impl Identity {
 
         // The sender has this node's id in this cluster, so one of the two may be a copy.
         if node == self.node && hello.cluster == self.cluster.0 {
-            return Admission::Twin;
+            return Admission::SameNodeId;
         }
 
         // Only another listed node is a peer. A sender that has this node's id but names a
@@ -198,7 +198,7 @@ impl Identity {
             return Admission::Refused(Code::BadMessage, text);
         }
 
-        if knows_cluster { Admission::Welcome(node) } else { Admission::Uninformed(node) }
+        if knows_cluster { Admission::Welcome(node) } else { Admission::AwaitsAnnouncement(node) }
     }
 }
 
@@ -208,10 +208,10 @@ pub enum Admission {
     /// The node is a member, with the expected incarnation.
     Welcome(NodeId),
     /// The node is a member, but has not received the cluster's announcement yet.
-    Uninformed(NodeId),
+    AwaitsAnnouncement(NodeId),
     /// The node has this node's own id. It is answered but not linked, so that it can tell whether
     /// it is a copy.
-    Twin,
+    SameNodeId,
     /// The node is refused, with this code and explanation.
     Refused(Code, String),
 }

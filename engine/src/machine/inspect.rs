@@ -51,7 +51,7 @@ impl Machine {
         }
 
         let now = self.registry.advance_clock(time);
-        self.begin_entry(kind, &mut ApplyContext { now, steps: u32::MAX, taken: 0, wakes });
+        self.do_work_due_before(kind, &mut ApplyContext::unlimited(now, wakes));
     }
 
     /// Runs the second half of [`Machine::apply`], which applies the entry's own command.
@@ -59,11 +59,7 @@ impl Machine {
         if self.is_paused() {
             return self.apply_paused(self.clock(), kind, payload);
         }
-        self.end_entry(
-            kind,
-            payload,
-            &mut ApplyContext { now: self.clock(), steps: u32::MAX, taken: 0, wakes },
-        )
+        self.apply_own_command(kind, payload, &mut ApplyContext::unlimited(self.clock(), wakes))
     }
 
     /// The space that a queue uses, summed over its sub-queues: (bytes of in-memory rows, bytes of

@@ -440,7 +440,7 @@ impl Machine {
     /// A cache entry's expiry time on the shard's clock, if the entry exists; [`Elapsed::MAX`] = no
     /// TTL.
     pub fn entry_deadline(&self, key: &[u8]) -> Option<Elapsed> {
-        self.cache.deadline(key).map(|deadline| self.registry.group_time(deadline))
+        self.cache.deadline(key).map(|deadline| self.registry.expiry_to_shard_time(deadline))
     }
 
     /// True if the leader must choose cache entries to evict, or to move into their namespace's
@@ -485,7 +485,7 @@ impl Machine {
     }
 
     /// The time on the shard's clock until which near caches may hold entries.
-    pub fn copies_until(&self) -> Elapsed {
+    pub fn near_cache_leases_until(&self) -> Elapsed {
         self.registry.near_cache_lease_until()
     }
 
@@ -496,7 +496,7 @@ impl Machine {
     }
 
     /// True if a near cache owns any entry.
-    pub fn has_owners(&self) -> bool {
+    pub fn has_owned_entries(&self) -> bool {
         self.cache.owned() > 0
     }
 

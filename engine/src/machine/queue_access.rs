@@ -105,8 +105,8 @@ impl Machine {
 
     /// Summarizes, for each queue, the messages whose bodies are missing from sealed pages. `has`
     /// reports whether a body is available.
-    pub fn bodiless(&self, has: impl Fn(BodyAt) -> bool) -> Vec<LostMessages> {
-        self.queues.bodiless(has)
+    pub fn messages_without_body(&self, has: impl Fn(BodyAt) -> bool) -> Vec<LostMessages> {
+        self.queues.messages_without_body(has)
     }
 
     /// The last body position up to which this state and `other`, a state of the same shard, are
@@ -119,13 +119,9 @@ impl Machine {
     /// must have no other replicas.
     pub fn remove_bodiless(&mut self, has: impl Fn(BodyAt) -> bool) -> Vec<LostMessages> {
         assert!(!self.registry.has_waiters(), "there is no waiter to wake");
-        let context = &mut ApplyContext {
-            now: self.clock(),
-            steps: u32::MAX,
-            taken: 0,
-            wakes: &mut Vec::new(),
-        };
-        let lost = self.bodiless(&has);
+        let wakes = &mut Vec::new();
+        let context = &mut ApplyContext::unlimited(self.clock(), wakes);
+        let lost = self.messages_without_body(&has);
         let removed = self.queues.remove_bodiless(&mut self.registry, has, context);
         self.queues.count_lost(removed);
         lost

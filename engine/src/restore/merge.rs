@@ -76,7 +76,7 @@ impl Donor {
     /// - The slot is at or before `shared`, the last body that both states have in common.
     fn agrees(&self, page: u64, slot: usize) -> bool {
         (self.is_prefix && page < self.machine.bodies().open_page())
-            || self.shared.is_some_and(|at| (page, slot) <= (at.page(), at.place()))
+            || self.shared.is_some_and(|at| (page, slot) <= (at.page(), at.slot()))
     }
 }
 
@@ -124,9 +124,9 @@ pub fn merge(
 
     // A message is lost if its body is in one of those slots.
     let is_missing = |at: BodyAt| {
-        missing.get(&at.page()).is_some_and(|slots| slots.binary_search(&at.place()).is_ok())
+        missing.get(&at.page()).is_some_and(|slots| slots.binary_search(&at.slot()).is_ok())
     };
-    merged.lost = machine.bodiless(|at| !is_missing(at));
+    merged.lost = machine.messages_without_body(|at| !is_missing(at));
     merged.incomplete = missing.into_keys().collect();
     Ok(merged)
 }
@@ -179,12 +179,12 @@ impl PageMerger<'_, '_> {
 
         // An unreadable file counts as a page without bodies.
         let newest_copy = self.files.read(self.newest, page).unwrap_or_default();
-        let lacks_a_body = usage.places().any(|slot| newest_copy.body(slot).is_none());
+        let lacks_a_body = usage.slots().any(|slot| newest_copy.body(slot).is_none());
         let donor_copies = if lacks_a_body { self.read_donor_copies(page)? } else { Vec::new() };
 
         let mut merged = MergedPage::default();
         let mut bodies = Vec::new();
-        for slot in usage.places() {
+        for slot in usage.slots() {
             if let Some(body) = newest_copy.body(slot) {
                 bodies.push((slot, body));
             } else if let Some(body) = body_from_donor(&donor_copies, page, slot) {

@@ -182,7 +182,7 @@ impl Restoration {
 
         // A message whose body is not in the backup is removed, and reported as lost.
         let is_in_backup =
-            |at: BodyAt| backup_pages.0.get(&at.page()).is_some_and(|usage| usage.has(at.place()));
+            |at: BodyAt| backup_pages.0.get(&at.page()).is_some_and(|usage| usage.has(at.slot()));
         let lost = machine.remove_bodiless(is_in_backup);
         machine.snapshot_whole(&mut snapshot);
 

@@ -142,7 +142,7 @@ async fn local_view(serving: &Serving) -> Value {
 
     json!({
         "node": serving.facts.node.0,
-        "not_ready_because": gathered.unready(&serving.facts),
+        "not_ready_because": gathered.why_not_ready(&serving.facts),
         "nodes": nodes.collect::<Value>(),
         "groups": groups.collect::<Value>(),
     })

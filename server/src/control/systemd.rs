@@ -76,7 +76,7 @@ async fn poll(site: &Site) -> NodeState {
     };
     let gathered = (serving.gather)().await;
     let answers = gathered.engines.len() == serving.facts.engines as usize;
-    NodeState { unready: gathered.unready(&serving.facts), answers }
+    NodeState { unready: gathered.why_not_ready(&serving.facts), answers }
 }
 
 /// The state that was last reported to systemd.

@@ -96,7 +96,7 @@ impl Problem {
         if let Ok(serving) = gateway.serving()
             && self.status.is_server_error()
         {
-            let unready = (serving.gather)().await.unready(&serving.facts);
+            let unready = (serving.gather)().await.why_not_ready(&serving.facts);
             if let Some(why) = unready {
                 self.detail += &format!(". On node {}: {why}", serving.facts.node);
             }

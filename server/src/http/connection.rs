@@ -95,7 +95,7 @@ pub async fn serve_connection(
 
     // A closing connection counts neither as busy nor towards its principal's quota.
     slot.set_idle();
-    visitor.uncount();
+    visitor.release_quota();
     close_within_linger(socket.stream, last_answer, slot).await;
 }
 

@@ -59,7 +59,7 @@ pub async fn answer(site: &Site, head: &Parts) -> Answer {
             respond(StatusCode::OK, format.media_type(), text)
         }
         // The only remaining path is `/readyz`.
-        _ => match gathered.unready(&serving.facts) {
+        _ => match gathered.why_not_ready(&serving.facts) {
             None => respond(StatusCode::OK, TEXT, "ready\n"),
             Some(why) => unready(&why),
         },

@@ -209,7 +209,7 @@ impl<'a> Visitor<'a> {
         }
 
         // Remove the earlier count first, so that only other connections are compared to the quota.
-        self.uncount();
+        self.release_quota();
         let mut connections = lock(&self.guard.connections);
         let open = connections.entry(identity.principal).or_default();
 
@@ -228,7 +228,7 @@ impl<'a> Visitor<'a> {
     }
 
     /// Stops counting this connection toward its principal's connection quota.
-    pub fn uncount(&self) {
+    pub fn release_quota(&self) {
         let Some(principal) = self.counted.take() else { return };
         if let Entry::Occupied(mut open) = lock(&self.guard.connections).entry(principal) {
             *open.get_mut() -= 1;
@@ -241,7 +241,7 @@ impl<'a> Visitor<'a> {
 
 impl Drop for Visitor<'_> {
     fn drop(&mut self) {
-        self.uncount();
+        self.release_quota();
         if let Some(Some(label)) = self.listed.get() {
             lock(&self.guard.anonymous).close(clock::now(), label);
         }

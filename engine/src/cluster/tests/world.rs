@@ -350,7 +350,7 @@ impl World {
                 Process::Starting(_)
                     if dials
                         && peer < own.node
-                        && own.check_hello(&hello) == Admission::Uninformed(peer) =>
+                        && own.check_hello(&hello) == Admission::AwaitsAnnouncement(peer) =>
                 {
                     unaware.push(at);
                 }
@@ -439,8 +439,10 @@ impl World {
             Process::Starting(bootstrap) => bootstrap.may_answer().then(|| bootstrap.hello())?,
             Process::Serving(member) => {
                 match member.identity.check_hello(hello) {
-                    Admission::Welcome(_) | Admission::Twin => {}
-                    Admission::Uninformed(_) => member.identity.write_announcement(&mut frames),
+                    Admission::Welcome(_) | Admission::SameNodeId => {}
+                    Admission::AwaitsAnnouncement(_) => {
+                        member.identity.write_announcement(&mut frames)
+                    }
                     Admission::Refused(code, text) => {
                         let (code, engines) = (code.number(), Some(member.identity.engines));
                         return Some((PeerAnswer::Refused { code, text, engines }, frames));

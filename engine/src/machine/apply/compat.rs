@@ -46,7 +46,7 @@ impl Machine {
         assert!(!self.registry.rules().bounded_work, "work is bounded from that level on");
 
         // Nothing is overdue if every due timer has fired and no deferred job is pending.
-        if !self.registry.is_overdue(context.now) && !self.registry.has_unfinished() {
+        if !self.registry.has_overdue_timer(context.now) && !self.registry.has_unfinished() {
             return None;
         }
 

@@ -186,7 +186,7 @@ impl Machine {
 
     fn wait_id(&self, slot: u32) -> WaitId {
         let wait = &self.registry.waiter(slot).wait;
-        let owner = wait.ask.owner(wait.session).expect("a transaction waits for locks");
+        let owner = wait.request.owner(wait.session).expect("a transaction waits for locks");
         WaitId { by: self.transaction_id(owner), sequence: wait.sequence }
     }
 

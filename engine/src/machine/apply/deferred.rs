@@ -31,7 +31,7 @@ impl Machine {
     /// `steps` budget, plus any steps that the other leaves unused.
     #[inline]
     pub(in crate::machine) fn run_due_work(&mut self, steps: u32, context: &mut ApplyContext<'_>) {
-        if self.registry.is_overdue(context.now) || self.registry.has_unfinished() {
+        if self.registry.has_overdue_timer(context.now) || self.registry.has_unfinished() {
             self.fire_and_continue(steps, context);
         }
     }

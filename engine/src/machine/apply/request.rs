@@ -51,7 +51,7 @@ impl Machine {
     /// request, and no key is owned by a near cache or blocked.
     #[inline(always)]
     fn may_put_directly(&self) -> bool {
-        self.rules().bounded_work && !self.has_owners() && !self.cache.may_block()
+        self.rules().bounded_work && !self.has_owned_entries() && !self.cache.may_block()
     }
 
     /// Applies a command that is not a call.

@@ -335,7 +335,7 @@ impl Machine {
         let waitlist = match resource {
             Resource::Lock(lock) => self.locks.waitlist(lock),
             Resource::Queue(queue) => {
-                self.queues.waitlist(queue, self.registry.waiter(waiter).wait.ask)
+                self.queues.waitlist(queue, self.registry.waiter(waiter).wait.request)
             }
         };
         self.registry.end_wait(waitlist, waiter, outcome, context);
@@ -387,7 +387,9 @@ impl Machine {
     ) {
         match resource {
             Resource::Lock(lock) => self.locks.serve_waiters(&mut self.registry, lock, context),
-            Resource::Queue(queue) => self.queues.advance(&mut self.registry, queue, context),
+            Resource::Queue(queue) => {
+                self.queues.serve_and_prune(&mut self.registry, queue, context)
+            }
         }
     }
 }

@@ -42,7 +42,7 @@ impl Cache {
     /// changes.
     #[inline]
     pub(super) fn save_entry_for_snapshot(&mut self, slot: u32) {
-        if self.entries.owes(slot) {
+        if self.entries.is_needed_by_snapshot(slot) {
             let bytes = saved_row(|out| put_entry(out, &self.entries[slot]));
             self.entries.save(slot, bytes);
         }
@@ -127,7 +127,7 @@ impl Cache {
     /// Copies a namespace if the snapshot in progress still needs it. Must be called before the
     /// namespace's row changes.
     pub(super) fn save_namespace(&mut self, slot: u32) {
-        if self.namespaces.owes(slot) {
+        if self.namespaces.is_needed_by_snapshot(slot) {
             let bytes = saved_row(|out| put_namespace(out, &self.namespaces[slot]));
             self.namespaces.save(slot, bytes);
         }
@@ -218,7 +218,7 @@ impl Cache {
     /// Copies an ownership record if the snapshot in progress still needs it. Must be called before
     /// the record changes.
     pub(super) fn save_owner(&mut self, slot: u32) {
-        if self.owners.owes(slot) {
+        if self.owners.is_needed_by_snapshot(slot) {
             let bytes = saved_row(|out| put_owner(out, &self.owners[slot]));
             self.owners.save(slot, bytes);
         }

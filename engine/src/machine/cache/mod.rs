@@ -522,7 +522,7 @@ impl Cache {
         // Mark any running fill of the key as overtaken, so that it cannot overwrite this value.
         registry.fills.note_write(key);
 
-        let version = registry.issue();
+        let version = registry.issue_number();
         let pool = self.pool_of(key, version);
         let length = key.len() + kept_bytes + value.len();
 
@@ -803,7 +803,7 @@ impl Cache {
 
         // Record the removal for watchers, and for later `AbsentSince` checks.
         if registry.rules().cache_watches {
-            let number = registry.issue();
+            let number = registry.issue_number();
             self.changes.note(number, reason, entry.key());
         }
         let version = entry.version;

@@ -261,7 +261,7 @@ impl Cache {
         assert!(self.owner_of(key).is_none(), "an entry has one owner");
         assert!(self.owned() < OWNED_ENTRIES_MAX, "owners are bounded");
 
-        let number = registry.issue();
+        let number = registry.issue_number();
         let deadline = registry.clock() + millis(OWNED_LEASE_MS);
         let owner =
             EntryOwner { key: key.into(), near_cache, version, number, deadline, expires_at };

@@ -29,7 +29,7 @@ impl Removals {
     /// so far.
     pub(super) fn start(&mut self, registry: &mut SessionRegistry) {
         if self.0.is_empty() {
-            self.0.resize(BUCKETS, registry.issue());
+            self.0.resize(BUCKETS, registry.issue_number());
         }
     }
 

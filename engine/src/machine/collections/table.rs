@@ -269,7 +269,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         slot: u32,
         take: impl FnOnce(&mut S, u32) -> T,
     ) -> T {
-        assert!(!self.owes(slot), "a row is saved before it is removed");
+        assert!(!self.is_needed_by_snapshot(slot), "a row is saved before it is removed");
         let row = take(&mut self.rows, slot);
 
         let bucket = &mut self.buckets[probe.bucket()];
@@ -303,7 +303,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
     /// the row first.
     #[inline(always)]
     pub(in crate::machine) fn row_mut(&mut self, slot: u32) -> &mut R {
-        assert!(!self.owes(slot), "a row is saved before it changes");
+        assert!(!self.is_needed_by_snapshot(slot), "a row is saved before it changes");
         &mut self.rows[slot]
     }
 
@@ -340,10 +340,10 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
     /// True if the running snapshot has yet to write the row at `slot`. Such a row must be saved
     /// before it changes.
     #[inline]
-    pub(in crate::machine) fn owes(&self, slot: u32) -> bool {
+    pub(in crate::machine) fn is_needed_by_snapshot(&self, slot: u32) -> bool {
         match &self.walk {
             None => false,
-            Some(walk) => walk.owes(slot),
+            Some(walk) => walk.is_needed_by_snapshot(slot),
         }
     }
 

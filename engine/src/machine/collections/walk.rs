@@ -69,7 +69,7 @@ impl Walk {
 
     /// True if the walk still needs the current content of the row at `slot`, or of part of it.
     #[cold]
-    pub(in crate::machine) fn owes(&self, slot: u32) -> bool {
+    pub(in crate::machine) fn is_needed_by_snapshot(&self, slot: u32) -> bool {
         let at = slot as usize;
         let ahead = at >= self.at && at < self.slots;
         (ahead && !self.is_excluded(at)) || self.open == Some(slot)
@@ -93,7 +93,7 @@ impl Walk {
 
     /// Saves the encoded form of a row that the walk still needs.
     pub(in crate::machine) fn save(&mut self, slot: u32, bytes: Vec<u8>) {
-        assert!(self.owes(slot), "a row is saved once");
+        assert!(self.is_needed_by_snapshot(slot), "a row is saved once");
         self.exclude(slot);
         self.saved.insert(slot, bytes.into_boxed_slice());
     }

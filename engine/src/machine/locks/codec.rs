@@ -223,7 +223,7 @@ impl Locks {
     /// lock or one of its grants changes.
     #[inline]
     pub(super) fn save_lock_for_snapshot(&mut self, registry: &SessionRegistry, slot: u32) {
-        if self.locks.owes(slot) {
+        if self.locks.is_needed_by_snapshot(slot) {
             self.save_for_snapshot(registry, slot);
         }
     }
@@ -333,7 +333,7 @@ impl Locks {
         self.link_grant(registry, slot);
 
         // If the session has ended, a deferred job must release the grant.
-        registry.note_if_ended(session);
+        registry.schedule_cleanup_if_ended(session);
         Ok(())
     }
 

@@ -91,7 +91,8 @@ impl Locks {
         // Refuse if another holder is already waiting to upgrade, because each would wait for the
         // other to release. Such a wait is first in the waitlist.
         let first = registry.first_in(&self.locks[lock].waitlist);
-        let upgrader = first.filter(|first| matches!(first.wait.ask, WaitRequest::Upgrade { .. }));
+        let upgrader =
+            first.filter(|first| matches!(first.wait.request, WaitRequest::Upgrade { .. }));
         if let Some(other) = upgrader.map(owner_of) {
             let members = [owner, other].map(|it| member_of(registry, it, name));
             registry.note_deadlock(&Detail::cycle(members.into()));
@@ -102,10 +103,10 @@ impl Locks {
             return Verdict::Now(self.refusal_with_holder(registry, lock, Code::LockHeld));
         }
 
-        let ask = WaitRequest::Upgrade { transaction: owner.transaction };
+        let request = WaitRequest::Upgrade { transaction: owner.transaction };
         let note = self.grants[slot].note().to_vec();
         let deadline = context.now + millis(wait_ms);
-        let waiter = self.start_wait(registry, lock, call, ask, deadline, &note);
+        let waiter = self.start_wait(registry, lock, call, request, deadline, &note);
         if registry.rules().extended_locks {
             // The upgrade has gone ahead of all other waiters and cannot be served yet, so cancel
             // any deferred job that was going to serve the previous first waiter.
@@ -153,7 +154,7 @@ impl Locks {
         owner: Owner,
     ) -> bool {
         let first = registry.first_in(&self.locks[lock].waitlist);
-        let first = first.filter(|first| matches!(first.wait.ask, WaitRequest::Upgrade { .. }));
+        let first = first.filter(|first| matches!(first.wait.request, WaitRequest::Upgrade { .. }));
         first.is_some_and(|first| owner_of(first).is(owner))
     }
 
@@ -174,7 +175,7 @@ impl Locks {
         // anew.
         let mut grant = self.remove_grant(registry, slot, EndReason::Upgraded);
         self.locks.row_mut(lock).mode = LockMode::Exclusive;
-        grant.set_fence(registry.issue());
+        grant.set_fence(registry.issue_number());
 
         let fence = grant.fence();
         let slot = self.grants.insert(grant);

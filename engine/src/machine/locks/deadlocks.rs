@@ -160,9 +160,9 @@ impl Locks {
             return false;
         }
 
-        let ask = registry.waiter(wait).wait.ask;
+        let request = registry.waiter(wait).wait.request;
         let counted =
-            matches!(ask, WaitRequest::Lock { claim, .. } if claim.mode == LockMode::Counted);
+            matches!(request, WaitRequest::Lock { claim, .. } if claim.mode == LockMode::Counted);
         !counted || self.locks[lock_of(registry, wait)].mode != LockMode::Counted
     }
 

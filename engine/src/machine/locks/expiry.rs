@@ -24,7 +24,7 @@ impl Locks {
     ) -> LockLookup {
         let Some(lock) = self.locks.find_at(probe, name) else { return LockLookup::Free };
 
-        let is_nothing_due = !registry.is_overdue(context.now) && !registry.has_unfinished();
+        let is_nothing_due = !registry.has_overdue_timer(context.now) && !registry.has_unfinished();
         // Below feature level `BOUNDED_WORK`, `apply/compat.rs` has already expired everything that
         // was due.
         if is_nothing_due || !registry.rules().bounded_work {
@@ -110,7 +110,7 @@ impl Locks {
         owner: Owner,
         context: &mut ApplyContext<'_>,
     ) {
-        if !registry.rules().bounded_work || !registry.is_overdue(context.now) {
+        if !registry.rules().bounded_work || !registry.has_overdue_timer(context.now) {
             return;
         }
 

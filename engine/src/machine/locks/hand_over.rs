@@ -75,7 +75,7 @@ impl Locks {
         let row = &self.locks[lock];
         for slot in registry.waitlist_slots(&row.waitlist).take(LOCK_PARTIES_SHOWN_MAX) {
             let waiter = registry.waiter(slot);
-            let WaitRequest::Lock { claim, .. } = waiter.wait.ask else { continue };
+            let WaitRequest::Lock { claim, .. } = waiter.wait.request else { continue };
 
             let can_be_served = registry.expired_wait_error(slot, context.now).is_none()
                 && row.could_ever_grant(&claim);

@@ -60,7 +60,7 @@ impl Locks {
         for waiter in registry.waiters_in(&lock.waitlist) {
             assert_eq!(*waiter.wait.name, *lock.name, "a waiter stores its lock's name");
             let is_holder = self.grant_of(slot, owner_of(waiter)).is_some();
-            let is_upgrade = matches!(waiter.wait.ask, WaitRequest::Upgrade { .. });
+            let is_upgrade = matches!(waiter.wait.request, WaitRequest::Upgrade { .. });
             assert_eq!(is_holder, is_upgrade, "a holder waits only to upgrade");
         }
     }

@@ -318,9 +318,9 @@ impl Locks {
             return Verdict::Now(Outcome::refused(Code::WaitersFull));
         }
 
-        let ask = WaitRequest::Lock { claim, transaction };
+        let request = WaitRequest::Lock { claim, transaction };
         let deadline = context.now + millis(wait_ms);
-        let waiter = self.start_wait(registry, lock, call, ask, deadline, note);
+        let waiter = self.start_wait(registry, lock, call, request, deadline, note);
         Verdict::Later(waiter)
     }
 
@@ -355,7 +355,7 @@ impl Locks {
         registry: &mut SessionRegistry,
         lock: u32,
         call: SessionCall,
-        ask: WaitRequest,
+        request: WaitRequest,
         deadline: Elapsed,
         note: &[u8],
     ) -> u32 {
@@ -363,10 +363,10 @@ impl Locks {
         let name = self.locks[lock].name.clone();
         let since = registry.since();
         let note = note.into();
-        let wait = Wait { session, sequence, deadline, ask, name, note, since, proxy: None };
+        let wait = Wait { session, sequence, deadline, request, name, note, since, proxy: None };
         let waiter = registry.start_wait(self.waitlist(lock), Resource::Lock(lock), wait);
 
-        if let Some(owner) = ask.owner(session) {
+        if let Some(owner) = request.owner(session) {
             self.queue_deadlock_check(registry, owner);
         }
         waiter
@@ -485,7 +485,7 @@ impl Locks {
         self.save_lock_for_snapshot(registry, lock);
         self.locks.row_mut(lock).mode = claim.mode;
 
-        let fence = registry.issue();
+        let fence = registry.issue_number();
         let now = registry.clock();
         let held_until = held_until(claim.hold_min_ms, now);
         let mut grant = Grant::new(lock, owner, fence, held_until, note);
@@ -680,7 +680,7 @@ impl Locks {
 
             // A waiter that does not ask for a new grant is a holder that waits to upgrade.
             let owner = owner_of(waiter_row);
-            let WaitRequest::Lock { claim, .. } = waiter_row.wait.ask else {
+            let WaitRequest::Lock { claim, .. } = waiter_row.wait.request else {
                 let outcome = self.upgrade(registry, lock, owner);
                 registry.end_wait(self.waitlist(lock), waiter, outcome, context);
                 continue;
@@ -760,7 +760,7 @@ impl Locks {
         for waiter in registry.waits_of_owner(owner) {
             // Consider only this owner's acquires of this lock.
             let row = registry.waiter(waiter);
-            let WaitRequest::Lock { claim, .. } = row.wait.ask else { continue };
+            let WaitRequest::Lock { claim, .. } = row.wait.request else { continue };
             if row.resource != Resource::Lock(lock) || !owner_of(row).is(owner) {
                 continue;
             }
@@ -845,7 +845,7 @@ impl Locks {
     /// True if the first waiter can be answered now: with a grant, or with a refusal because it can
     /// never succeed.
     fn can_answer(&self, lock: u32, next: &Waiter) -> bool {
-        match next.wait.ask {
+        match next.wait.request {
             WaitRequest::Lock { ref claim, .. } => {
                 let row = &self.locks[lock];
                 !row.could_ever_grant(claim) || (row.admits(claim) && !self.is_closed(lock))
@@ -867,7 +867,7 @@ impl Locks {
 
 /// The owner of a wait for a lock.
 fn owner_of(waiter: &Waiter) -> Owner {
-    let owner = waiter.wait.ask.owner(waiter.wait.session);
+    let owner = waiter.wait.request.owner(waiter.wait.session);
     owner.expect("a lock's waiters ask for the lock")
 }
 

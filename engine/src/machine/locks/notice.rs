@@ -80,7 +80,7 @@ impl Locks {
 
 /// The mode that a waiter has requested.
 fn wanted_by(waiter: &Waiter) -> LockMode {
-    match waiter.wait.ask {
+    match waiter.wait.request {
         WaitRequest::Lock { claim, .. } => claim.mode,
         WaitRequest::Upgrade { .. } | WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {
             LockMode::Exclusive

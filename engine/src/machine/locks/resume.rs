@@ -64,7 +64,7 @@ impl Locks {
         registry.note_revoked(old_session, fence, RESUMED);
 
         // The previous process may still believe that it holds the lock, so the fence must change.
-        let mut grant = Grant::new(lock, owner, registry.issue(), held_until, note);
+        let mut grant = Grant::new(lock, owner, registry.issue_number(), held_until, note);
         grant.weight = weight;
         grant.deadline = lease_deadline(lease_ms, context.now);
         grant.since = registry.since();

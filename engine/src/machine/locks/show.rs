@@ -277,7 +277,7 @@ fn closed_placeholder(opens: Elapsed, fence: u64, now: Elapsed) -> Party<'static
 /// Describes a waiter for a lock.
 fn describe_waiter<'a>(registry: &SessionRegistry, waiter: &'a Waiter, now: Elapsed) -> Party<'a> {
     let (owner, transaction) = public_ids(registry, owner_of(waiter));
-    let (mode, weight) = match waiter.wait.ask {
+    let (mode, weight) = match waiter.wait.request {
         WaitRequest::Lock { claim, .. } => (claim.mode, claim.weight),
         WaitRequest::Upgrade { .. } => (LockMode::Exclusive, 0),
         WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {

@@ -6,7 +6,7 @@
 //! once it is unused.
 //!
 //! ```text
-//! file:  magic "TCPV" | length of all of it u32 | version u32 | group u32 | page u64 | ( place u16 | `Body` )...
+//! file:  magic "TCPV" | length of all of it u32 | version u32 | group u32 | page u64 | ( slot u16 | `Body` )...
 //!          | CRC-32C u32 of all before
 //! ```
 //!
@@ -16,7 +16,7 @@
 //!
 //! # Invariants
 //!
-//! - Every replica puts a body at the same place of the same page.
+//! - Every replica puts a body at the same slot of the same page.
 //! - A body is in use as long as any message refers to it. Each subscription has its own message
 //!   for a body.
 //! - A copy of a page may omit bodies, but only those that no message used any more when the copy
@@ -42,7 +42,7 @@ const CHECKSUM_BYTES: usize = 4;
 /// The sentinel offset for a body that this copy of the page lacks.
 const ABSENT: u32 = u32::MAX;
 
-/// The location of a body: its page number, and its place (index) in that page.
+/// The location of a body: its page number, and its slot (index) in that page.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BodyAt(pub(super) u64);
 
@@ -57,7 +57,7 @@ impl BodyAt {
     }
 
     /// The body's index in its page, from 0.
-    pub fn place(self) -> usize {
+    pub fn slot(self) -> usize {
         (self.0 & 0xffff) as usize
     }
 }
@@ -76,24 +76,24 @@ impl BodyPage {
         (self.bytes.capacity() + self.starts.capacity() * size_of::<u32>()) as u64
     }
 
-    /// The body at index `place`, if this copy of the page has it.
+    /// The body at index `slot`, if this copy of the page has it.
     #[inline]
-    pub fn body(&self, place: usize) -> Option<Body<'_>> {
-        let start = *self.starts.get(place)? as usize;
+    pub fn body(&self, slot: usize) -> Option<Body<'_>> {
+        let start = *self.starts.get(slot)? as usize;
         Body::read(&mut Reader::new(self.bytes.get(start..)?)).ok()
     }
 
     /// The set of bodies that are present in this copy of the page.
     pub fn usage(&self) -> PageUse {
         let mut usage = PageUse::default();
-        for (place, body) in self.bodies() {
-            usage.add(place, body.bytes() as u32);
+        for (slot, body) in self.bodies() {
+            usage.add(slot, body.bytes() as u32);
         }
         usage
     }
 
     fn bodies(&self) -> impl Iterator<Item = (usize, Body<'_>)> {
-        (0..self.starts.len()).filter_map(|place| Some((place, self.body(place)?)))
+        (0..self.starts.len()).filter_map(|slot| Some((slot, self.body(slot)?)))
     }
 
     #[inline(always)]
@@ -124,7 +124,7 @@ impl BodyPage {
     /// Encodes the page's file in the format of a feature level. With `usage`, only the bodies in
     /// use are included.
     pub fn to_file(&self, name: (GroupId, u64), level: Level, usage: Option<&PageUse>) -> Vec<u8> {
-        let bodies = self.bodies().filter(|(place, _)| usage.is_none_or(|usage| usage.has(*place)));
+        let bodies = self.bodies().filter(|(slot, _)| usage.is_none_or(|usage| usage.has(*slot)));
         let out = Vec::with_capacity(self.bytes.len() + 2 * self.starts.len() + 32);
         BodyPage::write_file(out, name, level, bodies)
     }
@@ -222,7 +222,7 @@ impl BodyPage {
 #[derive(Clone, Default, Debug)]
 pub struct PageUse {
     /// A bitmap of the bodies in use, by their index in the page.
-    places: Vec<u64>,
+    used_slots: Vec<u64>,
     /// The number of references to each body beyond the first, by its index. Empty if the page has
     /// no shared body.
     shares: Vec<u32>,
@@ -235,38 +235,38 @@ impl PageUse {
         self.bytes
     }
 
-    /// True if the body at `place` is in use.
-    pub fn has(&self, place: usize) -> bool {
-        self.places.get(place / 64).is_some_and(|word| word & (1 << (place % 64)) != 0)
+    /// True if the body at `slot` is in use.
+    pub fn has(&self, slot: usize) -> bool {
+        self.used_slots.get(slot / 64).is_some_and(|word| word & (1 << (slot % 64)) != 0)
     }
 
     /// The indices of the bodies in use, in ascending order.
-    pub fn places(&self) -> impl Iterator<Item = usize> {
-        (0..self.places.len() * 64).filter(|place| self.has(*place))
+    pub fn slots(&self) -> impl Iterator<Item = usize> {
+        (0..self.used_slots.len() * 64).filter(|slot| self.has(*slot))
     }
 
     #[inline]
-    fn add(&mut self, place: usize, bytes: u32) {
-        while self.places.len() <= place / 64 {
-            self.places.push(0);
+    fn add(&mut self, slot: usize, bytes: u32) {
+        while self.used_slots.len() <= slot / 64 {
+            self.used_slots.push(0);
         }
-        self.places[place / 64] |= 1 << (place % 64);
+        self.used_slots[slot / 64] |= 1 << (slot % 64);
         self.bytes += bytes;
     }
 
     /// Adds a reference to a body that is in use.
     #[inline]
-    fn share(&mut self, place: usize) {
-        if self.shares.len() <= place {
-            self.shares.resize(place + 1, 0);
+    fn share(&mut self, slot: usize) {
+        if self.shares.len() <= slot {
+            self.shares.resize(slot + 1, 0);
         }
-        self.shares[place] += 1;
+        self.shares[slot] += 1;
     }
 
     /// Removes a reference to a body, unless it is the last. Returns whether it did.
     #[inline]
-    fn unshare(&mut self, place: usize) -> bool {
-        match self.shares.get_mut(place) {
+    fn unshare(&mut self, slot: usize) -> bool {
+        match self.shares.get_mut(slot) {
             Some(shares) if *shares > 0 => {
                 *shares -= 1;
                 true
@@ -276,9 +276,9 @@ impl PageUse {
     }
 
     #[inline]
-    fn take(&mut self, place: usize, bytes: u32) {
-        assert!(self.has(place), "a message's body is in use");
-        self.places[place / 64] &= !(1 << (place % 64));
+    fn take(&mut self, slot: usize, bytes: u32) {
+        assert!(self.has(slot), "a message's body is in use");
+        self.used_slots[slot / 64] &= !(1 << (slot % 64));
         self.bytes -= bytes;
     }
 }
@@ -351,10 +351,10 @@ impl Bodies {
             self.seal(page_bytes);
         }
 
-        let place = self.open.starts.len();
+        let slot = self.open.starts.len();
         self.open.push(body);
-        self.open_use.add(place, body.bytes() as u32);
-        BodyAt(self.open_page() << 16 | place as u64)
+        self.open_use.add(slot, body.bytes() as u32);
+        BodyAt(self.open_page() << 16 | slot as u64)
     }
 
     #[cold]
@@ -377,11 +377,11 @@ impl Bodies {
             false => self.sealed.entry(at.page()).or_default(),
         };
 
-        if usage.has(at.place()) {
-            usage.share(at.place());
+        if usage.has(at.slot()) {
+            usage.share(at.slot());
             self.shared_bytes += u64::from(bytes);
         } else {
-            usage.add(at.place(), bytes);
+            usage.add(at.slot(), bytes);
         }
     }
 
@@ -401,13 +401,13 @@ impl Bodies {
     /// remains in use.
     #[inline(always)]
     fn release_in_open_page(&mut self, at: BodyAt, bytes: u32) {
-        let has_other_references = self.open_use.unshare(at.place());
+        let has_other_references = self.open_use.unshare(at.slot());
         if has_other_references {
             self.shared_bytes -= u64::from(bytes);
             return;
         }
 
-        self.open_use.take(at.place(), bytes);
+        self.open_use.take(at.slot(), bytes);
         if self.open_use.bytes == 0 {
             self.open.bytes.clear();
             self.open.starts.clear();
@@ -419,7 +419,7 @@ impl Bodies {
     #[inline(always)]
     fn release_in_sealed_page(&mut self, at: BodyAt, bytes: u32) {
         let usage = self.sealed.get_mut(&at.page()).expect("a body's page is in use");
-        let has_other_references = usage.unshare(at.place());
+        let has_other_references = usage.unshare(at.slot());
         if has_other_references {
             self.shared_bytes -= u64::from(bytes);
             return;
@@ -428,7 +428,7 @@ impl Bodies {
         // Notify the storage layer each time that the bytes in use drop below a power of two, which
         // is when their number gains a leading zero.
         let zeros_before = usage.bytes.leading_zeros();
-        usage.take(at.place(), bytes);
+        usage.take(at.slot(), bytes);
         if usage.bytes.leading_zeros() > zeros_before {
             self.events.push(PageEvent::Shrunk(at.page()));
         }

@@ -129,7 +129,7 @@ impl Queues {
         for message in chosen {
             self.change_one(registry, message, action, amount);
         }
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
 
         Ok(Outcome::Receipts([receipt][..].into()))
     }
@@ -197,13 +197,14 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) -> u64 {
         let lacks = |at: BodyAt| self.bodies.usage(at.page()).is_some() && !has(at);
-        let bodiless: Vec<_> = self.all_messages().filter(|it| lacks(it.handle.body)).collect();
+        let messages_without_body: Vec<_> =
+            self.all_messages().filter(|it| lacks(it.handle.body)).collect();
 
-        for message in &bodiless {
+        for message in &messages_without_body {
             self.remove(registry, message);
-            self.advance(registry, message.queue, context);
+            self.serve_and_prune(registry, message.queue, context);
         }
-        bodiless.len() as u64
+        messages_without_body.len() as u64
     }
 
     /// Deletes a message without an acknowledgement.

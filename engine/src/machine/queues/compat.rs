@@ -65,14 +65,14 @@ impl Queues {
         self.validate_push(registry, push, found.ok(), &mut Pushed::default())?;
 
         let queue = found.unwrap_or_else(|probe| self.make_queue(probe, push.name, SubQueue::Live));
-        let handle = MessageHandle::inline(registry.issue(), push.priority, push.payload);
+        let handle = MessageHandle::inline(registry.issue_number(), push.priority, push.payload);
         let mut message = self.insert(queue, handle);
         self.message_row(&mut message).extras = Some(MessageExtras::of_inline(push.payload.into()));
         assert!(self.state(&message) == MessageState::Ready, "nothing is pushed with a delay");
 
         self.link(registry, &message);
         self.record_event(registry, &message, Event::Pushed);
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
         Ok(handle.id)
     }
 
@@ -127,7 +127,7 @@ impl Queues {
         let message = self.find_delivery_or_fail_overdue(registry, None, delivery, context)?;
         self.fail(registry, message, Event::Nacked, nack.delay_ms);
         if nack.delay_ms == 0 {
-            self.advance(registry, message.queue, context);
+            self.serve_and_prune(registry, message.queue, context);
         }
         Ok(())
     }
@@ -184,13 +184,13 @@ impl Queues {
             // A copied policy keeps the version that partition 0 gave it.
             PolicyAction::Adopt => (request.version, request.partition),
             // `Open` or `Set`: partition 0 takes a new version from the shard's counter.
-            _ => (registry.issue(), 0),
+            _ => (registry.issue_number(), 0),
         };
 
         // Topics have no incarnations at this feature level.
         let id = PolicyId { incarnation: 0, version, partition_index };
         self.set_policy(registry, queue, id, policy);
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
         Ok(version)
     }
 

@@ -129,7 +129,7 @@ impl Queues {
         let is_partition = self.queues[live].sub_queues.is_some();
         if !is_partition {
             // A plain queue has no policy, and `advance` removes its row if that is unused.
-            return self.advance(registry, live, context);
+            return self.serve_and_prune(registry, live, context);
         }
 
         // `delete_partition` removes the policy and the unused rows, but refuses a partition that
@@ -137,7 +137,7 @@ impl Queues {
         // to date.
         let deleted = self.delete_partition(registry, live, context);
         if deleted.is_err() {
-            self.advance(registry, live, context);
+            self.serve_and_prune(registry, live, context);
         }
     }
 

@@ -107,7 +107,7 @@ impl Queues {
         self.find_group(queue, name).unwrap_or_else(|| {
             // The number is the highest so far. As a turn, it puts the group last in the
             // round-robin order.
-            let number = registry.issue();
+            let number = registry.issue_number();
             let in_flight_max = self.queues[queue].policy().group_flights;
             let group_state = GroupState {
                 number,
@@ -241,7 +241,7 @@ impl Queues {
         if group == NIL {
             self.save_queue(queue);
             let turns = &mut self.queues.row_mut(queue).ungrouped_turns;
-            turns.insert(message.handle.priority(), registry.issue());
+            turns.insert(message.handle.priority(), registry.issue_number());
             return;
         }
 
@@ -249,7 +249,7 @@ impl Queues {
         group_state.served_in_turn = group_state.served_in_turn.saturating_add(1);
         if group_state.served_in_turn >= group_state.weight {
             group_state.served_in_turn = 0;
-            group_state.turn = registry.issue();
+            group_state.turn = registry.issue_number();
         }
 
         // The policy may limit each group's rate, with a pause after every delivery.

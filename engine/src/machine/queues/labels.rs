@@ -134,7 +134,7 @@ impl Queues {
             self.forget(registry, before);
         }
 
-        let number = registry.issue();
+        let number = registry.issue_number();
         let until = registry.clock() + millis(for_ms);
         self.insert_memo(registry, Memo { key: key.get().into(), queue, number, id, until });
     }

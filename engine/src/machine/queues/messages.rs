@@ -265,7 +265,7 @@ impl Queues {
     ) -> u64 {
         assert!(self.queues[queue].sub_queues.is_some(), "messages move within a partition");
 
-        let handle = MessageHandle { id: registry.issue(), pushed: registry.clock(), ..was };
+        let handle = MessageHandle { id: registry.issue_number(), pushed: registry.clock(), ..was };
         let mut message = self.insert(queue, handle);
         if let Some(extras) = extras {
             self.count_dead(queue, &extras, 1);

@@ -19,7 +19,7 @@
 //! - A message is in one queue, and is exactly one of ready, in flight and delayed.
 //! - No queue has both a deliverable message and a waiter for it, unless serving it was deferred
 //!   (`apply/deferred.rs`).
-//! - An empty queue without a policy has no row in the queue table. Only [`Queues::advance`] and an
+//! - An empty queue without a policy has no row in the queue table. Only [`Queues::serve_and_prune`] and an
 //!   acknowledgement remove a queue's row, and they remove only the queue that they act on.
 //! - A message in flight is owned by the session that received it.
 //!
@@ -477,7 +477,7 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) {
         let queue = self.message_due(registry, id);
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
     }
 
     /// Handles the timer of a message group, a partition, or a memo (an expiring record that maps a
@@ -500,7 +500,7 @@ impl Queues {
             return;
         }
 
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
     }
 
     #[inline]

@@ -443,7 +443,7 @@ impl Queues {
         queue: QueueId,
         draft: &Draft<'_>,
     ) -> u64 {
-        let id = registry.issue();
+        let id = registry.issue_number();
         if self.queues[queue].subscribers.is_some() {
             self.fan_out(registry, queue, id, draft);
         } else {

@@ -171,7 +171,7 @@ impl Queues {
             schedule.skipped = old.skipped;
         }
 
-        self.insert_schedule(queue, registry.issue(), &schedule);
+        self.insert_schedule(queue, registry.issue_number(), &schedule);
         Ok(())
     }
 

@@ -92,7 +92,7 @@ impl Queues {
         // A delay's deadline is on the expiry clock, and `now` is on the shard's clock.
         let due = match state {
             MessageState::InFlight { deadline, .. } => deadline,
-            MessageState::Delayed { deadline, .. } => registry.group_time(deadline),
+            MessageState::Delayed { deadline, .. } => registry.expiry_to_shard_time(deadline),
             MessageState::Ready => now,
         };
         let label = Label {
@@ -115,7 +115,7 @@ impl Queues {
                 Ok(Draft::of(payload).body(handle.id))
             }
             location if location.page() == self.bodies.open_page() => {
-                self.bodies.open.body(location.place()).ok_or(location)
+                self.bodies.open.body(location.slot()).ok_or(location)
             }
             location => Err(location),
         };

@@ -156,7 +156,7 @@ impl SessionRegistry {
     /// session or one of its calls changes.
     #[inline]
     pub(in crate::machine) fn save_session_for_snapshot(&mut self, slot: u32) {
-        if self.sessions.table.owes(slot) {
+        if self.sessions.table.is_needed_by_snapshot(slot) {
             let level = self.sessions.walk_level;
             let waiters = &self.waiters;
             let session = &self.sessions.table[slot];
@@ -266,7 +266,7 @@ impl SessionRegistry {
         let slot = self.link_wait(waitlist, resource, ticket, wait);
 
         // If the session has ended, a deferred job must end the wait.
-        self.note_if_ended(session);
+        self.schedule_cleanup_if_ended(session);
 
         // An ordinary wait is a call of its own session.
         let Some(proxy) = &self.waiters.rows[slot].wait.proxy else {
@@ -280,7 +280,7 @@ impl SessionRegistry {
         if let Some(Caller { session: gateway, sequence: poll_sequence, .. }) = proxy.caller {
             self.list_with_caller(slot, gateway);
             self.remember(gateway, poll_sequence, CallState::Waiting(slot));
-            self.note_if_ended(gateway);
+            self.schedule_cleanup_if_ended(gateway);
         }
     }
 
@@ -443,7 +443,7 @@ fn read_proxy(from: &mut RowReader<'_>) -> Result<Proxy, Corrupt> {
 
 /// Writes a waiting call in the format of a feature level.
 fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
-    out.put_u8(match waiter.wait.ask {
+    out.put_u8(match waiter.wait.request {
         WaitRequest::Lock { .. } if level.rules().extended_locks => tag::LOCK_EXTENDED,
         WaitRequest::Lock { transaction: Transaction::NONE, .. } => tag::LOCK,
         WaitRequest::Lock { .. } => tag::LOCK_IN_TRANSACTION,
@@ -460,7 +460,7 @@ fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
         put_bytes(out, &waiter.wait.note);
     }
 
-    match waiter.wait.ask {
+    match waiter.wait.request {
         WaitRequest::Lock { claim, transaction } => {
             out.put_u8(claim.mode as u8);
             out.put_u32(claim.lease_ms);
@@ -479,12 +479,12 @@ fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
             most,
             side,
             fill,
-            is_ahead,
+            is_prefetch,
             is_overflow,
         }) => {
             out.put_u32(visibility_ms);
             out.put_u16(most);
-            out.put(&[side.number(), fill.number(), is_ahead.into(), is_overflow.into()]);
+            out.put(&[side.number(), fill.number(), is_prefetch.into(), is_overflow.into()]);
         }
     }
 }
@@ -552,7 +552,7 @@ fn read_receive_options(from: &mut RowReader<'_>) -> Result<ReceiveOptions, Corr
         most,
         side,
         fill,
-        is_ahead: from.row()?,
+        is_prefetch: from.row()?,
         is_overflow: from.row()?,
     })
 }
@@ -616,14 +616,14 @@ fn read_waiting_call(
     let note = if has_details { from.bytes()? } else { &[] };
     let note = note.into();
 
-    let ask = match tag {
+    let request = match tag {
         tag::POP => WaitRequest::Pop { visibility_ms: from.u32()? },
         tag::RECEIVE => WaitRequest::Receive(read_receive_options(from)?),
         tag::UPGRADE => WaitRequest::Upgrade { transaction: Transaction::read(from)? },
         _ => read_lock_request(from, tag)?,
     };
 
-    let wait = Wait { session, sequence, deadline, ask, name, note, since, proxy: None };
+    let wait = Wait { session, sequence, deadline, request, name, note, since, proxy: None };
     Ok(Call::Waits { ticket, wait })
 }
 

@@ -67,7 +67,7 @@ impl SessionRegistry {
     #[cold]
     pub(super) fn remember_by_time(&mut self) {
         for id in core::mem::take(&mut self.sessions.ended).order {
-            let number = self.issue();
+            let number = self.issue_number();
             let deadline = retention_deadline(self.clock);
             let ended = SessionState::Ended;
             let row = Session { state: ended, ..Session::new(id, number, 0, deadline) };

@@ -343,12 +343,12 @@ impl SessionRegistry {
 
     /// Records a finished wait, if it was for a lock.
     pub(super) fn record_wait_history(&mut self, ticket: u64, wait: &Wait, outcome: &Outcome) {
-        let claim = match &wait.ask {
+        let claim = match &wait.request {
             WaitRequest::Lock { claim, .. } => Some(claim),
             WaitRequest::Upgrade { .. } => None,
             WaitRequest::Pop { .. } | WaitRequest::Receive(_) => return,
         };
-        let owner = wait.ask.owner(wait.session).expect("a wait for a lock has an owner");
+        let owner = wait.request.owner(wait.session).expect("a wait for a lock has an owner");
 
         // An upgrade has no claim. It asks for exclusive mode, and for no semaphore permits.
         let mode = claim.map_or(LockMode::Exclusive, |it| it.mode);

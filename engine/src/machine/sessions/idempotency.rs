@@ -172,7 +172,7 @@ impl Records {
 
     /// Saves a batch of records for the snapshot in progress. Call this before changing the batch.
     fn save_for_snapshot(&mut self, slot: u32, level: Level) {
-        if self.batches.owes(slot) {
+        if self.batches.is_needed_by_snapshot(slot) {
             let bytes = saved_row(|out| self.batches[slot].put(out, level));
             self.batches.save(slot, bytes);
         }
@@ -241,7 +241,7 @@ impl SessionRegistry {
             Some(slot) => slot,
             None => {
                 // The new batch lasts longer than needed, so that later records can join it.
-                let batch_number = self.issue();
+                let batch_number = self.issue_number();
                 let deadline = keep_until + millis(BATCH_OPEN_MS);
                 self.add_batch(batch_number, deadline, principal)
             }

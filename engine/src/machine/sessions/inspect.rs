@@ -182,7 +182,7 @@ impl SessionRegistry {
             );
             for wait in &activity.waits {
                 let row = &self.waiters.rows[*wait];
-                let owner = row.wait.ask.owner(row.wait.session).expect("it waits for a lock");
+                let owner = row.wait.request.owner(row.wait.session).expect("it waits for a lock");
                 assert_eq!(owner.key(), *key, "a transaction knows its waits");
             }
         }
@@ -196,7 +196,7 @@ impl SessionRegistry {
 
         // They also list as many as the table of waiters has for tracked transactions.
         let tracked_waiters = self.waiters.rows.iter().filter(|(_, waiter)| {
-            let owner = waiter.wait.ask.owner(waiter.wait.session);
+            let owner = waiter.wait.request.owner(waiter.wait.session);
             owner.is_some_and(|owner| owner.transaction.is_tracked())
         });
         assert_eq!(waits, tracked_waiters.count(), "each wait of a transaction is known");
@@ -222,11 +222,14 @@ impl SessionRegistry {
         let mut previous_ticket = 0;
         for (position, waiter) in self.waiters_in(waitlist).enumerate() {
             census.waiters += 1;
-            if matches!(waiter.wait.ask, WaitRequest::Upgrade { .. }) {
+            if matches!(waiter.wait.request, WaitRequest::Upgrade { .. }) {
                 // An upgrade goes ahead of older waiters, so its ticket is out of order.
                 assert!(position == 0, "an upgrade is the first waiter");
             } else {
-                assert!(waiter.ticket > previous_ticket, "waiters are in the order of their tickets");
+                assert!(
+                    waiter.ticket > previous_ticket,
+                    "waiters are in the order of their tickets"
+                );
                 previous_ticket = waiter.ticket;
             }
             assert!(waiter.resource == resource, "a waiter is in its resource's waitlist");

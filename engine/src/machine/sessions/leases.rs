@@ -61,7 +61,7 @@ impl SessionRegistry {
             self.record(principal, id.0, &Outcome::refused(Code::KeyUsed));
         }
 
-        let number = self.issue();
+        let number = self.issue_number();
         let deadline = self.clock + session_time(ttl_ms);
         let row =
             Session { lease: Some(lease), principal, ..Session::new(id, number, ttl_ms, deadline) };

@@ -159,8 +159,8 @@ impl SessionRegistry {
     }
 
     /// Converts a time from the expiry clock to the shard's clock.
-    pub(super) fn group_time(&self, deadline: Elapsed) -> Elapsed {
-        self.timers.expiries.group_time(deadline)
+    pub(super) fn expiry_to_shard_time(&self, deadline: Elapsed) -> Elapsed {
+        self.timers.expiries.expiry_to_shard_time(deadline)
     }
 
     /// The total duration of the recorded outages.
@@ -239,7 +239,7 @@ impl SessionRegistry {
     /// Returns the next number of the shard's counter, for use as a fence, version, id, ticket or
     /// session number.
     #[inline]
-    pub(super) fn issue(&mut self) -> u64 {
+    pub(super) fn issue_number(&mut self) -> u64 {
         self.issued = self.issued.checked_add(1).expect("2^64 numbers are never used up");
         self.issued
     }
@@ -294,8 +294,8 @@ impl SessionRegistry {
 
     /// True if a timer that is due at `now` has not fired yet.
     #[inline]
-    pub(super) fn is_overdue(&self, now: Elapsed) -> bool {
-        self.timers.is_overdue(now)
+    pub(super) fn has_overdue_timer(&self, now: Elapsed) -> bool {
+        self.timers.has_overdue_timer(now)
     }
 
     /// The time at which the next timer or deferred job is due; `None` if there is neither. A

@@ -29,8 +29,8 @@ impl Usage {
 
     /// The usage that one waiting call adds. Only an acquire also counts as a lock. An upgrade does
     /// not, because its shared grant is already counted.
-    pub(super) fn of_wait(ask: WaitRequest) -> Usage {
-        Usage { locks: matches!(ask, WaitRequest::Lock { .. }).into(), waiters: 1 }
+    pub(super) fn of_wait(request: WaitRequest) -> Usage {
+        Usage { locks: matches!(request, WaitRequest::Lock { .. }).into(), waiters: 1 }
     }
 
     /// Adds `other`.
@@ -66,7 +66,11 @@ impl SessionRegistry {
 
     /// True if the session `id`, live or ended, belongs to a principal that is neither `principal`
     /// nor anonymous.
-    pub(in crate::machine) fn is_of_other_principal(&self, id: SessionId, principal: PrincipalId) -> bool {
+    pub(in crate::machine) fn is_of_other_principal(
+        &self,
+        id: SessionId,
+        principal: PrincipalId,
+    ) -> bool {
         let owner = self.sessions.table.find(&id).map(|slot| self.principal(slot));
         owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
     }
@@ -176,7 +180,7 @@ impl SessionRegistry {
 
         for (_, waiter) in self.waiters.rows.iter() {
             let principal = self.principal(waiter.wait.session);
-            counted.entry(principal).or_default().add(Usage::of_wait(waiter.wait.ask));
+            counted.entry(principal).or_default().add(Usage::of_wait(waiter.wait.request));
         }
 
         counted.remove(&PrincipalId::ANONYMOUS);

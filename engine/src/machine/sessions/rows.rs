@@ -368,7 +368,7 @@ impl SessionRegistry {
             return Outcome::refused(Code::Busy);
         }
 
-        let number = self.issue();
+        let number = self.issue_number();
         let deadline = self.clock + session_time(ttl_ms);
         let row = Session { principal, ..Session::new(id, number, ttl_ms, deadline) };
         let slot = self.sessions.table.insert(row);
@@ -465,7 +465,7 @@ impl SessionRegistry {
 
     /// Updates a session's deferred job if the session has ended. Called when an object that the
     /// session owns is loaded from a snapshot.
-    pub(in crate::machine) fn note_if_ended(&mut self, slot: u32) {
+    pub(in crate::machine) fn schedule_cleanup_if_ended(&mut self, slot: u32) {
         if self.has_ended(slot) {
             self.update_cleanup_job(slot);
         }

@@ -110,7 +110,7 @@ impl Expiries {
 
     /// Converts a time from the expiry clock to the shard's clock.
     #[inline]
-    pub(super) fn group_time(&self, deadline: Elapsed) -> Elapsed {
+    pub(super) fn expiry_to_shard_time(&self, deadline: Elapsed) -> Elapsed {
         deadline.saturating_sub(Duration::from_nanos(self.downtime))
     }
 }
@@ -148,7 +148,7 @@ impl Timers {
         };
         assert!(!before, "an object has one timer");
 
-        expiries.earliest = expiries.earliest.min(expiries.group_time(deadline));
+        expiries.earliest = expiries.earliest.min(expiries.expiry_to_shard_time(deadline));
         self.earliest = self.earliest.min(expiries.earliest);
     }
 
@@ -162,7 +162,7 @@ impl Timers {
         };
 
         // Setting the same downtime again recomputes the earliest deadline.
-        if self.expiries.group_time(deadline) == self.expiries.earliest {
+        if self.expiries.expiry_to_shard_time(deadline) == self.expiries.earliest {
             self.set_downtime(self.expiries.downtime);
         }
         Some(timer)
@@ -175,7 +175,7 @@ impl Timers {
         self.expiries.downtime = nanos;
 
         let (first_expiry, _) = self.expiries.first();
-        self.expiries.earliest = self.expiries.group_time(first_expiry);
+        self.expiries.earliest = self.expiries.expiry_to_shard_time(first_expiry);
 
         let (first_other, _) = self.first_on_shard_clock();
         self.earliest = first_other.min(self.expiries.earliest);
@@ -225,7 +225,7 @@ impl Timers {
     /// Removes the first timer that is due at `now`, and returns it with the number of the object
     /// that it belongs to.
     pub(super) fn take_due(&mut self, now: Elapsed) -> Option<(u64, Timer)> {
-        if !self.is_overdue(now) {
+        if !self.has_overdue_timer(now) {
             return None;
         }
 
@@ -276,7 +276,7 @@ impl Timers {
 
     /// True if a timer that is due at `now` has not fired yet.
     #[inline]
-    pub(super) fn is_overdue(&self, now: Elapsed) -> bool {
+    pub(super) fn has_overdue_timer(&self, now: Elapsed) -> bool {
         self.earliest <= now
     }
 }

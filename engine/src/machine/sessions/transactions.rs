@@ -90,8 +90,14 @@ impl SessionRegistry {
     /// Adds a new wait to the index of waits by transaction. Does nothing for a wait outside a
     /// transaction.
     #[inline]
-    pub(super) fn index_transaction_wait(&mut self, session: u32, ask: WaitRequest, ticket: u64, waiter: u32) {
-        let Some(owner) = ask.owner(session) else { return };
+    pub(super) fn index_transaction_wait(
+        &mut self,
+        session: u32,
+        request: WaitRequest,
+        ticket: u64,
+        waiter: u32,
+    ) {
+        let Some(owner) = request.owner(session) else { return };
 
         if owner.transaction.is_tracked() {
             self.transactions.entry(owner.key()).or_default().waits.push(waiter);
@@ -108,11 +114,11 @@ impl SessionRegistry {
     pub(super) fn unindex_transaction_wait(
         &mut self,
         session: u32,
-        ask: WaitRequest,
+        request: WaitRequest,
         ticket: u64,
         waiter: u32,
     ) {
-        let Some(owner) = ask.owner(session) else { return };
+        let Some(owner) = request.owner(session) else { return };
 
         if owner.transaction.is_tracked() {
             self.change_activity(owner, |activity| activity.waits.retain(|slot| *slot != waiter));

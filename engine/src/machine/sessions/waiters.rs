@@ -60,7 +60,7 @@ pub(in crate::machine) struct Wait {
     pub(in crate::machine) session: u32,
     pub(in crate::machine) sequence: u64,
     pub(in crate::machine) deadline: Elapsed,
-    pub(in crate::machine) ask: WaitRequest,
+    pub(in crate::machine) request: WaitRequest,
     /// The name of the awaited lock or queue.
     pub(in crate::machine) name: SmallBytes,
     /// The caller's free-text note, for diagnosis.
@@ -110,7 +110,7 @@ pub(in crate::machine) struct ReceiveOptions {
     pub(in crate::machine) most: u16,
     pub(in crate::machine) side: SubQueue,
     pub(in crate::machine) fill: Fill,
-    pub(in crate::machine) is_ahead: bool,
+    pub(in crate::machine) is_prefetch: bool,
     pub(in crate::machine) is_overflow: bool,
 }
 
@@ -123,7 +123,7 @@ impl ReceiveOptions {
             most,
             side,
             fill,
-            is_ahead: ahead > 0,
+            is_prefetch: ahead > 0,
             is_overflow: overflow > 0,
         }
     }
@@ -139,7 +139,7 @@ impl WaitRequest {
                 most: 1,
                 side: SubQueue::Live,
                 fill: Fill::Spread,
-                is_ahead: false,
+                is_prefetch: false,
                 is_overflow: false,
             },
             WaitRequest::Receive(options) => options,
@@ -234,7 +234,12 @@ impl Linked for Waiter {
 
 impl Waiters {
     pub(super) const fn new() -> Waiters {
-        Waiters { rows: Slab::new(), for_locks: 0, loaded: BTreeMap::new(), proxied: BTreeMap::new() }
+        Waiters {
+            rows: Slab::new(),
+            for_locks: 0,
+            loaded: BTreeMap::new(),
+            proxied: BTreeMap::new(),
+        }
     }
 }
 
@@ -304,7 +309,7 @@ impl SessionRegistry {
         resource: Resource,
         wait: Wait,
     ) -> u32 {
-        let ticket = self.issue();
+        let ticket = self.issue_number();
         self.link_wait(waitlist, resource, ticket, wait)
     }
 
@@ -316,18 +321,18 @@ impl SessionRegistry {
         ticket: u64,
         wait: Wait,
     ) -> u32 {
-        let Wait { session, deadline, ask, .. } = wait;
+        let Wait { session, deadline, request, .. } = wait;
         let slot = self.waiters.rows.insert(Waiter { ticket, resource, wait, links: Links::NONE });
 
         // An upgrade goes first, because the other waiters wait for the grant that it already has.
-        match ask {
+        match request {
             WaitRequest::Upgrade { .. } => waitlist.list.push_first(&mut self.waiters.rows, slot),
             WaitRequest::Lock { .. } | WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {
                 waitlist.list.push(&mut self.waiters.rows, slot)
             }
         }
 
-        self.index_transaction_wait(session, ask, ticket, slot);
+        self.index_transaction_wait(session, request, ticket, slot);
         self.waiters.for_locks += u64::from(matches!(resource, Resource::Lock(_)));
         self.timers.arm(deadline, ticket, Timer::Wait(slot));
 
@@ -337,7 +342,7 @@ impl SessionRegistry {
 
         let principal = session_row.principal;
         if principal != PrincipalId::ANONYMOUS {
-            self.add_usage(principal, Usage::of_wait(ask));
+            self.add_usage(principal, Usage::of_wait(request));
         }
 
         slot
@@ -365,11 +370,11 @@ impl SessionRegistry {
 
         let principal = self.principal(wait.session);
         if principal != PrincipalId::ANONYMOUS {
-            self.subtract_usage(principal, Usage::of_wait(wait.ask));
+            self.subtract_usage(principal, Usage::of_wait(wait.request));
         }
 
         // Remove the wait from its transaction, and add it to the lock history.
-        self.unindex_transaction_wait(wait.session, wait.ask, ticket, slot);
+        self.unindex_transaction_wait(wait.session, wait.request, ticket, slot);
         self.record_wait_history(ticket, &wait, &outcome);
 
         match wait.proxy {
@@ -429,7 +434,7 @@ impl SessionRegistry {
     pub(in crate::machine) fn timeout(&self, slot: u32, now: Elapsed) -> Code {
         let wait = &self.waiters.rows[slot].wait;
         assert!(wait.deadline <= now, "a wait never ends early");
-        wait.ask.timeout()
+        wait.request.timeout()
     }
 
     /// Returns the error to send to a waiter if its wait or session has expired, even if the timer
@@ -444,7 +449,7 @@ impl SessionRegistry {
             return self.expired_proxied_wait_error(proxy, wait.deadline, now);
         }
 
-        (wait.deadline <= now).then_some(wait.ask.timeout())
+        (wait.deadline <= now).then_some(wait.request.timeout())
     }
 
     /// True if the first waiter's wait or session has expired.

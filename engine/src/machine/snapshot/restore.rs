@@ -180,7 +180,7 @@ impl Machine {
         };
         self.registry.find_caller_of(&mut wait)?;
 
-        match wait.ask {
+        match wait.request {
             WaitRequest::Lock { .. } | WaitRequest::Upgrade { .. } => {
                 self.locks.read_wait(&mut self.registry, ticket, wait)?;
             }
@@ -392,7 +392,8 @@ impl Restore {
     /// Reads the id of one ended session. `bytes` is the length of the ids still unread. Returns
     /// the number of bytes read.
     fn read_ended(&mut self, bytes: usize) -> Result<usize, Corrupt> {
-        let mut from = RowReader::new(&self.input[self.position..self.position + bytes], self.version);
+        let mut from =
+            RowReader::new(&self.input[self.position..self.position + bytes], self.version);
         self.machine.registry.read_ended(&mut from)?;
         let left = from.left();
         self.position += bytes - left;
@@ -402,7 +403,8 @@ impl Restore {
 
     /// Reads all or part of the remaining `bytes` of a row. Returns the number of bytes read.
     fn read_part(&mut self, section: usize, bytes: usize) -> Result<usize, Corrupt> {
-        let mut from = RowReader::new(&self.input[self.position..self.position + bytes], self.version);
+        let mut from =
+            RowReader::new(&self.input[self.position..self.position + bytes], self.version);
         let part = (SECTIONS[section].read)(&mut self.machine, &mut from)?;
         let left = from.left();
         self.position += bytes - left;

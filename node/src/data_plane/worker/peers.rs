@@ -125,7 +125,7 @@ impl Worker {
                 self.on_incoming_hello(now, index, header, hello, hello_bytes)
             }
             // The peer is a member, but is still bootstrapping and does not know that yet.
-            (Verdict::Uninformed(node), _) => {
+            (Verdict::AwaitsAnnouncement(node), _) => {
                 let is_first_time = match self.link_for_logging(dialed_link, hello) {
                     Some(link) => self.links.record_refusal_if_new(link, BOOTSTRAPPING),
                     None => true,
@@ -143,7 +143,7 @@ impl Worker {
                 Ok(())
             }
             // The node that answered has this node's own id.
-            (Verdict::Twin, Some(link)) => {
+            (Verdict::SameNodeId, Some(link)) => {
                 self.log_link_refusal(
                     link,
                     "this node, or a copy of it, answered at the peer's address",
@@ -152,7 +152,7 @@ impl Worker {
             }
             // The caller has this node's own id. Answer it without linking, so that it can tell
             // whether it is a copy.
-            (Verdict::Twin, None) => {
+            (Verdict::SameNodeId, None) => {
                 self.queue_hello_without_link(now, index);
                 self.net.close_gracefully(now, index);
                 Ok(())

@@ -84,7 +84,7 @@ fn a_hello_with_a_wrong_identity_is_refused() {
     assert_eq!(code, Code::WrongCluster);
     assert!(text.contains("another one"), "{text}");
     assert_eq!(refused(&|hello| hello.cluster = [8; 16]).0, Code::WrongCluster);
-    assert_eq!(one.check_hello(&hello_of(&one, 1)), Verdict::Twin);
+    assert_eq!(one.check_hello(&hello_of(&one, 1)), Verdict::SameNodeId);
     assert_eq!(refused(&|hello| hello.node = 4).0, Code::WrongCluster);
     assert_eq!(refused(&|hello| hello.engine = 2).0, Code::BadMessage);
     assert_eq!(refused(&|hello| hello.engines = 257).0, Code::BadMessage);
@@ -96,7 +96,7 @@ fn a_late_initial_member_gets_the_announcement_and_an_unknown_peer_does_not() {
     let one = identity(1);
     let mut hello = hello_of(&identity(3), 0);
     hello.cluster = [0; 16];
-    assert_eq!(one.check_hello(&hello), Verdict::Uninformed(NodeId(3)));
+    assert_eq!(one.check_hello(&hello), Verdict::AwaitsAnnouncement(NodeId(3)));
     hello.incarnation = [7; 16];
     assert!(matches!(one.check_hello(&hello), Verdict::Refused(..)));
 
@@ -127,7 +127,7 @@ fn a_node_that_was_added_is_welcome_and_one_that_was_forgotten_is_not() {
 
     // An added node that has no cluster yet is sent the member list and the bootstrap record.
     four.cluster = ClusterId::NONE;
-    assert_eq!(one.check_hello(&hello_of(&four, 0)), Verdict::Uninformed(NodeId(4)));
+    assert_eq!(one.check_hello(&hello_of(&four, 0)), Verdict::AwaitsAnnouncement(NodeId(4)));
     let mut bytes = Vec::new();
     one.write_announcement(&mut bytes);
     let first = wire::split(&bytes, 4096).unwrap().unwrap();
@@ -142,7 +142,7 @@ fn a_node_that_was_added_is_welcome_and_one_that_was_forgotten_is_not() {
     four.update_members(nodes(3, &[(1, 1), (2, 2), (4, 5)]));
     assert!(!four.is_member() && one.is_member());
     four.incarnation = Incarnation([5; 16]);
-    assert_eq!(one.check_hello(&hello_of(&four, 0)), Verdict::Uninformed(NodeId(4)));
+    assert_eq!(one.check_hello(&hello_of(&four, 0)), Verdict::AwaitsAnnouncement(NodeId(4)));
 }
 
 #[test]

@@ -292,9 +292,9 @@ fn leaders_and_followers_count_as_live_only_after_recent_contact() {
 #[test]
 fn a_node_is_not_ready_before_it_has_all_its_replicas() {
     let mut gathered = gathered(Some(1));
-    assert_eq!(gathered.unready(&facts()), None);
+    assert_eq!(gathered.why_not_ready(&facts()), None);
     gathered.lacking = 2;
-    assert!(gathered.unready(&facts()).unwrap().starts_with("2 shards placed on this node"));
+    assert!(gathered.why_not_ready(&facts()).unwrap().starts_with("2 shards placed on this node"));
 }
 
 #[test]

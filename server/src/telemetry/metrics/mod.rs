@@ -382,7 +382,7 @@ impl Scrape {
             startup,
         )?;
 
-        let ready = gathered.unready(facts).is_none();
+        let ready = gathered.why_not_ready(facts).is_none();
         out.single_gauge(
             "node_ready",
             "1 if the node is ready, as reported by /readyz",

@@ -139,7 +139,7 @@ impl Gathered {
     /// The reason why the node is not ready, or `None` if it is. A node is ready if each engine
     /// answers and accepts clients, each replica knows its leader, and all replicas placed on the
     /// node have caught up once since the start.
-    pub fn unready(&self, facts: &Facts) -> Option<String> {
+    pub fn why_not_ready(&self, facts: &Facts) -> Option<String> {
         if self.phase == Phase::Stopping {
             return Some("the node is stopping".into());
         }
@@ -470,7 +470,7 @@ struct HistogramRow {
 impl<'a> Report<'a> {
     /// Builds the `/status` document from the node's state.
     pub fn new(facts: &'a Facts, gathered: &Gathered) -> Report<'a> {
-        let not_ready_because = gathered.unready(facts);
+        let not_ready_because = gathered.why_not_ready(facts);
         let engines = &gathered.engines;
         let process = Process::now();
 

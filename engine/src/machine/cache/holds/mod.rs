@@ -185,7 +185,7 @@ impl Cache {
             return Verdict::NotYet;
         }
 
-        let id = registry.issue();
+        let id = registry.issue_number();
         let now = registry.clock();
         let head = Head {
             id,

@@ -191,12 +191,15 @@ impl Queues {
             }
         }
 
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
     }
 
     /// Summarizes, for each queue, the messages whose bodies are missing from sealed pages. `has`
     /// reports whether a body is available.
-    pub(in crate::machine) fn bodiless(&self, has: impl Fn(BodyAt) -> bool) -> Vec<LostMessages> {
+    pub(in crate::machine) fn messages_without_body(
+        &self,
+        has: impl Fn(BodyAt) -> bool,
+    ) -> Vec<LostMessages> {
         let lacks = |at: BodyAt| self.bodies.usage(at.page()).is_some() && !has(at);
         let of_queues = self.queues.iter().filter_map(|(_, row)| {
             let ids = row.backlog.from(0).filter(|it| lacks(it.body)).map(|it| it.id);

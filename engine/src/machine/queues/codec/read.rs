@@ -242,7 +242,7 @@ impl Queues {
 
         // An ended session that still owns a message needs the deferred job that releases it.
         if let MessageState::InFlight { session, .. } = self.state(&message) {
-            registry.note_if_ended(session);
+            registry.schedule_cleanup_if_ended(session);
         }
         Ok(Part::Last)
     }
@@ -297,8 +297,13 @@ impl Queues {
         ticket: u64,
         wait: Wait,
     ) -> Result<(), Corrupt> {
-        let queue = self.find(&wait.name, wait.ask.options().side).ok_or(Corrupt::Malformed)?;
-        registry.read_wait(self.waitlist(queue, wait.ask), Resource::Queue(queue), ticket, wait);
+        let queue = self.find(&wait.name, wait.request.options().side).ok_or(Corrupt::Malformed)?;
+        registry.read_wait(
+            self.waitlist(queue, wait.request),
+            Resource::Queue(queue),
+            ticket,
+            wait,
+        );
         self.update_serving_job(registry, queue);
         Ok(())
     }

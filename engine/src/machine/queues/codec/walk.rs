@@ -321,7 +321,7 @@ impl QueuePositions {
 /// changes.
 #[inline]
 fn save_row<R: table::Row>(table: &mut Table<R>, slot: u32, put: impl FnOnce(&mut Vec<u8>, &R)) {
-    if table.owes(slot) {
+    if table.is_needed_by_snapshot(slot) {
         let bytes = saved_row(|out| put(out, &table[slot]));
         table.save(slot, bytes);
     }

@@ -56,7 +56,7 @@ impl Queues {
         let message =
             self.find_delivery_or_fail_overdue(registry, Some(caller), delivery, context)?;
         self.complete_acked(registry, message);
-        self.advance(registry, message.queue, context);
+        self.serve_and_prune(registry, message.queue, context);
         Ok(())
     }
 
@@ -76,7 +76,7 @@ impl Queues {
         let message =
             self.find_delivery_or_fail_overdue(registry, Some(caller), delivery, context)?;
         self.fail(registry, message, Event::Nacked, nack.delay_ms);
-        self.advance(registry, message.queue, context);
+        self.serve_and_prune(registry, message.queue, context);
         Ok(())
     }
 
@@ -112,7 +112,7 @@ impl Queues {
         // Serve the queue's waiters, now that all the deliveries are handled.
         let found = self.find_cached(request.name, SubQueue::Live);
         if let Ok(queue) = found {
-            self.advance(registry, queue, context);
+            self.serve_and_prune(registry, queue, context);
         }
         Ok(Outcome::Receipts(results))
     }
@@ -258,7 +258,7 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) {
         self.fail(registry, message, Event::TimedOut, NO_DELAY);
-        self.advance(registry, message.queue, context);
+        self.serve_and_prune(registry, message.queue, context);
     }
 
     /// Fails a delivery that is still in flight although its consumer's session is over. One of the
@@ -272,7 +272,7 @@ impl Queues {
     ) {
         assert!(registry.rules().bounded_work, "older levels have already ended the session");
         let queue = self.orphan(registry, id);
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
     }
 
     /// Fails a delivery whose consumer's session has ended. Returns the queue's slot. The caller

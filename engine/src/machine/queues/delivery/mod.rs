@@ -85,7 +85,7 @@ impl Queues {
         let refused = |code| Verdict::Now(Outcome::refused(code));
 
         // Timers may be late, and an expired message must not be delivered.
-        if registry.is_overdue(context.now) {
+        if registry.has_overdue_timer(context.now) {
             let has_caught_up = self.expire_overdue_at_head(registry, name, options, context);
             if !has_caught_up {
                 return Verdict::NotYet;
@@ -132,7 +132,7 @@ impl Queues {
             session,
             sequence,
             deadline,
-            ask: request,
+            request,
             name: name.into(),
             note: SmallBytes::EMPTY,
             since: registry.since(),
@@ -145,7 +145,7 @@ impl Queues {
     /// Serves the waiters of a queue and of its sub-queues. Removes the row of a plain queue that
     /// is now unused.
     #[inline]
-    pub(in crate::machine) fn advance(
+    pub(in crate::machine) fn serve_and_prune(
         &mut self,
         registry: &mut SessionRegistry,
         queue: QueueId,
@@ -175,7 +175,7 @@ impl Queues {
         while context.steps > 0
             && let Some(next) = self.first_servable_waiter(registry, &self.queues[queue])
         {
-            let first_request = next.wait.ask;
+            let first_request = next.wait.request;
 
             // Timers may be late, and an expired message must not be delivered.
             let has_expired = self.expire_next_if_overdue(registry, queue, context);
@@ -187,7 +187,7 @@ impl Queues {
             let waiter = registry.next_waiter(self.waitlist(queue, first_request), context);
             let Some(waiter) = waiter else { continue };
 
-            let Wait { session, ask: request, .. } = registry.waiter(waiter).wait;
+            let Wait { session, request, .. } = registry.waiter(waiter).wait;
             let outcome = self.deliver(registry, queue, session, request, context);
             registry.end_wait(self.waitlist(queue, request), waiter, outcome, context);
         }
@@ -203,7 +203,7 @@ impl Queues {
         row: &Queue,
     ) -> Option<&'l Waiter> {
         let next = registry.first_in(&row.waitlist).or_else(|| registry.first_in(&row.overflow));
-        next.filter(|waiter| self.can_deliver_to(row, waiter.wait.ask.options()))
+        next.filter(|waiter| self.can_deliver_to(row, waiter.wait.request.options()))
     }
 
     /// True if a queue can deliver a message now to a consumer with these options.
@@ -323,7 +323,7 @@ impl Queues {
         queue: QueueId,
         context: &mut ApplyContext<'_>,
     ) -> bool {
-        if !registry.is_overdue(context.now) {
+        if !registry.has_overdue_timer(context.now) {
             return false;
         }
         let next = self.next(queue);
@@ -350,7 +350,7 @@ impl Queues {
                 break;
             }
 
-            self.advance(registry, queue, context);
+            self.serve_and_prune(registry, queue, context);
             if context.steps == 0 {
                 return false;
             }
@@ -434,7 +434,7 @@ impl Queues {
 
         // If `first` is the only message and was not prefetched, mark it as delivered alone. If
         // the consumer then crashes or hangs, no other message can be the cause.
-        let is_prefetch = options.is_ahead;
+        let is_prefetch = options.is_prefetch;
         if receipts.iter().len() == 1 && !is_prefetch {
             let slot = self.message_rows.find(&first.handle.id).expect("it is in flight");
             self.message_rows.rows_mut()[slot].state =
@@ -470,8 +470,8 @@ impl Queues {
             return credit.min(options.most.into());
         }
 
-        // A suspect message is never prefetched (`is_ahead`), and is otherwise delivered alone.
-        if options.is_ahead { 0 } else { options.most.min(1).into() }
+        // A suspect message is never prefetched (`is_prefetch`), and is otherwise delivered alone.
+        if options.is_prefetch { 0 } else { options.most.min(1).into() }
     }
 
     /// True if a message may be added to a reply that already contains another message.

@@ -27,7 +27,7 @@ impl Queues {
         for mut message in in_flight {
             self.unlink(registry, &message);
             self.requeue(registry, &mut message, 0);
-            self.advance(registry, message.queue, context);
+            self.serve_and_prune(registry, message.queue, context);
         }
     }
 }

@@ -135,7 +135,7 @@ impl Queues {
 
         // Any new partitions have agreed, so commit the policy.
         let queue = self.find_or_create_queue(topic, SubQueue::Live);
-        let version = registry.issue();
+        let version = registry.issue_number();
 
         // A topic keeps its incarnation. That of a new topic is the version of its first policy.
         let incarnation = existing_incarnation.or(orphan_incarnation).unwrap_or(version);
@@ -143,7 +143,7 @@ impl Queues {
         self.set_policy(registry, queue, id, policy);
 
         self.schedule_announcement(registry, queue);
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
         Ok(version)
     }
 
@@ -213,7 +213,7 @@ impl Queues {
         let Some(change) = self.changes.get(topic) else {
             if self.changes.len() < TOPIC_CHANGES_MAX {
                 let change = Change {
-                    attempt: registry.issue(),
+                    attempt: registry.issue_number(),
                     kind,
                     voters,
                     phase: Phase::Unsent,
@@ -457,9 +457,9 @@ impl Queues {
         policy.partitions = policy.partitions.min(partitions_max_for_name(topic));
         policy.settled = policy.settled.min(policy.partitions);
 
-        let id = PolicyId { incarnation, version: registry.issue(), partition_index: 0 };
+        let id = PolicyId { incarnation, version: registry.issue_number(), partition_index: 0 };
         self.set_policy(registry, queue, id, policy);
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
     }
 
     /// Sends the policy to each of the topic's other partitions. A partition index below
@@ -496,7 +496,7 @@ impl Queues {
 
             if let Some(partition_index) = row.partition.as_ref().map(|it| it.index) {
                 if partition_index == 0 {
-                    self.partition_mut(queue).version = registry.issue();
+                    self.partition_mut(queue).version = registry.issue_number();
                 }
                 self.reconcile_subscriptions(registry, queue);
                 self.set_control_due(queue, Elapsed::ZERO);

@@ -286,7 +286,7 @@ impl Queues {
         if self.queues[queue].partition.is_none() {
             // The plain queue may have deduplication ids, which last for its old window.
             let dedup_ms_max = if has_rows { old_policy.dedup_ms } else { 0 };
-            let new = Partition::new(registry.issue(), id, policy);
+            let new = Partition::new(registry.issue_number(), id, policy);
             self.make_partition(queue, Partition { dedup_ms_max, ..new });
         }
         self.store_policy(registry, queue, id, policy);
@@ -394,7 +394,7 @@ impl Queues {
         // Each sub-queue is now a plain queue, whose row `advance` removes if it is unused.
         for side in sub_queues {
             self.queues.rows_mut()[side].sub_queues = None;
-            self.advance(registry, side, context);
+            self.serve_and_prune(registry, side, context);
         }
         Ok(NO_POLICY)
     }

@@ -195,7 +195,7 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) {
         self.set_held(queue, false);
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
     }
 
     fn release(

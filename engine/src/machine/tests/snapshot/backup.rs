@@ -196,7 +196,7 @@ fn a_lost_page_takes_its_messages_wherever_they_stand_and_its_count_outlives_a_s
     delivered(kit.pop(1, "jobs", 0, 60_000));
     let delayed = delivered(kit.pop(1, "mail", 0, 60_000));
     kit.nack(1, "mail", delayed, 5_000);
-    let in_page = kit.machine.bodies().usage(1).expect("it is sealed").places().count() as u64;
+    let in_page = kit.machine.bodies().usage(1).expect("it is sealed").slots().count() as u64;
     let (mut at, mut entries) = (LossCursor::default(), 0);
     while kit.machine.bodies().usage(1).is_some() {
         let Some(loss) = kit.machine.find_lost(1, &mut at) else { continue };

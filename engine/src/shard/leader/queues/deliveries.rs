@@ -316,7 +316,7 @@ impl RowWriter<'_> {
                 if !self.pages.contains(&at.page()) {
                     self.pages.push(at.page());
                 }
-                self.replica.pages.get(at.page()).and_then(|page| page.body(at.place()))
+                self.replica.pages.get(at.page()).and_then(|page| page.body(at.slot()))
             }
         };
 

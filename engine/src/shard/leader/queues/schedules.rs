@@ -106,7 +106,7 @@ impl QueueDuties {
         self.needed_page = None;
         let machine = replica.state.machine();
         let pages = &replica.pages;
-        let body_in_memory = |at: BodyAt| pages.get(at.page())?.body(at.place());
+        let body_in_memory = |at: BodyAt| pages.get(at.page())?.body(at.slot());
 
         // Backfills take turns, so start after the one that was handled last. Each yields the
         // payload of its next entry, or else the number of a page that it needs in memory first.

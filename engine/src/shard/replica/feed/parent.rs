@@ -514,7 +514,7 @@ impl Replica {
         let bodies = self.state.machine().bodies();
         let is_complete = || {
             let copy = BodyPage::from_file_of((self.group, give.page), give.file).ok()?;
-            Some(bodies.usage(give.page)?.places().all(|place| copy.body(place).is_some()))
+            Some(bodies.usage(give.page)?.slots().all(|slot| copy.body(slot).is_some()))
         };
 
         // An empty file means that the page is no longer in use.

@@ -366,7 +366,7 @@ impl Queues {
         match copy.body {
             // An inline body has neither headers nor a group, so an empty one can replace it.
             BodyAt::INLINE => Some(Draft::of(&[]).body(copy.id)),
-            at if at.page() == self.bodies.open_page() => self.bodies.open.body(at.place()),
+            at if at.page() == self.bodies.open_page() => self.bodies.open.body(at.slot()),
             at => sealed(at),
         }
     }
@@ -398,7 +398,7 @@ impl Queues {
             self.backfills.remove(&(self.subscriber(queue).topic, self.partition(queue).number));
             self.subscriber_mut(queue).backfill = None;
         }
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
     }
 
     /// Returns the slot of the entry's partition and the id at which it continues afterwards, if

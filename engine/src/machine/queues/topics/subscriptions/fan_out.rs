@@ -388,7 +388,7 @@ impl Queues {
                 continue;
             }
 
-            let copy_id = if queue == topic { id } else { registry.issue() };
+            let copy_id = if queue == topic { id } else { registry.issue_number() };
             let body_at = self.store_shared_body(&mut shared);
             self.enqueue_stored(registry, queue, copy_id, body_at, draft);
             if let Some(replaced) = conflict {
@@ -447,7 +447,7 @@ impl Queues {
         if self.queues[queue].subscribers.is_some() {
             self.advance_subscriptions(registry, queue, count, context);
         }
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
     }
 
     #[inline(never)]
@@ -461,7 +461,7 @@ impl Queues {
         for at in 0..self.queues[topic].subscriptions().len() {
             let queue = self.queues[topic].subscriptions()[at];
             if self.queues[queue].has_waiters() {
-                self.advance(registry, queue, context);
+                self.serve_and_prune(registry, queue, context);
             }
 
             if self.has_excess(queue) {
@@ -470,7 +470,7 @@ impl Queues {
                 let most = if self.is_in_write_batch { 0 } else { count + MESSAGES_PER_STEP };
                 self.drop_oldest(registry, queue, most, Queues::has_excess);
                 self.plan_work(registry, queue);
-                self.advance(registry, queue, context);
+                self.serve_and_prune(registry, queue, context);
             }
         }
     }

@@ -219,7 +219,7 @@ impl Queues {
         registry: &mut SessionRegistry,
         topic: QueueId,
     ) -> u64 {
-        let version = registry.issue();
+        let version = registry.issue_number();
         let subscribers = self.subscribers_mut(topic);
         subscribers.version = version;
         subscribers.cursor = version;
@@ -278,7 +278,7 @@ impl Queues {
         }
 
         for queue in self.queues[topic].subscriptions().to_vec() {
-            self.partition_mut(queue).version = registry.issue();
+            self.partition_mut(queue).version = registry.issue_number();
         }
         self.version_and_announce_change(registry, topic);
     }

@@ -254,7 +254,7 @@ impl Queues {
             is_managed: true,
             control_due: Elapsed::MAX,
             subscription: Some(Box::new(subscriber)),
-            ..Partition::new(registry.issue(), policy_id, policy)
+            ..Partition::new(registry.issue_number(), policy_id, policy)
         };
         self.make_partition(queue, partition);
 
@@ -288,7 +288,7 @@ impl Queues {
         subscriber.filter = definition.settings.filter.into();
 
         self.plan_work(registry, queue);
-        self.advance(registry, queue, context);
+        self.serve_and_prune(registry, queue, context);
     }
 
     /// Enters a subscription's partition in the derived indexes.

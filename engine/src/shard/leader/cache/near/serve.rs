@@ -168,7 +168,7 @@ impl NearCaches {
     /// state machine would refuse the request because one of those keys is owned.
     fn recalls_owners(&mut self, replica: &Replica, command: &Command<'_>) -> bool {
         let machine = replica.state.machine();
-        if !machine.has_owners() {
+        if !machine.has_owned_entries() {
             return false;
         }
 
@@ -313,7 +313,7 @@ impl NearCaches {
 
         let horizon = millis(NEAR_CACHE_HORIZON_MS);
         let clock = cx.replica.raft.clock(step.now);
-        let logged_until = cx.replica.state.machine().copies_until();
+        let logged_until = cx.replica.state.machine().near_cache_leases_until();
         let ends_soon = logged_until < clock + horizon / 2;
         let has_holders = self.directory.holders().next().is_some();
 
@@ -416,7 +416,7 @@ impl NearCaches {
         // Grant a lease only after the log records it, so that every later leader waits for the
         // lease to end.
         let machine = replica.state.machine();
-        let logged_until = machine.copies_until();
+        let logged_until = machine.near_cache_leases_until();
         let is_lease_logged = logged_until >= replica.raft.clock(now) + LEASE
             && self.directory.lease_holders.lists(machine.near_caches(), id);
         if !is_lease_logged {
@@ -674,7 +674,8 @@ fn logged_leases<'a>(replica: &'a Replica, machine: &'a Machine) -> LoggedLeases
     let unapplied = (replica.applied.0 + 1..=last.0).filter_map(|at| raft.log().entry(Index(at)));
     let entries = unapplied.filter(|entry| entry.header.kind == kind::NEAR_CACHE_LEASE);
 
-    let mut leases = LoggedLeases { until: machine.copies_until(), holders: machine.near_caches() };
+    let mut leases =
+        LoggedLeases { until: machine.near_cache_leases_until(), holders: machine.near_caches() };
     for (until, holders) in entries.filter_map(|entry| decode_lease_holders(entry.payload)) {
         leases = LoggedLeases { until: leases.until.max(until), holders };
     }
