@@ -128,13 +128,13 @@ impl Queues {
 
         let is_partition = self.queues[live].sub_queues.is_some();
         if !is_partition {
-            // A plain queue has no policy, and `advance` removes its row if that is unused.
+            // A plain queue has no policy, and its row is pruned if it is unused.
             return self.serve_and_prune(registry, live, context);
         }
 
         // `delete_partition` removes the policy and the unused rows, but refuses a partition that
-        // is still in use. That partition may have lost messages, so `advance` brings its state up
-        // to date.
+        // is still in use. That partition may have lost messages, so `serve_and_prune` brings its
+        // state up to date.
         let deleted = self.delete_partition(registry, live, context);
         if deleted.is_err() {
             self.serve_and_prune(registry, live, context);

@@ -94,7 +94,11 @@ impl MessageGroup {
 
 impl Queues {
     pub(super) fn find_group(&self, queue: QueueId, name: &[u8]) -> Option<u32> {
-        if name.is_empty() { None } else { self.groups.find(LabelKey::new(queue, 0, name).get()) }
+        if name.is_empty() {
+            None
+        } else {
+            self.groups.find(LabelKey::new(queue, LabelKey::NO_KIND, name).get())
+        }
     }
 
     /// Finds or creates a message group. If the group is new, the caller must add a message to it.
@@ -135,7 +139,7 @@ impl Queues {
         group_state: GroupState,
     ) -> u32 {
         let slot = self.groups.insert(MessageGroup {
-            key: LabelKey::new(queue, 0, name).get().into(),
+            key: LabelKey::new(queue, LabelKey::NO_KIND, name).get().into(),
             queue,
             group_state,
             pending: Sorted::default(),
@@ -145,8 +149,10 @@ impl Queues {
             dwell_us: 0,
         });
 
-        let timer = Timer::Queue(QueueTimer::Group, slot);
-        registry.arm(group_state.paused_until, group_state.number, timer);
+        if group_state.is_paused() {
+            let timer = Timer::Queue(QueueTimer::Group, slot);
+            registry.arm(group_state.paused_until, group_state.number, timer);
+        }
 
         self.queues.rows_mut()[queue].groups += 1;
         self.charge(queue, GROUP_BYTES);

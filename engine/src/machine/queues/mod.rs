@@ -277,6 +277,22 @@ impl Queue {
     }
 }
 
+/// One of a queue's two waitlists.
+#[derive(Clone, Copy)]
+enum WaitlistKind {
+    Ordinary,
+    /// The waitlist of *overflow consumers*. They are served only while no ordinary consumer waits,
+    /// and at least the policy's `overflow_min` messages are ready.
+    Overflow,
+}
+
+impl WaitlistKind {
+    #[inline]
+    fn of(request: WaitRequest) -> WaitlistKind {
+        if request.options().is_overflow { WaitlistKind::Overflow } else { WaitlistKind::Ordinary }
+    }
+}
+
 /// The table key of a group, memo or schedule: its queue's slot, a kind byte, and its label.
 struct LabelKey {
     bytes: [u8; LabelKey::LABEL_AT + LABEL_BYTES_MAX],
@@ -285,6 +301,8 @@ struct LabelKey {
 
 impl LabelKey {
     const LABEL_AT: usize = 4 + 1;
+    /// The kind byte of groups and schedules. Only memos have several kinds in one table.
+    const NO_KIND: u8 = 0;
 
     fn new(queue: QueueId, kind: u8, label: &[u8]) -> LabelKey {
         assert!(label.len() <= LABEL_BYTES_MAX, "the label was validated");
@@ -354,8 +372,16 @@ impl Queues {
 
     /// The waitlist, ordinary or overflow, in which this request waits.
     pub(super) fn waitlist(&mut self, queue: QueueId, request: WaitRequest) -> &mut Waitlist {
+        self.waitlist_of_kind(queue, WaitlistKind::of(request))
+    }
+
+    #[inline]
+    fn waitlist_of_kind(&mut self, queue: QueueId, kind: WaitlistKind) -> &mut Waitlist {
         let row = &mut self.queues.rows_mut()[queue];
-        if request.options().is_overflow { &mut row.overflow } else { &mut row.waitlist }
+        match kind {
+            WaitlistKind::Ordinary => &mut row.waitlist,
+            WaitlistKind::Overflow => &mut row.overflow,
+        }
     }
 
     /// Applies a queue operation.

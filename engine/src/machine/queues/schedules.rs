@@ -103,7 +103,7 @@ impl Schedules {
     #[inline]
     pub(super) fn find(&self, queue: QueueId, label: &[u8]) -> Option<u32> {
         // This table has only one kind of row, so the key's kind byte is always 0.
-        self.table.find(LabelKey::new(queue, 0, label).get())
+        self.table.find(LabelKey::new(queue, LabelKey::NO_KIND, label).get())
     }
 
     /// A queue's schedules, starting at schedule number `from`.
@@ -256,7 +256,7 @@ impl Queues {
     }
 
     pub(super) fn insert_schedule(&mut self, queue: QueueId, number: u64, schedule: &Schedule<'_>) {
-        let key = LabelKey::new(queue, 0, schedule.label).get().into();
+        let key = LabelKey::new(queue, LabelKey::NO_KIND, schedule.label).get().into();
         let bytes = schedule.to_bytes();
         let slot = self.schedules.table.insert(Scheduled { key, queue, number, bytes });
 

@@ -237,7 +237,8 @@ impl Queues {
             // A slot is local to this replica, so the row must name its queue by position.
             self.walk.positions.slot_to_position(&mut out[content_at..]);
 
-            // Charge the row to the work budget, in which several messages count as one row.
+            // The work budget charges one row for every `MESSAGES_PER_ROW` messages, however they
+            // are divided into snapshot rows.
             let row_bytes = LENGTH_BYTES + (out.len() - content_at);
             let rows = rows_to_charge(messages_written, count);
             messages_written += count;

@@ -8,8 +8,9 @@ mod restore;
 
 pub(super) use self::ack::DeliveryId;
 
+use self::receipts::Receipts;
 use super::messages::{ID_BITS, MessageState, QueueMessage};
-use super::{Depth, Queue, Queues};
+use super::{Depth, Queue, Queues, WaitlistKind};
 use crate::limits::{ANSWER_PAGES_MAX, SESSION_IN_FLIGHT_MAX};
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::small_bytes::SmallBytes;
@@ -102,8 +103,8 @@ impl Queues {
         {
             let outcome = self.deliver(registry, queue, session, request, context);
 
-            // Any call that is waiting here is an overflow consumer. The delivery may have changed
-            // whether it can be served, so schedule or cancel the deferred job that serves it.
+            // This call may have passed waiting overflow consumers, which are served only while
+            // enough messages are ready. That may have changed, so update the job that serves them.
             if self.queues[queue].has_waiters() {
                 self.update_serving_job(registry, queue);
             }
@@ -173,26 +174,37 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) {
         while context.steps > 0
-            && let Some(next) = self.first_servable_waiter(registry, &self.queues[queue])
+            && let Some(kind) = self.servable_waitlist(registry, queue)
         {
-            let first_request = next.wait.request;
-
             // Timers may be late, and an expired message must not be delivered.
             let has_expired = self.expire_next_if_overdue(registry, queue, context);
             if has_expired {
                 continue;
             }
 
-            // Refuse the waiters whose deadlines have passed, and take the first that remains.
-            let waiter = registry.next_waiter(self.waitlist(queue, first_request), context);
+            // Refuse the waiters whose deadlines have passed, and take the first that remains. If
+            // none remains, the queue's other waitlist may be next.
+            let waiter = registry.next_waiter(self.waitlist_of_kind(queue, kind), context);
             let Some(waiter) = waiter else { continue };
 
             let Wait { session, request, .. } = registry.waiter(waiter).wait;
             let outcome = self.deliver(registry, queue, session, request, context);
-            registry.end_wait(self.waitlist(queue, request), waiter, outcome, context);
+            registry.end_wait(self.waitlist_of_kind(queue, kind), waiter, outcome, context);
         }
 
         self.update_serving_job(registry, queue);
+    }
+
+    /// Returns the waitlist of the queue's first waiter, if a message can be delivered to that
+    /// waiter.
+    #[inline]
+    fn servable_waitlist(
+        &self,
+        registry: &SessionRegistry,
+        queue: QueueId,
+    ) -> Option<WaitlistKind> {
+        let waiter = self.first_servable_waiter(registry, &self.queues[queue])?;
+        Some(WaitlistKind::of(waiter.wait.request))
     }
 
     /// Returns the queue's first waiter if a message can be delivered to that waiter.
@@ -402,18 +414,39 @@ impl Queues {
             return Outcome::refused(Code::CreditExceeded);
         }
 
+        // A suspect `first` lowers the maximum to 1, or to 0 for a prefetch.
         let messages_max = self.reply_messages_max(&first, options, credit);
+        if messages_max == 0 {
+            return Outcome::Deliveries(Receipts::from(&[][..]));
+        }
 
-        // Start each delivery, and collect its receipt. The size of the reply is not known yet, so
-        // no message is marked as delivered alone (`is_sole`).
+        // The size of the reply is not known yet, so no message is marked as delivered alone.
         let state = MessageState::InFlight { session, deadline, is_sole: false };
-        let receipts = self.collect_receipts(|queues, receipts| {
-            // A prefetch gets an empty reply if `first` is suspect.
-            if messages_max == 0 {
-                return;
-            }
+        let receipts = self.fill_reply(registry, first, state, messages_max, options.fill, context);
 
-            // Add messages until the reply has reached its limit in bytes or in messages.
+        // If `first` is the only message and was not prefetched, mark it as delivered alone. If
+        // the consumer then crashes or hangs, no other message can be the cause.
+        if receipts.iter().len() == 1 && !options.is_prefetch {
+            let slot = self.message_rows.find(&first.handle.id).expect("it is in flight");
+            self.message_rows.rows_mut()[slot].state =
+                MessageState::InFlight { session, deadline, is_sole: true };
+        }
+        Outcome::Deliveries(receipts)
+    }
+
+    /// Starts the deliveries of `first` and of the messages that follow it, until the reply has
+    /// reached its size limit or `messages_max`. Each message gets the in-flight `state`.
+    #[inline(always)]
+    fn fill_reply(
+        &mut self,
+        registry: &mut SessionRegistry,
+        first: QueueMessage,
+        state: MessageState,
+        messages_max: usize,
+        fill: Fill,
+        context: &mut ApplyContext<'_>,
+    ) -> Receipts {
+        let receipts = self.collect_receipts(|queues, receipts| {
             let mut budget = ReplyBudget::default();
             let mut next = Some(first);
             while let Some(message) = next {
@@ -427,20 +460,11 @@ impl Queues {
                 if receipts.len() >= messages_max {
                     break;
                 }
-                next = queues.next_to_join_reply(registry, &first, options.fill);
+                next = queues.next_to_join_reply(registry, &first, fill);
             }
         });
-        assert!(messages_max == 0 || receipts.iter().len() > 0, "the first one fits");
-
-        // If `first` is the only message and was not prefetched, mark it as delivered alone. If
-        // the consumer then crashes or hangs, no other message can be the cause.
-        let is_prefetch = options.is_prefetch;
-        if receipts.iter().len() == 1 && !is_prefetch {
-            let slot = self.message_rows.find(&first.handle.id).expect("it is in flight");
-            self.message_rows.rows_mut()[slot].state =
-                MessageState::InFlight { session, deadline, is_sole: true };
-        }
-        Outcome::Deliveries(receipts)
+        assert!(receipts.iter().len() > 0, "the first one fits");
+        receipts
     }
 
     /// The next message for the reply that `first` began. Returns `None` if there is no next

@@ -178,9 +178,7 @@ impl Queues {
             return Ok(NO_POLICY);
         }
 
-        // Partition 0 is checked here, and the others vote. Below feature level 14, a policy could
-        // include partitions whose names would be too long. Those cannot exist, and so do not vote.
-        let voters = 1..topic.policy.partitions.min(partitions_max_for_name(request.name));
+        // Partition 0 is this one, so it is checked without a vote.
         if self.is_in_use(queue) {
             // Abort a pending deletion, so that the partitions that agreed accept messages again.
             if self.changes.get(request.name).is_some_and(|it| it.kind == ChangeKind::Delete) {
@@ -189,6 +187,9 @@ impl Queues {
             return Err(Code::TopicInUse);
         }
 
+        // The other partitions vote. Below feature level 14, a policy could include partitions
+        // whose names would be too long. Those cannot exist, and so do not vote.
+        let voters = 1..topic.policy.partitions.min(partitions_max_for_name(request.name));
         if !voters.is_empty() {
             self.start_or_check_vote(registry, request.name, ChangeKind::Delete, voters)?;
         }

@@ -391,7 +391,7 @@ impl Queues {
         self.managed_partitions -= usize::from(partition.is_managed);
         self.partitions -= 1;
 
-        // Each sub-queue is now a plain queue, whose row `advance` removes if it is unused.
+        // Each sub-queue is now a plain queue, whose row is pruned if it is unused.
         for side in sub_queues {
             self.queues.rows_mut()[side].sub_queues = None;
             self.serve_and_prune(registry, side, context);

@@ -64,12 +64,13 @@ impl Queue {
 }
 
 impl Queues {
-    /// Checks that every subscription has room for those of `drafts` that it selects, and sets
-    /// `total.copies`.
+    /// Checks that every subscription has room for those of `drafts` that it selects, and that the
+    /// topic stays within its share of the shard's disk and memory.
     ///
-    /// A batch of writes is validated as a whole before any of it is applied. During that
-    /// validation, `earlier_writes` sums the messages of the writes before this one. They are
-    /// charged to every subscription, whatever its filter. `total` is those plus `drafts`.
+    /// If the send is part of a batch of writes, `earlier_writes` sums the messages of the writes
+    /// before it. They are charged to every subscription, whatever its filter.
+    ///
+    /// `total` is the sum of `earlier_writes` and `drafts`. This function fills in its `copies`.
     #[inline(never)]
     pub(in crate::machine::queues) fn validate_fan_out(
         &self,
@@ -81,7 +82,7 @@ impl Queues {
         let row = &self.queues[topic];
         total.copies = total.count * row.subscriptions().len();
 
-        // A batch of writes that is being applied has already passed these checks.
+        // A batch of writes was validated as a whole before its first write.
         if self.is_in_write_batch {
             return Ok(());
         }
@@ -98,7 +99,8 @@ impl Queues {
             let loads = self.filtered_loads(topic, earlier_writes, drafts);
             self.validate_loads(topic, |subscription| loads[subscription])?;
         }
-        self.validate_share(topic, total.bytes)
+
+        self.validate_share_of_shard(topic, total.bytes)
     }
 
     /// True if there is room even if every subscription gets all of `total`. No filter then needs
@@ -222,7 +224,7 @@ impl Queues {
     /// Checks that the topic, with all its subscriptions, is within one queue's share of the
     /// shard's disk and memory, and that no shortage of either is logged. `new_bytes` is the size
     /// of the messages to add.
-    fn validate_share(&self, topic: QueueId, new_bytes: u64) -> Result<(), Refusal> {
+    fn validate_share_of_shard(&self, topic: QueueId, new_bytes: u64) -> Result<(), Refusal> {
         self.validate_disk_share(topic, new_bytes)?;
 
         if self.shortage.has(Shortage::DATA) {
@@ -373,10 +375,10 @@ impl Queues {
             self.queues.rows_mut()[topic].totals.pushed += 1;
         }
 
-        // Number 0 is the topic's own partition, which is the default subscription if there is one.
-        // The named subscriptions follow, from number 1.
+        // The topic's own partition comes first. It selects every message if the topic has a
+        // default subscription, and otherwise none.
         for nth in 0..=self.queues[topic].subscriptions().len() {
-            let queue = if nth == 0 { topic } else { self.queues[topic].subscriptions()[nth - 1] };
+            let queue = self.nth_subscription(topic, nth);
             if !self.queues[queue].selects(&headers) {
                 continue;
             }
@@ -395,6 +397,12 @@ impl Queues {
                 self.remove(registry, &self.message(queue, replaced));
             }
         }
+    }
+
+    /// The nth of [`Queues::with_subscriptions`], for a loop that cannot keep `self` borrowed.
+    #[inline(always)]
+    fn nth_subscription(&self, topic: QueueId, nth: usize) -> QueueId {
+        if nth == 0 { topic } else { self.queues[topic].subscriptions()[nth - 1] }
     }
 
     /// Adds a new message to a topic's retained messages, which are in its `Kept` sub-queue.

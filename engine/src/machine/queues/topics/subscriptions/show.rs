@@ -106,22 +106,31 @@ impl Queues {
         now: Elapsed,
     ) -> Option<SubscriptionState<'_>> {
         let row = &self.queues[queue];
-        let mut is_loading = false;
-        let mut dropped = 0;
-        let (settings, refused) = match row.subscription() {
+        let is_default_subscription = row.partition.is_some() && row.has_default();
+        match row.subscription() {
             Some(subscriber) if !subscriber.has_ended() => {
-                is_loading = subscriber.backfill.is_some();
-                dropped = subscriber.dropped;
-                (self.definition(queue).settings, subscriber.refused)
+                // The policy in `state` includes the fields that are inherited from the topic.
+                let state = self.summarize(registry, row, now);
+                let settings = self.definition(queue).settings;
+                Some(SubscriptionState {
+                    subscription: Subscription { policy: state.policy, ..settings },
+                    is_loading: subscriber.backfill.is_some(),
+                    dropped: subscriber.dropped,
+                    refused: subscriber.refused,
+                    state,
+                })
             }
-            None if row.partition.is_some() && row.has_default() => {
-                (Subscription::DEFAULT, row.subscribers.as_ref().map_or(0, |it| it.refused))
+            None if is_default_subscription => {
+                let state = self.summarize(registry, row, now);
+                Some(SubscriptionState {
+                    subscription: Subscription { policy: state.policy, ..Subscription::DEFAULT },
+                    is_loading: false,
+                    dropped: 0,
+                    refused: row.subscribers.as_ref().map_or(0, |it| it.refused),
+                    state,
+                })
             }
-            _ => return None,
-        };
-
-        let state = self.summarize(registry, row, now);
-        let subscription = Subscription { policy: state.policy, ..settings };
-        Some(SubscriptionState { subscription, is_loading, dropped, refused, state })
+            _ => None,
+        }
     }
 }
