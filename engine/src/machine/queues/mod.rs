@@ -19,8 +19,9 @@
 //! - A message is in one queue, and is exactly one of ready, in flight and delayed.
 //! - No queue has both a deliverable message and a waiter for it, unless serving it was deferred
 //!   (`apply/deferred.rs`).
-//! - An empty queue without a policy has no row in the queue table. Only [`Queues::serve_and_prune`] and an
-//!   acknowledgement remove a queue's row, and they remove only the queue that they act on.
+//! - An empty queue without a policy has no row in the queue table. Only
+//!   [`Queues::serve_and_prune`] and an acknowledgement remove a queue's row, and they remove only
+//!   the queue that they act on.
 //! - A message in flight is owned by the session that received it.
 //!
 //! # Late timers
