@@ -43,6 +43,16 @@ impl Engine {
         self.save_readings_if_changed(now, effects);
     }
 
+    /// Records the expiry clocks that a peer reports for the groups that it leads.
+    fn on_expiry_clocks(&mut self, now: Time, rows: &[u8], effects: &mut Effects) {
+        for (group, term, time) in read_rows(rows) {
+            if self.belongs_to_this_engine(group) {
+                self.shared.readings.on_report(now, group, term, time);
+            }
+        }
+        self.save_readings_if_changed(now, effects);
+    }
+
     /// Handles a peer's [`ExpiryClocks`], [`OutageAsk`] or [`OutageReply`].
     pub(super) fn on_outage_message(
         &mut self,
@@ -55,17 +65,14 @@ impl Engine {
         let group = GroupId(header.shard);
         match header.kind {
             ExpiryClocks::KIND => {
-                for (group, term, time) in read_rows(ExpiryClocks::view(body)?.rows) {
-                    if self.belongs_to_this_engine(group) {
-                        self.shared.readings.on_report(now, group, term, time);
-                    }
-                }
-                self.save_readings_if_changed(now, effects);
+                self.on_expiry_clocks(now, ExpiryClocks::view(body)?.rows, effects)
             }
             OutageAsk::KIND => {
                 let term = OutageAsk::view(body)?.term;
                 let replica = self.position_of(group).map(|at| &self.shards[at].replica);
-                // A node without a replica has measured nothing, which it reports as zero.
+
+                // A new leader asks for this node's measurement of the group's expiry clock. A node
+                // without a replica has measured nothing, which it reports as zero.
                 let time =
                     replica.map_or(0, |replica| replica.measurement(&self.shared.readings, now).0);
 

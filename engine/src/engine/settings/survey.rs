@@ -151,30 +151,33 @@ impl Engine {
         NodeHeadroom { survey, memory_bytes: room.host.memory_free, disk_bytes: room.disk_spare() }
     }
 
+    /// The findings of a survey that starts `now`, which have only this node's own reply.
+    fn initial_findings(&self, now: Time) -> Findings {
+        // A survey's start time is also its id.
+        let survey_id = now.0;
+        Findings {
+            began: now,
+            resend_at: now,
+            nodes: BTreeMap::from([(self.config.node, self.headroom(survey_id))]),
+            holders: BTreeMap::new(),
+            shards: BTreeMap::new(),
+        }
+    }
+
     /// Starts a survey, or repeats the request to the nodes and shards that have not replied.
     pub(super) fn start_or_repeat_survey(&mut self, now: Time, effects: &mut Effects) {
         // Start over if the running survey's findings are too old to use.
-        if self.survey.running.as_ref().is_some_and(|it| now.since(it.began) >= STALE_AFTER) {
-            self.survey.running = None;
-        }
-
-        // A survey's start time is also its id. A new survey begins with this node's own reply.
-        let new_survey_id = now.0;
-        let local_headroom = self.headroom(new_survey_id);
-        let findings = self.survey.running.get_or_insert_with(|| Findings {
-            began: now,
-            resend_at: now,
-            nodes: BTreeMap::from([(self.config.node, local_headroom)]),
-            holders: BTreeMap::new(),
-            shards: BTreeMap::new(),
-        });
+        let usable = self.survey.running.take().filter(|it| now.since(it.began) < STALE_AFTER);
+        let findings = usable.unwrap_or_else(|| self.initial_findings(now));
+        let findings = self.survey.running.insert(findings);
 
         if now < findings.resend_at {
             return;
         }
         findings.resend_at = now + ASK_EVERY;
 
-        // Ask each missing node directly, and each missing shard through its leader.
+        // Ask each missing node directly, and each missing shard through its leader. The survey's
+        // id is its start time.
         let ask = UsageAsk { survey: findings.began.0 };
         let header = Header::new(UsageAsk::KIND, 0);
         for peer in self.shared.peers.linked.iter().filter(|it| !findings.nodes.contains_key(it)) {

@@ -202,16 +202,9 @@ impl Borrowing {
             return true;
         }
 
-        // Estimate the demand once this write and the unapplied entries are applied. During a wait
-        // for a loan, `incoming` accumulates over the writes that are inspected.
-        let pending_bytes = self.uncounted_log_bytes(cx.replica) + proposal.body.len() as u64;
-        self.add_incoming(machine, command, pending_bytes);
-
-        match self.request_loan_for_incoming(cx.replica, step) {
+        match self.request_loan_if_needed(cx.replica, machine, step, proposal, command) {
             Loan::NotNeeded { room_bytes } => {
-                // Outside a wait, each inspection estimates the demand from the log again.
-                self.incoming = NOTHING_INCOMING;
-                self.renew_credit(&pressure, room_bytes.saturating_sub(pending_bytes));
+                self.renew_credit(&pressure, room_bytes);
                 false
             }
             // All writes of keys or messages wait for the loan, so that they keep their order.
@@ -224,10 +217,30 @@ impl Borrowing {
         }
     }
 
-    /// Reports the demand in `incoming` if it needs a loan, and returns whether writes must wait.
-    fn request_loan_for_incoming(&mut self, replica: &Replica, step: &mut Step<'_>) -> Loan {
+    /// Estimates the shard's demand once the unapplied entries and this write are applied, and asks
+    /// for a loan if that demand needs one.
+    fn request_loan_if_needed(
+        &mut self,
+        replica: &Replica,
+        machine: &Machine,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) -> Loan {
+        let pending_bytes = self.uncounted_log_bytes(replica) + proposal.body.len() as u64;
+        self.add_incoming(machine, command, pending_bytes);
         let room_bytes = self.review_demand(replica, step);
-        if self.is_waiting() { Loan::Awaited } else { Loan::NotNeeded { room_bytes } }
+
+        // Writes that wait are not in the log, so the estimate in `incoming` is kept, and later
+        // writes add to it. Without a wait, the next inspection starts from the log again.
+        if self.is_waiting() {
+            return Loan::Awaited;
+        }
+        self.incoming = NOTHING_INCOMING;
+
+        // The estimate covered only the resources that this command uses. The unapplied entries may
+        // use the others, so deduct the pending bytes from the room too.
+        Loan::NotNeeded { room_bytes: room_bytes.saturating_sub(pending_bytes) }
     }
 
     /// Refuses a write as `Busy` if `pressure` rules out its data, or the session that it opens.

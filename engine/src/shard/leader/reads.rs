@@ -9,7 +9,7 @@ use super::Leader;
 use super::base::deferred::Item;
 use super::base::reads::{Query, Served, serve};
 use crate::limits::CACHE_SCANS_TURN_MAX;
-use crate::machine::{PREFETCH_MAX, Probe};
+use crate::machine::{PREFETCH_MAX, Prefetched, Probe};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::replica::Replica;
@@ -84,8 +84,7 @@ impl Leader {
         // that have timed out are answered meanwhile.
         let is_outage_counted = !self.base.outage.is_pending();
 
-        // Each round removes the first read from the queue. A read of an expired item joins the
-        // queue again, so visit only the reads that wait now.
+        // A read of an expired item joins the queue again, so visit only the reads that wait now.
         let mut scan_count = 0;
         for removed_count in 0..self.base.reads.len() {
             let Some((read, _)) = self.base.reads.first() else { break };
@@ -95,34 +94,41 @@ impl Leader {
                 break;
             }
 
-            // A batch is `PREFETCH_MAX` reads. At its start, `prefetch` loads the keys of that many
-            // reads from the front of the queue into the CPU cache.
-            let position_in_batch = removed_count % PREFETCH_MAX;
-            if position_in_batch == 0 {
-                let keys = self.base.reads.encoded_reads().map(|encoded| encoded.read().key());
-                replica.state.prefetch(keys, &mut prefetched);
-            }
+            let probe = self.prefetched_probe(replica, &mut prefetched, removed_count);
 
             // Scans are expensive, so those beyond the limit of one loop iteration must retry.
-            if read.is_scan {
-                scan_count += 1;
-                if scan_count > CACHE_SCANS_TURN_MAX {
-                    step.responder().error(read.caller, Code::Busy, Hint::retry(5));
-                    self.base.reads.take();
-                    continue;
-                }
+            scan_count += usize::from(read.is_scan);
+            if read.is_scan && scan_count > CACHE_SCANS_TURN_MAX {
+                step.responder().error(read.caller, Code::Busy, Hint::retry(5));
+            } else {
+                self.serve_first(replica, step, probe, read.caller, read.deadline);
             }
-
-            // The prefetch has already hashed the key, and the lookup reuses that hash.
-            let probe = prefetched.probe(position_in_batch);
-            self.serve_first(replica, step, probe, read.caller, read.deadline);
+            self.base.reads.take();
         }
         replica.prefetched = prefetched;
     }
 
+    /// Returns the hash of the oldest read's key, for its lookup. Keys are hashed, and their
+    /// entries loaded into the CPU cache, in batches of `PREFETCH_MAX` reads. `removed_count` is
+    /// the number of reads that have left the queue since the first batch began.
+    #[inline(always)]
+    fn prefetched_probe(
+        &self,
+        replica: &Replica,
+        prefetched: &mut Prefetched,
+        removed_count: usize,
+    ) -> Option<Probe> {
+        let position_in_batch = removed_count % PREFETCH_MAX;
+        if position_in_batch == 0 {
+            let keys = self.base.reads.encoded_reads().map(|encoded| encoded.read().key());
+            replica.state.prefetch(keys, prefetched);
+        }
+        prefetched.probe(position_in_batch)
+    }
+
     /// Answers the oldest read from the applied state. The read may instead have to wait: for a
     /// change that it watches for, for the log entry that removes an expired item that it reads, or
-    /// for room for its reply.
+    /// for room for its reply. In all cases, the caller then removes it from the queue.
     fn serve_first(
         &mut self,
         replica: &mut Replica,
@@ -136,7 +142,6 @@ impl Leader {
         if served != Served::Handled {
             self.postpone_first(replica, step, served, caller, deadline);
         }
-        self.base.reads.take();
     }
 
     /// Has the oldest read wait for whatever `served` says that it lacks. The caller then removes
@@ -156,7 +161,9 @@ impl Leader {
         // The read waits for a change, so it becomes a watch.
         if served == Served::NothingToReport {
             self.watches.begin(step, caller, encoded, deadline);
-            return self.watches.note_upgrade(&replica.state, &encoded.read());
+
+            // If the watch is on a lock's grant, that grant may have begun to upgrade before now.
+            return self.watches.note_earlier_upgrade(&replica.state, &encoded.read());
         }
 
         // The read waits for an expiry to be applied, or for room for its reply. Both need a copy

@@ -218,17 +218,17 @@ impl Balance {
         let is_up = |it: &&Progress| !suspected.contains(&it.node);
         let has_room = |it: &&Progress| is_up(it) && peers.has_room(now, it.node);
 
-        // The first reason that yields a target wins: this node's disk has stalled, this node has
-        // no free client connection, or the preferred leader has kept up for long enough.
-        let mut to = self.target_if_disk_stalled(now, raft, is_up, has_room);
-        if peers.is_exhausted && to.is_none() {
-            to = self.target_to_offload_clients(now, raft, peers);
-        }
-        if to.is_none() {
-            to = self.preferred_if_kept_up(now, node, raft, has_room);
-        }
-
-        let to = to?;
+        // Leadership moves for one of three reasons, and the first that yields a target wins.
+        let lacks_client_slots = peers.is_exhausted;
+        let to = if let Some(to) = self.target_if_disk_stalled(now, raft, is_up, has_room) {
+            to
+        } else if lacks_client_slots
+            && let Some(to) = self.target_to_offload_clients(now, raft, peers)
+        {
+            to
+        } else {
+            self.preferred_if_kept_up(now, node, raft, has_room)?
+        };
         assert!(to != node, "nobody hands over to itself");
         assert!(!suspected.contains(&to), "the target is not suspected to be down");
 

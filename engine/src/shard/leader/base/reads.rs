@@ -215,8 +215,10 @@ fn answer(
 ) -> Served {
     let whole_bytes = body.len();
     let body = filter::reply(&step.shared.conns.tenant_of(caller.conn).rights, read, body);
+
+    // A watch must not end for changes that its caller may not see.
     let is_filtered = body.len() < whole_bytes;
-    if is_filtered && keeps_waiting(state, read, &body) {
+    if is_filtered && is_watch_without_visible_changes(state, read, &body) {
         return Served::NothingToReport;
     }
 
@@ -232,7 +234,7 @@ fn answer(
 /// True if a long-polling cache watch should keep waiting, because it has found only changes that
 /// its caller may not see. An empty reply would reveal the timing of those changes, and use up the
 /// caller's quota.
-fn keeps_waiting(state: &State, read: &Read<'_>, reply: &[u8]) -> bool {
+fn is_watch_without_visible_changes(state: &State, read: &Read<'_>, reply: &[u8]) -> bool {
     let is_empty = |changes: CacheChanges<'_>| {
         changes.rows.is_empty() && changes.cursor > state.machine().mark()
     };

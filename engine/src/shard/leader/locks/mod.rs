@@ -240,10 +240,12 @@ impl Deadlocks {
             return;
         };
 
-        // Check the wait again later, because probes may be lost and leaders may change.
-        let delay_index = (checks + 1).min(CHECK_DELAYS_MS.len() - 1);
-        let delay = millis(CHECK_DELAYS_MS[delay_index]);
-        self.waits[delay_index].push_back((step.now + delay, wait));
+        // Check the wait again later, because probes may be lost and leaders may change. Each check
+        // moves it on to the queue with the next longer delay, until it is in the last queue.
+        let last_queue = CHECK_DELAYS_MS.len() - 1;
+        let next_queue = (checks + 1).min(last_queue);
+        let delay = millis(CHECK_DELAYS_MS[next_queue]);
+        self.waits[next_queue].push_back((step.now + delay, wait));
 
         // A lock that changes hands is in no cycle. But a long wait for it is still reported,
         // because a search that starts elsewhere may need the report.
@@ -466,14 +468,14 @@ impl Deadlocks {
             return;
         }
 
-        // If the entry cannot be proposed now, a later search finds the cycle again. A new leader
-        // proposes nothing until it has counted any outage.
-        let mut payload = Vec::new();
-        Deadlock { wait, holder, cycle: victim_detail(cycle) }.encode(&mut payload);
+        // A new leader proposes nothing until it has counted any outage.
         if cx.base.outage.is_pending() {
             return;
         }
 
+        // If the entry cannot be proposed now, a later search finds the cycle again.
+        let mut payload = Vec::new();
+        Deadlock { wait, holder, cycle: victim_detail(cycle) }.encode(&mut payload);
         let proposed = cx.replica.propose_if_room(step, kind::DEADLOCK, &payload);
         if let Some(index) = proposed {
             self.proposed_refusals.insert(wait, index);

@@ -92,6 +92,31 @@ impl QueueDuties {
         }
     }
 
+    /// Adds a `SCHEDULE_FIRE` entry to `entries` for each schedule whose tick is due, up to a
+    /// limit. If it reaches one that is not due, it sets `wake_at` to check again.
+    fn fire_due_schedules(
+        &mut self,
+        machine: &Machine,
+        step: &Step<'_>,
+        entries: &mut Vec<(Kind, Vec<u8>)>,
+    ) {
+        // The schedules are ordered by their next ticks, so the first that is not due ends the
+        // loop.
+        for (number, schedule) in machine.next_ticks().take(FIRINGS_AT_ONCE_MAX) {
+            let Some(now_ms) = step.shared.unix_ms(step.now) else {
+                // The engine has not read the wall clock yet.
+                self.wake_at = step.now + CLOCK_CHECK_EVERY;
+                break;
+            };
+            if now_ms < schedule.next_ms {
+                let left = Duration::from_millis(schedule.next_ms - now_ms);
+                self.wake_at = step.now + left.min(CLOCK_CHECK_EVERY);
+                break;
+            }
+            entries.push((kind::SCHEDULE_FIRE, fire(number, &schedule, now_ms).encode()));
+        }
+    }
+
     /// Adds the next `BACKFILL` entry of some new subscriptions to `entries`.
     ///
     /// A *backfill* copies a topic's retained messages into a new subscription. Its entries say
@@ -145,23 +170,7 @@ impl QueueDuties {
         if let Some(room) = budget_to_propose(machine, step.shared.queue_share) {
             entries.push((kind::QUEUE_ROOM, room.encode()));
         }
-
-        // The schedules are ordered by their next ticks, so the first that is not due ends the
-        // loop.
-        for (number, schedule) in machine.next_ticks().take(FIRINGS_AT_ONCE_MAX) {
-            let Some(now_ms) = step.shared.unix_ms(step.now) else {
-                // The engine has not read the wall clock yet.
-                self.wake_at = step.now + CLOCK_CHECK_EVERY;
-                break;
-            };
-            if now_ms < schedule.next_ms {
-                let left = Duration::from_millis(schedule.next_ms - now_ms);
-                self.wake_at = step.now + left.min(CLOCK_CHECK_EVERY);
-                break;
-            }
-            entries.push((kind::SCHEDULE_FIRE, fire(number, &schedule, now_ms).encode()));
-        }
-
+        self.fire_due_schedules(machine, step, &mut entries);
         self.advance_backfills(cx.replica, step, &mut entries);
 
         // After a proposal, wake at once, so that the next loop iteration flushes it.

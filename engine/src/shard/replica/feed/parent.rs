@@ -300,9 +300,15 @@ impl Replica {
         let leads = u8::from(self.raft.role() != RoleName::Follower);
 
         let child_follows_log = feeder.follows_since.is_some();
-        let child_last = Index(ask.last);
-        if child_follows_log && child_last < last_to_send {
-            // The child lacks entries. Send one contiguous run of them, limited by its room.
+        if child_follows_log {
+            assert!(matches!(feeder.seed, Seed::None), "a child that follows the log has no seed");
+            let child_last = Index(ask.last);
+            if child_last >= last_to_send {
+                // The child has every entry so far.
+                return;
+            }
+
+            // Send one contiguous run of entries, limited by the child's room.
             let log = self.raft.log();
             let first = child_last.next();
             let last = log.run_end(first, last_to_send, ask.room as usize);
@@ -310,16 +316,12 @@ impl Replica {
             assert!(!entries.is_empty(), "an answer has an entry, however little room there is");
             let feed = FeedEntries { leads, entries };
             envelopes.put_local(child, FeedEntries::KIND, |b| feed.encode(b));
-        } else if let Seed::Made(seed) = &mut feeder.seed {
-            assert!(
-                !child_follows_log && ask.accepts == ACCEPTS_ALL,
-                "the child needs and accepts a seed"
-            );
+        } else {
+            // The child cannot follow the log, so it gets nothing until a seed is ready.
+            let Seed::Made(seed) = &mut feeder.seed else { return };
+            assert!(ask.accepts == ACCEPTS_ALL, "the child needs and accepts a seed");
             let piece = advance_to_next_piece(seed, ask, leads);
             envelopes.put_local(child, FeedPiece::KIND, |b| piece.encode(b));
-        } else {
-            // The child has every entry so far, or no seed is ready for it.
-            return;
         }
 
         feeder.answered = Some(Answered { ask: *ask, at: step.now });

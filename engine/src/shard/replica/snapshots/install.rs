@@ -70,7 +70,7 @@ pub(super) struct Decoding {
     unread: VecDeque<Vec<u8>>,
     /// The piece that was fed last. It is held back, so that the file is completed only if the
     /// state is usable.
-    last_fed: Vec<u8>,
+    held_piece: Vec<u8>,
     /// The size of the earlier pieces, which have been passed to the disk, in bytes.
     saved_bytes: u64,
 }
@@ -117,7 +117,7 @@ impl Replica {
             configuration,
             restoring: self.state.restore_begin(&self.machine_config),
             unread: incoming.pieces.into(),
-            last_fed: Vec::new(),
+            held_piece: Vec::new(),
             saved_bytes: 0,
         });
     }
@@ -151,14 +151,14 @@ impl Replica {
     /// disk. So the last piece is held back until the state proves usable.
     fn feed_piece(&self, step: &mut Step<'_>, decoding: &mut Decoding, piece: Vec<u8>) {
         // Skip the Raft configuration at the start of the first piece, which is already decoded.
-        let is_first = decoding.last_fed.is_empty();
+        let is_first = decoding.held_piece.is_empty();
         let state_bytes = match Configuration::split(&piece) {
             Some((_, rest)) if is_first => rest,
             _ => &piece,
         };
         decoding.restoring.feed(state_bytes);
 
-        let previous = core::mem::replace(&mut decoding.last_fed, piece);
+        let previous = core::mem::replace(&mut decoding.held_piece, piece);
         let offset = decoding.saved_bytes;
         decoding.saved_bytes += previous.len() as u64;
         if !is_first {
@@ -167,28 +167,23 @@ impl Replica {
         }
     }
 
-    /// Completes the file of the leader's snapshot. The restored state replaces the current one
-    /// once that is on disk. Refuses the snapshot if its state is incomplete, or needs a newer
-    /// feature level.
+    /// Completes the file of the leader's snapshot with the last piece, which was held back until
+    /// now. The restored state replaces the current one once the file is on disk. Refuses the
+    /// snapshot if its state is incomplete, or needs a newer feature level.
     fn finish_decoding(&mut self, step: &mut Step<'_>, decoding: Decoding) {
-        let Decoding { point, configuration, restoring, unread, last_fed, saved_bytes } = decoding;
+        let Decoding { point, configuration, restoring, unread, held_piece, saved_bytes } =
+            decoding;
         let group = self.group;
         let index = point.index;
-        let total_bytes = saved_bytes + last_fed.len() as u64;
+        let total_bytes = saved_bytes + held_piece.len() as u64;
 
         let state = match restoring.finish() {
             Ok(state) if state.level() <= self.raft.level_max() => state,
-            failed_or_too_new => {
-                // Delete the partial file, and free the pieces and any decoded state in slices.
-                if saved_bytes > 0 {
-                    step.effects.drops.push((group, index));
-                }
-                self.snapshots.discarded_pieces.extend(unread);
-                if let Ok(too_new_state) = failed_or_too_new {
-                    self.snapshots.discarded_states.push(too_new_state);
-                }
-                return self.raft.on_snapshot_refused();
+            Ok(too_new_state) => {
+                self.snapshots.discarded_states.push(too_new_state);
+                return self.refuse_snapshot_in_decoding(step, index, saved_bytes, unread);
             }
+            Err(_) => return self.refuse_snapshot_in_decoding(step, index, saved_bytes, unread),
         };
 
         assert!(self.snapshots.saving.is_none(), "one snapshot is saved at a time");
@@ -204,9 +199,25 @@ impl Replica {
 
         // The state is usable, so complete the file with the piece that was held back.
         let is_last = true;
-        self.write_piece(step, point, saved_bytes, last_fed, is_last);
+        self.write_piece(step, point, saved_bytes, held_piece, is_last);
         let installs = Some((configuration, state));
         self.snapshots.saving = Some(Saving { point, installs, is_written: false });
+    }
+
+    /// Refuses the leader's snapshot at `index`. Deletes its partial file, which has `saved_bytes`,
+    /// and leaves the `unread` pieces to be freed in slices.
+    fn refuse_snapshot_in_decoding(
+        &mut self,
+        step: &mut Step<'_>,
+        index: Index,
+        saved_bytes: u64,
+        unread: VecDeque<Vec<u8>>,
+    ) {
+        if saved_bytes > 0 {
+            step.effects.drops.push((self.group, index));
+        }
+        self.snapshots.discarded_pieces.extend(unread);
+        self.raft.on_snapshot_refused();
     }
 
     /// True if the leader's snapshot is on disk and its pages are being fetched. The fetch may take

@@ -21,7 +21,7 @@ pub(super) enum Goal {
 struct Plan {
     point: Point,
     /// True if another replica will start from the snapshot.
-    initializes_replica: bool,
+    is_for_other_replica: bool,
 }
 
 /// A snapshot that is being made.
@@ -94,12 +94,9 @@ impl Replica {
     /// memory, depending on the snapshot's goal.
     pub(super) fn continue_making(&mut self, step: &mut Step<'_>, slice: Slice) {
         let Some(mut making) = self.snapshots.making.take() else { return };
-        let sliced = match making.point {
-            Some(point) => Some((point, self.state.snapshot_slice(slice, &mut making.piece))),
-            None => self.begin_making(&mut making),
-        };
+
         // A snapshot that cannot begin is dropped.
-        let Some((point, progress)) = sliced else { return };
+        let Some((point, progress)) = self.encode_slice(&mut making, slice) else { return };
 
         for (offset, bytes) in making.take_complete_pieces(progress) {
             match making.goal {
@@ -118,6 +115,17 @@ impl Replica {
             SliceProgress::More => self.snapshots.making = Some(making),
             SliceProgress::Done => self.finish_making(step, making, point),
         }
+    }
+
+    /// Appends the snapshot's next slice to `making.piece`, or its first bytes if it has not begun.
+    /// Returns the snapshot's point and progress, or `None` if it cannot begin.
+    fn encode_slice(
+        &mut self,
+        making: &mut Making,
+        slice: Slice,
+    ) -> Option<(Point, SliceProgress)> {
+        let Some(point) = making.point else { return self.begin_making(making) };
+        Some((point, self.state.snapshot_slice(slice, &mut making.piece)))
     }
 
     /// Passes a complete snapshot on to whatever it was made for.
@@ -149,14 +157,14 @@ impl Replica {
     fn begin_making(&mut self, making: &mut Making) -> Option<(Point, SliceProgress)> {
         let term = self.raft.log().term_at(self.applied)?;
         let applied_point = Point { index: self.applied, term };
-        let Plan { point, initializes_replica } = self.prepare_for_goal(making, applied_point)?;
+        let Plan { point, is_for_other_replica } = self.prepare_for_goal(making, applied_point)?;
         making.point = Some(point);
 
         // A snapshot consists of the Raft configuration followed by the state. One that initializes
         // another replica also includes the recent cache changes, so that watches can continue.
         self.raft.log().configuration_at(self.applied).encode(&mut making.piece);
         let progress = match &mut self.state {
-            State::Data(machine) if initializes_replica => {
+            State::Data(machine) if is_for_other_replica => {
                 machine.seed_begin(&mut making.piece);
                 SliceProgress::More
             }
@@ -165,13 +173,14 @@ impl Replica {
         Some((point, progress))
     }
 
-    /// Prepares what the goal of a new snapshot needs. Returns `None` if the snapshot was for a
-    /// split's child that no longer needs it.
+    /// Prepares what the goal of a new snapshot needs. The plan says at which entry the snapshot is
+    /// made, and whether another replica (a follower, or a split's child) will start from it.
+    /// Returns `None` if the snapshot was for a split's child that no longer needs it.
     fn prepare_for_goal(&mut self, making: &mut Making, applied_point: Point) -> Option<Plan> {
         let plan = match making.goal {
             Goal::Followers => {
                 self.keep_later_entries_for_followers();
-                Plan { point: applied_point, initializes_replica: true }
+                Plan { point: applied_point, is_for_other_replica: true }
             }
             Goal::Disk => {
                 // If followers wait for a snapshot file, this one serves them too.
@@ -180,16 +189,16 @@ impl Replica {
                     self.keep_later_entries_for_followers();
                 }
                 self.request_page_files(making);
-                Plan { point: applied_point, initializes_replica: serves_followers }
+                Plan { point: applied_point, is_for_other_replica: serves_followers }
             }
             Goal::Backup => {
                 self.request_page_files(making);
-                Plan { point: applied_point, initializes_replica: false }
+                Plan { point: applied_point, is_for_other_replica: false }
             }
             Goal::Seed => {
                 // If the split has already frozen the shard, the point is its `SPLIT` entry.
                 let seed_point = self.begin_seed(applied_point)?;
-                Plan { point: seed_point, initializes_replica: true }
+                Plan { point: seed_point, is_for_other_replica: true }
             }
         };
         Some(plan)

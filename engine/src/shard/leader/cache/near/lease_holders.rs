@@ -29,7 +29,7 @@ use alloc::vec::Vec;
 use wire::cache::EPOCH_CLOSED;
 
 /// A near cache's id, as it appears in a log entry.
-type NearCacheId = [u8; 16];
+pub(super) type NearCacheId = [u8; 16];
 
 /// A placeholder id that is the only entry in the list of lease holders when there are none. An
 /// empty list cannot say that, because it means that any client may hold a lease. A near cache with

@@ -602,28 +602,28 @@ impl Directory {
 
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return false };
         let has_lease = near_cache.epoch == fill.epoch && now < near_cache.lease_until;
-
-        // The log may have an unapplied write of this key: among the entries that the directory has
-        // not tracked, or as the last write that it recorded in the key's hash slot.
-        let may_be_outdated =
-            applied < self.untracked_up_to || applied < self.last_write_by_slot[slot];
-
-        // A key gets no new holder during its invalidation, and all of its holders must have the
-        // same kind of entry.
-        let record = self.keys.get(fill.key);
-        let conflicts =
-            record.is_some_and(|record| record.is_being_invalidated() || record.content != content);
-
-        // No key is cached while writes wait for the leases of earlier leaders, or during a pause
-        // that lets a write of several keys proceed.
-        let is_caching_suspended =
-            self.earlier_leases_until.is_some() || now < self.caching_paused_until;
-        if !has_lease || conflicts || is_caching_suspended || may_be_outdated {
+        let is_at_limit = self.entry_count >= NEAR_CACHE_ENTRIES_TOTAL_MAX
+            || near_cache.keys.len() >= NEAR_CACHE_ENTRIES_MAX;
+        if !has_lease || is_at_limit {
             return false;
         }
 
-        if self.entry_count >= NEAR_CACHE_ENTRIES_TOTAL_MAX
-            || near_cache.keys.len() >= NEAR_CACHE_ENTRIES_MAX
+        // No key is cached while writes wait for the leases of earlier leaders, or during a pause
+        // that lets a write of several keys proceed.
+        if self.earlier_leases_until.is_some() || now < self.caching_paused_until {
+            return false;
+        }
+
+        // The log may have an unapplied write of this key: among the entries that the directory has
+        // not tracked, or as the last write that it recorded in the key's hash slot.
+        if applied < self.untracked_up_to || applied < self.last_write_by_slot[slot] {
+            return false;
+        }
+
+        // A key gets no new holder during its invalidation, and all of its holders must have the
+        // same kind of entry.
+        if let Some(record) = self.keys.get(fill.key)
+            && (record.is_being_invalidated() || record.content != content)
         {
             return false;
         }
@@ -678,29 +678,34 @@ impl NearCacheState {
             && self.invalidations.front().is_none_or(|oldest| now.since(oldest.since) < LEASE)
     }
 
-    /// Builds the next poll reply. Returns the sequence number of the last invalidation that fits,
-    /// and the encoded keys to invalidate or recall.
+    /// Builds the next poll reply. Returns the sequence number of the last invalidation that fits
+    /// (or else of the last acknowledged one), and the encoded keys to invalidate or recall.
     fn next_invalidations(&mut self) -> (u64, Vec<u8>) {
+        // Only unacknowledged invalidations are queued, so all before the oldest are acknowledged.
+        let last_acknowledged = match self.invalidations.front() {
+            Some(oldest) => oldest.number - 1,
+            None => self.last_invalidation,
+        };
+
         let mut keys = Vec::new();
-        let before =
-            self.invalidations.front().map_or(self.last_invalidation, |oldest| oldest.number - 1);
-        let mut last = before;
+        let mut last_included = last_acknowledged;
         for Invalidation { number, key, .. } in &self.invalidations {
             if keys.len() + key.len() > NEAR_CACHE_UPDATE_BYTES_MAX {
                 break;
             }
             put_key(&mut keys, key);
-            last = *number;
+            last_included = *number;
         }
         assert!(
-            last >= before && last <= self.last_invalidation,
+            (last_acknowledged..=self.last_invalidation).contains(&last_included),
             "invalidations are sent in order"
         );
 
+        // Recalls have no sequence numbers, and are sent only once.
         for key in &core::mem::take(&mut self.recalls) {
             put_key(&mut keys, key);
         }
-        (last, keys)
+        (last_included, keys)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Connects the [`Directory`] to the leader's request handling. This module delays writes of cached
 //! keys, answers near caches' polls and reads, and reports which near caches have a key.
 
+use super::lease_holders::NearCacheId;
 use super::questions::Questions;
 use super::write_hot::WriteHot;
 use super::{CachedContent, Directory, LEASE, PendingPoll};
@@ -290,11 +291,8 @@ impl NearCaches {
         owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
     }
 
-    /// Proposes a `NEAR_CACHE_LEASE` entry, which records the lease holders and the time until
-    /// which leases may exist. An entry is needed in two cases:
-    /// - The list of lease holders has changed.
-    /// - There are lease holders, and the recorded time is less than half of
-    ///   `NEAR_CACHE_HORIZON_MS` away.
+    /// Proposes a `NEAR_CACHE_LEASE` entry if one is due. It records the lease holders, and the
+    /// time until which leases may exist.
     fn log_leases(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         // Wait until the previous entry is applied. A shard without lease holders, now or in the
         // logged list, has nothing to record.
@@ -304,37 +302,42 @@ impl NearCaches {
             return;
         }
 
-        // Without `cache_ownership`, the list stays empty, which stands for all near caches.
-        let changed_list = if cx.replica.rules().cache_ownership {
-            self.directory.next_holder_list()
-        } else {
-            None
-        };
-
-        let horizon = millis(NEAR_CACHE_HORIZON_MS);
         let clock = cx.replica.raft.clock(step.now);
-        let logged_until = cx.replica.state.machine().near_cache_leases_until();
-        let ends_soon = logged_until < clock + horizon / 2;
-        let has_holders = self.directory.holders().next().is_some();
-
-        let near_caches = match changed_list {
-            Some(list) => list,
-            // Only the time must be extended, so the entry repeats the current list.
-            None if has_holders && ends_soon => self.directory.lease_holders.newest().to_vec(),
-            None => return,
-        };
+        let Some(list) = self.holder_list_if_due(cx.replica, clock) else { return };
 
         // Without lease holders, there is no lease to extend, so log the current time. This cannot
         // shorten an earlier lease, because the state machine keeps the latest time ever logged.
-        let until = if has_holders { clock + horizon } else { clock };
+        let has_holders = self.directory.holders().next().is_some();
+        let until = if has_holders { clock + millis(NEAR_CACHE_HORIZON_MS) } else { clock };
 
         // The payload is that time, followed by the holders' ids.
-        let payload: Vec<u8> = [&u64_bytes(until.0), near_caches.as_flattened()].concat();
-
+        let payload: Vec<u8> = [&u64_bytes(until.0), list.as_flattened()].concat();
         if let Some(index) = cx.propose_own(step, kind::NEAR_CACHE_LEASE, &payload) {
             self.directory.lease_entry_index = index;
-            self.directory.lease_holders.on_proposed(near_caches);
+            self.directory.lease_holders.on_proposed(list);
         }
+    }
+
+    /// Returns the list of lease holders for the next `NEAR_CACHE_LEASE` entry, or `None` if no
+    /// entry is due. One is due when the list has changed, or the logged time must be extended.
+    fn holder_list_if_due(
+        &mut self,
+        replica: &Replica,
+        clock: Elapsed,
+    ) -> Option<Vec<NearCacheId>> {
+        // Without `cache_ownership`, the list stays empty, which stands for all near caches.
+        if replica.rules().cache_ownership {
+            let changed_list = self.directory.next_holder_list();
+            if changed_list.is_some() {
+                return changed_list;
+            }
+        }
+
+        // An entry that only extends the time repeats the current list.
+        let logged_until = replica.state.machine().near_cache_leases_until();
+        let ends_soon = logged_until < clock + millis(NEAR_CACHE_HORIZON_MS) / 2;
+        let must_extend = ends_soon && self.directory.holders().next().is_some();
+        must_extend.then(|| self.directory.lease_holders.newest().to_vec())
     }
 
     /// Answers a read that needs the leader's directory of near caches, such as a poll for
@@ -582,25 +585,29 @@ impl NearCaches {
         let serve_uncached =
             |step: &mut Step<'_>| serve(&replica.state, at, step, caller, probe, read, deadline);
 
-        // Every entry has an expiry time, which is `Elapsed::MAX` if the entry has no TTL.
-        let entry_expiry = replica.state.machine().entry_deadline(fill.key);
-        let is_missing = entry_expiry.is_none();
-
-        // A read that has timed out, or that finds no key and may not cache that absence, is served
-        // as an ordinary read.
-        if step.now >= deadline || (is_missing && !keeps_absence) {
+        // The ordinary path refuses a read that has timed out.
+        if step.now >= deadline {
             return serve_uncached(step);
         }
 
-        let view = replica.state.read(probe, read, at);
-        let found = match (view, entry_expiry) {
-            (View::Entry { version, value }, Some(expiry))
-                if step.responder().admits_reply(caller, value.len()) =>
-            {
+        // Only a missing entry has no expiry time. If its absence may not be cached, skip the
+        // lookup below, which the ordinary path would repeat.
+        let entry_expiry = replica.state.machine().entry_deadline(fill.key);
+        if entry_expiry.is_none() && !keeps_absence {
+            return serve_uncached(step);
+        }
+
+        let found = match (replica.state.read(probe, read, at), entry_expiry) {
+            (View::Entry { version, value }, Some(expiry)) => {
+                // The ordinary path defers a reply for which there is no room.
+                let has_room = step.responder().admits_reply(caller, value.len());
+                if !has_room {
+                    return serve_uncached(step);
+                }
                 Cacheable { content: CachedContent::Value, version, value, expiry }
             }
             (View::Refused(Code::KeyUnknown), _) if keeps_absence => Cacheable::ABSENCE,
-            // The ordinary path sends any other result, and a value whose reply must be deferred.
+            // No other result can be cached.
             _ => return serve_uncached(step),
         };
 
