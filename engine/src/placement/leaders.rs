@@ -23,6 +23,33 @@ struct Transfer {
     to: usize,
 }
 
+/// The engines that failed searches have visited, so that later searches can skip them.
+struct DeadEnds {
+    /// For each engine, a lower bound on the cost that any chain through it adds to the chain's
+    /// last engine.
+    cost_min: Vec<Cost>,
+}
+
+impl DeadEnds {
+    fn new(engines: usize) -> DeadEnds {
+        DeadEnds { cost_min: alloc::vec![Cost::default(); engines] }
+    }
+
+    /// Records that no chain through `engine` costs less than `saving`.
+    fn insert(&mut self, engine: usize, saving: Cost) {
+        self.cost_min[engine] = saving;
+    }
+
+    /// True if it is known that no chain through `engine` costs less than `saving`.
+    fn contains(&self, engine: usize, saving: Cost) -> bool {
+        self.cost_min[engine] >= saving
+    }
+
+    fn clear(&mut self) {
+        self.cost_min.fill(Cost::default());
+    }
+}
+
 /// Chooses a leader for each group, the meta group first. The leader is in the zone `home` if the
 /// group has a voter there. The previous leader, from `before`, is kept unless balancing needs
 /// another. Nodes are identified by their index in `nodes`.
@@ -70,10 +97,9 @@ fn balance_shards(nodes: &[Candidate<'_>], eligible: &[Vec<usize>], leaders: &mu
         loads.add(engine);
     }
 
-    // Move shards between those lists. The searches for such moves share `floors`, their record of
-    // the engines that are not worth a visit.
-    let mut floors = alloc::vec![Cost::default(); loads.engines()];
-    loads.balance(|loads, engine| relieve(engine, eligible, &mut led, &mut floors, loads));
+    // Move shards between those lists.
+    let mut dead_ends = DeadEnds::new(loads.engines());
+    loads.balance(|loads, engine| relieve(engine, eligible, &mut led, &mut dead_ends, loads));
 
     // Each shard's leader is the node of the engine that now lists the shard.
     for (engine, shards) in led.iter().enumerate() {
@@ -90,13 +116,13 @@ fn relieve(
     start: usize,
     eligible: &[Vec<usize>],
     led: &mut [BTreeSet<usize>],
-    floors: &mut [Cost],
+    dead_ends: &mut DeadEnds,
     loads: &mut Loads,
 ) -> bool {
-    let Some(chain) = search(start, eligible, led, floors, loads) else { return false };
+    let Some(chain) = search(start, eligible, led, dead_ends, loads) else { return false };
 
-    // The transfers change the loads, so the bounds of earlier searches no longer apply.
-    floors.fill(Cost::default());
+    // The transfers change the loads, so the results of earlier searches no longer apply.
+    dead_ends.clear();
     for Transfer { shard, from, to } in chain {
         led[from].remove(&shard);
         loads.remove(from);
@@ -111,19 +137,16 @@ fn relieve(
 ///
 /// - `eligible[shard]` lists the nodes that may lead the shard.
 /// - `led[engine]` lists the shards that the engine leads now.
-/// - `floors[engine]` is a lower bound on the last engine's added cost, for any chain through
-///   `engine`. A failed search raises the bound of each engine that it visited, so that later
-///   searches can skip those engines.
+/// - `dead_ends` has the engines from which earlier searches found no chain.
 fn search(
     start: usize,
     eligible: &[Vec<usize>],
     led: &[BTreeSet<usize>],
-    floors: &mut [Cost],
+    dead_ends: &mut DeadEnds,
     loads: &Loads,
 ) -> Option<Vec<Transfer>> {
-    // `start` saves this cost by leading one shard fewer. A chain improves the balance if the extra
-    // shard adds less than that to its last engine.
-    let saved = loads.last_cost(start);
+    // A chain improves the balance if its last engine's additional shard costs less than this.
+    let saving = loads.removal_saving(start);
 
     // Maps each visited engine to the transfer that reached it.
     let mut reached = BTreeMap::new();
@@ -131,16 +154,14 @@ fn search(
     while let Some(from) = queue.pop_front() {
         for transfer in transfers_from(from, &led[from], eligible, loads) {
             let to = transfer.to;
-            let is_hopeless = floors[to] >= saved;
             let is_visited = to == start || reached.contains_key(&to);
-            if is_hopeless || is_visited {
+            if is_visited || dead_ends.contains(to, saving) {
                 continue;
             }
 
             // End the chain at `to` if that improves the balance. Otherwise `to` must pass another
             // shard on, so search from there.
-            let added = loads.next_cost(to);
-            if added < saved {
+            if loads.addition_cost(to) < saving {
                 return Some(chain_ending_with(transfer, &reached));
             }
             reached.insert(to, transfer);
@@ -148,9 +169,9 @@ fn search(
         }
     }
 
-    // The search failed, so every chain through a visited engine costs at least `saved`.
+    // The search failed, so later ones that save no more than this one can skip these engines.
     for engine in reached.keys() {
-        floors[*engine] = saved;
+        dead_ends.insert(*engine, saving);
     }
     None
 }

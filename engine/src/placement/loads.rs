@@ -73,12 +73,12 @@ impl Loads {
     }
 
     /// Returns the cost of placing one more shard on an engine.
-    pub fn next_cost(&self, engine: usize) -> Cost {
+    pub fn addition_cost(&self, engine: usize) -> Cost {
         self.cost(engine, 1)
     }
 
     /// The cost that is saved by removing one shard from an engine.
-    pub fn last_cost(&self, engine: usize) -> Cost {
+    pub fn removal_saving(&self, engine: usize) -> Cost {
         self.cost(engine, 0)
     }
 
@@ -98,21 +98,21 @@ impl Loads {
             let mut has_moved = false;
             let loaded = (0..self.engines()).filter(|engine| self.of_engine[*engine] > 0);
             let mut donors: alloc::collections::BinaryHeap<_> =
-                loaded.map(|engine| (self.last_cost(engine), engine)).collect();
+                loaded.map(|engine| (self.removal_saving(engine), engine)).collect();
 
             while let Some((cost, engine)) = donors.pop() {
                 // A move on another engine of the same node may have changed this engine's cost. If
                 // so, only requeue the engine with its current cost.
-                let is_stale = cost != self.last_cost(engine);
+                let is_stale = cost != self.removal_saving(engine);
                 if is_stale {
-                    donors.push((self.last_cost(engine), engine));
+                    donors.push((self.removal_saving(engine), engine));
                     continue;
                 }
 
                 let is_relieved = relieve(self, engine);
                 if is_relieved {
                     has_moved = true;
-                    donors.push((self.last_cost(engine), engine));
+                    donors.push((self.removal_saving(engine), engine));
                 }
             }
 

@@ -72,18 +72,23 @@ fn replace_down_targets(
     let (down_targets, mut chosen): (Vec<NodeId>, Vec<NodeId>) =
         planned.iter().copied().partition(is_down_target);
 
-    // A target without a substitute stays, unless the meta group has enough running voters.
-    let voters_min = META_VOTERS_MIN.max(settings.replicas as usize);
     for target in down_targets {
-        let may_drop_target = blocked.group == GroupId::META
-            && chosen.iter().filter(|node| blocked.is_up(**node)).count() >= voters_min;
-        match substitute(placement, nodes, &chosen, blocked) {
-            Some(node) => chosen.push(node),
-            None if may_drop_target => {}
-            None => chosen.push(target),
+        if let Some(node) = substitute(placement, nodes, &chosen, blocked) {
+            chosen.push(node);
+        } else if !may_drop_target(&chosen, settings, blocked) {
+            // The target stays, so its move waits for the node to return.
+            chosen.push(target);
         }
     }
     chosen
+}
+
+/// True if the blocked group can do without a down target. Only the meta group can, and only if
+/// enough of its `chosen` voters are running.
+fn may_drop_target(chosen: &[NodeId], settings: &Settings, blocked: &Blocked) -> bool {
+    let running_voters = chosen.iter().filter(|node| blocked.is_up(**node)).count();
+    let voters_min = META_VOTERS_MIN.max(settings.replicas as usize);
+    blocked.group == GroupId::META && running_voters >= voters_min
 }
 
 /// The best running node to add to `chosen`. Prefers the zone with the fewest replicas, then a node

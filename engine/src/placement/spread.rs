@@ -88,7 +88,7 @@ impl<'a> Rules<'a> {
     fn trim(&self, shard: usize, nodes: &mut Vec<usize>, loads: &mut Loads) {
         let mut before = core::mem::take(nodes);
         if let Some(others) = before.get_mut(1..) {
-            others.sort_by_key(|node| loads.last_cost(loads.engine(*node, shard)));
+            others.sort_by_key(|node| loads.removal_saving(loads.engine(*node, shard)));
         }
 
         for node in before {
@@ -130,7 +130,7 @@ impl<'a> Rules<'a> {
 
         (0..self.nodes.len())
             .filter(|node| wanted(loads.engine(*node, shard)) && self.admits(others, *node))
-            .min_by_key(|node| (loads.next_cost(loads.engine(*node, shard)), lot(*node)))
+            .min_by_key(|node| (loads.addition_cost(loads.engine(*node, shard)), lot(*node)))
     }
 
     /// Moves one replica away from `from_engine`, if the move improves the load balance. Returns
@@ -146,7 +146,7 @@ impl<'a> Rules<'a> {
         let from_node = loads.node(from_engine);
 
         // A move must cost less than the engine saves by having one replica fewer.
-        let saved_cost = loads.last_cost(from_engine);
+        let saved_cost = loads.removal_saving(from_engine);
 
         // Try each of the engine's shards at most once.
         for _ in 0..hosted[from_engine].len() {
@@ -154,7 +154,7 @@ impl<'a> Rules<'a> {
 
             // Take the replica off its node, and look for a node on whose engine it costs less.
             shards[shard].retain(|node| *node != from_node);
-            let is_cheaper = |engine| loads.next_cost(engine) < saved_cost;
+            let is_cheaper = |engine| loads.addition_cost(engine) < saved_cost;
             let Some(to_node) = self.cheapest(shard, &shards[shard], loads, is_cheaper) else {
                 // There is none, so put the replica back. Its shard goes to the back of the queue,
                 // so that the next call tries the untried shards first.

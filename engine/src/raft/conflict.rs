@@ -60,6 +60,7 @@ impl Raft {
             return Screening::Ignore;
         }
 
+        // A conflict shows only in some of a leader's messages, so ignore its other ones too.
         let is_known_to_conflict = self.conflict == Some(from);
         if is_known_to_conflict {
             return Screening::Ignore;

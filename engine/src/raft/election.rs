@@ -105,11 +105,17 @@ impl Raft {
     /// safe, because the candidate's configuration decides which votes count. A vote only promises
     /// that this replica grants no other vote in the term.
     pub(super) fn on_vote(&mut self, from: NodeId, m: &peer::Vote, out: &mut Output) {
-        // Send a refusal instead of ignoring the request, because the refusal carries the current
-        // term. A candidate that is one term behind would otherwise never learn it, and would
-        // repeat the same pre-vote for ever.
+        // Refuse an outdated request instead of ignoring it, because the refusal carries the
+        // current term. A candidate that is one term behind would otherwise never learn it, and
+        // would repeat the same pre-vote for ever.
         let term = Term(m.term);
-        if term < self.term || self.risks_vote_for_two_incarnations(from, m) {
+        if term < self.term {
+            self.refuse_vote(from, m.pre, out);
+            return;
+        }
+
+        // The stored vote names only a node, so it must not serve two incarnations of that node.
+        if self.risks_vote_for_two_incarnations(from, m) {
             self.refuse_vote(from, m.pre, out);
             return;
         }

@@ -148,9 +148,11 @@ impl Raft {
             }
         }
 
-        // The leader is alive, so put off campaigning and voting. It may also disprove an outage.
+        // The leader is alive, so put off campaigning and voting.
         self.renew_stickiness();
-        self.drop_pause_if_disproved();
+
+        // If this replica suspects that the whole group has paused, a working leader refutes that.
+        self.drop_suspected_pause_if_refuted();
 
         let follower = self.follower();
         follower.stamp_to_echo = follower.stamp_to_echo.max(stamp);

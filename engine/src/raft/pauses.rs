@@ -52,7 +52,7 @@ impl Raft {
     /// Drops the suspicion once a leader's message is too late to have waited in a socket during
     /// the pause.
     #[inline]
-    pub(super) fn drop_pause_if_disproved(&mut self) {
+    pub(super) fn drop_suspected_pause_if_refuted(&mut self) {
         let now = self.now;
         self.pause.take_if(|pause| now > pause.noticed_at + PAUSE_MIN);
     }

@@ -61,8 +61,8 @@ pub struct QuietLeader {
     /// The time at which the leader steps down, unless a majority replies before then.
     step_down_at: Time,
     /// The send time of the newest heartbeat that a majority has acknowledged while the replica was
-    /// suspended.
-    pub(super) confirmed: Time,
+    /// suspended, or zero if there is none yet.
+    pub(super) confirmed_while_quiet: Time,
 }
 
 /// The index and term of a group's last entry, and the leader's term.
@@ -163,11 +163,13 @@ impl QuietLeader {
         let Some(follower) = self.followers.iter_mut().find(|it| it.node == from) else {
             return false;
         };
-        let is_unchanged = Term(m.term) == self.log.term && Index(m.index) == self.log.index;
         let is_same_incarnation = follower.incarnation == Incarnation(m.incarnation);
-        let echoes_unsent_stamp = Time(m.sent_at) > self.last_stamp;
-        if !is_unchanged || !is_same_incarnation || m.reject != ACKNOWLEDGED || echoes_unsent_stamp
-        {
+        let acknowledges_log_end = m.reject == ACKNOWLEDGED
+            && Term(m.term) == self.log.term
+            && Index(m.index) == self.log.index;
+        let echoes_sent_stamp = Time(m.sent_at) <= self.last_stamp;
+        let is_heartbeat_reply = is_same_incarnation && acknowledges_log_end && echoes_sent_stamp;
+        if !is_heartbeat_reply {
             return false;
         }
 
@@ -177,9 +179,10 @@ impl QuietLeader {
             return true;
         }
 
-        self.confirmed = self.newest_stamp_echoed_by_majority();
-        self.step_down_at =
-            self.step_down_at.max(quorum_lost_at(self.confirmed, self.quorum_timeout));
+        // A voter's reply may complete a majority, which postpones the leader's stepping down.
+        self.confirmed_while_quiet = self.newest_stamp_echoed_by_majority();
+        let deadline = quorum_lost_at(self.confirmed_while_quiet, self.quorum_timeout);
+        self.step_down_at = self.step_down_at.max(deadline);
         true
     }
 
@@ -280,7 +283,7 @@ impl Raft {
             heartbeat: self.heartbeat,
             followers: followers.collect(),
             followers_needed,
-            confirmed: Time::ZERO,
+            confirmed_while_quiet: Time::ZERO,
             quorum_timeout: self.election_timeout_max,
             step_down_at: if followers_needed == 0 {
                 Time::MAX
@@ -293,7 +296,7 @@ impl Raft {
     /// Like [`Raft::lease_until`], but for a leader that is suspended because its group is idle.
     #[cfg(any(test, feature = "simulator"))]
     pub fn quiet_lease_until(&self, quiet: &QuietLeader) -> Option<Time> {
-        self.lease_from(self.leased_at().map(|at| at.max(quiet.confirmed)))
+        self.lease_from(self.leased_at().map(|at| at.max(quiet.confirmed_while_quiet)))
     }
 
     /// Resumes the replica, updating it with the heartbeats or replies received during the

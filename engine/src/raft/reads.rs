@@ -65,7 +65,7 @@ impl Raft {
     /// The time since [`Raft::confirmed_at`], taking into account replies received while the leader
     /// is suspended.
     pub fn confirmed_ago(&self, now: Time, quiet: Option<&QuietLeader>) -> Option<Duration> {
-        let meanwhile = quiet.map_or(Time::ZERO, |quiet| quiet.confirmed);
+        let meanwhile = quiet.map_or(Time::ZERO, |quiet| quiet.confirmed_while_quiet);
         let at = self.confirmed_at()?.max(meanwhile);
         Some(if self.is_sole_voter() { Duration::ZERO } else { now.since(at) })
     }

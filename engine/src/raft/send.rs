@@ -6,7 +6,7 @@ use super::output::{AppendRange, Body, Event, Hold, Output, SnapshotPiece};
 use super::progress::{Due, Progress, ProgressState, Sending};
 use super::role::{Offer, Role};
 use super::{Limits, Raft};
-use crate::ids::{Index, Term};
+use crate::ids::{Index, NodeId, Term};
 use crate::time::Time;
 use wire::peer;
 
@@ -42,28 +42,37 @@ impl Raft {
             limits: self.limits,
         };
 
-        // Serve each follower, and note the first one that waits for a snapshot to be created.
-        let mut snapshot_wanted_by = None;
+        let mut first_needing_snapshot = None;
         for follower in &mut leader.followers {
             round.replicate_to(follower, out);
 
-            // A snapshot costs CPU and memory, so none is created for an unresponsive follower.
+            // A snapshot costs CPU and memory, so an unresponsive follower gets none.
             if follower.needs_snapshot() && follower.is_heard(now, timeout) {
-                round.send_snapshot(follower, now, out);
-                if round.usable_offer().is_none() {
-                    snapshot_wanted_by.get_or_insert(follower.node);
-                }
+                round.send_snapshot_if_offered(follower, now, out);
+                first_needing_snapshot.get_or_insert(follower.node);
             }
         }
 
-        // A request for a snapshot is repeated only after a timeout.
-        let has_just_asked = leader.snapshot_asked_at.is_some_and(|at| now.since(at) < timeout);
-        if snapshot_wanted_by.is_some() && !has_just_asked {
-            leader.snapshot_asked_at = Some(now);
-            out.snapshot_wanted = snapshot_wanted_by;
+        // Raft cannot create a snapshot. The caller does, and then offers it for sending.
+        if let Some(follower) = first_needing_snapshot
+            && round.usable_offer().is_none()
+        {
+            self.request_snapshot_for(follower, out);
         }
 
         self.advance_leadership_transfer(out);
+    }
+
+    /// Asks the caller for a snapshot to send to `follower`, at most once per election timeout.
+    fn request_snapshot_for(&mut self, follower: NodeId, out: &mut Output) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let is_recent = |at: Time| self.now.since(at) < self.election_timeout_max;
+        if leader.snapshot_asked_at.is_some_and(is_recent) {
+            return;
+        }
+
+        leader.snapshot_asked_at = Some(self.now);
+        out.snapshot_wanted = Some(follower);
     }
 
     /// Sends `TimeoutNow` to the target of a leadership transfer, once the target has the whole
@@ -202,7 +211,7 @@ impl Round<'_> {
 
     /// Starts or continues the transfer to a follower that needs a snapshot. Reports the start of a
     /// transfer as an event.
-    fn send_snapshot(&self, follower: &mut Progress, now: Time, out: &mut Output) {
+    fn send_snapshot_if_offered(&self, follower: &mut Progress, now: Time, out: &mut Output) {
         let has_begun = self.begin_snapshot(follower, now);
         self.send_pieces(follower, out);
         if has_begun {

@@ -122,11 +122,12 @@ pub fn merge(
         }
     }
 
-    // A message is lost if its body is in one of those slots.
-    let is_missing = |at: BodyAt| {
-        missing.get(&at.page()).is_some_and(|slots| slots.binary_search(&at.slot()).is_ok())
+    // Report the messages whose bodies are in those slots as lost.
+    let has_body = |at: BodyAt| match missing.get(&at.page()) {
+        Some(missing_slots) => missing_slots.binary_search(&at.slot()).is_err(),
+        None => true,
     };
-    merged.lost = machine.messages_without_body(|at| !is_missing(at));
+    merged.lost = machine.messages_without_body(has_body);
     merged.incomplete = missing.into_keys().collect();
     Ok(merged)
 }

@@ -32,14 +32,14 @@ pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
     let batch_bytes = wal.pending.len() + RECORD_HEADER_BYTES + body.len();
     assert!(batch_bytes <= batch_bytes_max, "the caller has checked for room");
 
-    if let Err(what) = wal.groups.apply(row_at, &header, PENDING) {
+    // Update the group's row. Its new entries have no segment until the batch is sealed, so record
+    // them as `PENDING`, and list the row for `seal` to fill in the segment.
+    let applied = wal.groups.apply(row_at, &header, PENDING);
+    if let Err(what) = applied {
         panic!("a record of group {} contradicts the WAL: {what}", header.group);
     }
-
     if matches!(header.kind, RecordKind::Entries | RecordKind::Carry) {
         assert!(starts_with_entry(body, header.group, Index(header.first)), "entries are verbatim");
-        // The entries' segment is not known yet, so they were recorded as `PENDING`. List their
-        // row, so that the segment is filled in when the batch is sealed.
         if !wal.rows_with_pending_entries.contains(&row_at) {
             wal.rows_with_pending_entries.push(row_at);
         }
@@ -147,9 +147,9 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
         return None;
     }
 
-    // The next two steps may add a free record and a checkpoint. A batch with only those still
-    // counts as empty.
-    let was_empty = wal.pending_records == 0;
+    // Test this first, because the WAL's own records, which the next steps may add, do not count.
+    let is_empty = wal.pending_records == 0;
+
     free_oldest_segments(wal);
     let has_space = make_space(wal);
     if !has_space {
@@ -157,25 +157,26 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     }
 
     let mut write = place_batch(wal);
+    wal.ends_with_empty_batch = is_empty;
+    write.high_water_mark = update_high_water_mark(wal, &write);
+    Some(write)
+}
 
-    // An empty batch only proves to recovery that the batch before it was synced. Note it, so that
-    // no second one is requested.
-    wal.ends_with_empty_batch = was_empty;
-
-    // Recovery must find a batch that has a group's records or opens a segment. Any other batch may
-    // be lost.
+/// Notes whether recovery must find the batch that was just placed as `write`. Returns the
+/// high-water mark to write with it, if the mark is raised. Recovery refuses a WAL that ends below
+/// that mark.
+#[inline]
+fn update_high_water_mark(wal: &mut Wal, write: &Write) -> Option<HighWaterMark> {
+    // An empty batch may be lost, unless it opens a segment.
     let opens_segment = write.offset == 0;
-    if !was_empty || opens_segment {
+    if !wal.ends_with_empty_batch || opens_segment {
         wal.last_required_batch = write.position;
     }
 
-    // Recovery refuses a WAL that ends below the high-water mark. Raise the mark on request, and
-    // with each new segment, so that recovery detects the loss of that segment.
+    // Raise the mark on request, and with each new segment, so that recovery detects the loss of
+    // that segment.
     let is_raise_requested = core::mem::take(&mut wal.is_high_water_raise_requested);
-    if is_raise_requested || opens_segment {
-        write.high_water_mark = Some(raise_high_water_mark(wal));
-    }
-    Some(write)
+    if is_raise_requested || opens_segment { Some(raise_high_water_mark(wal)) } else { None }
 }
 
 /// True if the pending batch has records, or an empty batch was requested. An empty batch proves to

@@ -88,7 +88,7 @@ fn proves_orderly_stop(mark: HighWaterMark, replayed: &Replayed) -> bool {
 fn resume_writing(
     config: &WalConfig,
     seed: u64,
-    segments: &[(u32, &[u8])],
+    files: &[(u32, &[u8])],
     recovered: Recovered<'_>,
 ) -> Wal {
     let Recovered { live, replayed, torn, was_closed } = recovered;
@@ -100,19 +100,17 @@ fn resume_writing(
         None => rng.draw(),
     };
 
-    let slots = classify_segment_files(config, segments, &live, &replayed);
+    let segments = classify_segment_files(config, files, &live, &replayed);
     let groups = replayed.groups_by_segment(&live);
     let room = Room::new(config.segment_bytes, groups.ids.len());
     let first_live = live.first().map_or(FIRST_SEGMENT, Head::number);
     let commits = groups.rows.iter().map(|row| row.commit);
     let stored_commits = groups.ids.iter().copied().zip(commits).collect();
     let pending_position = draw_next_batch_number(&replayed, &mut rng);
-
-    // A batch counts as empty if it has no record of any group.
     let ends_with_empty_batch = replayed.last_nonempty_batch < replayed.last;
 
     let mut wal = Wal {
-        segments_max: slots.max,
+        segments_max: segments.max,
         reclaim_above: super::size::reclaim_above(config.segments_max),
         room,
         id,
@@ -121,7 +119,7 @@ fn resume_writing(
         rows_with_pending_entries: Vec::new(),
         rows_before_batch: Vec::new(),
         stored_commits,
-        segments: slots,
+        segments,
         first_live,
         first_live_before_batch: first_live,
         newest_retired: 0,
@@ -374,14 +372,14 @@ fn check_high_water_mark(
 /// Sorts the segment files into those in use and the free ones, and finds where writing continues.
 fn classify_segment_files(
     config: &WalConfig,
-    segments: &[(u32, &[u8])],
+    files: &[(u32, &[u8])],
     live: &[Head<'_>],
     replayed: &Replayed,
 ) -> Segments {
-    let mut slots = Segments::new(config.segment_bytes, config.segments_max);
+    let mut segments = Segments::new(config.segment_bytes, config.segments_max);
     let whole_pages = |bytes: &[u8]| (bytes.len() / PAGE_BYTES * PAGE_BYTES) as u64;
     for (head, end) in live.iter().zip(&replayed.ends) {
-        slots.live.push_back(Live {
+        segments.live.push_back(Live {
             number: head.number(),
             slot: head.slot,
             bytes: whole_pages(head.bytes),
@@ -391,23 +389,26 @@ fn classify_segment_files(
             is_damaged: false,
         });
     }
-    slots.end = replayed.ends.last().map_or(0, |end| *end as u64);
-    assert!(slots.live.back().is_none_or(|last| slots.end <= last.bytes), "the end is in range");
+    segments.end = replayed.ends.last().map_or(0, |end| *end as u64);
+    assert!(
+        segments.live.back().is_none_or(|last| segments.end <= last.bytes),
+        "the end is in range"
+    );
 
     // A free file is ready for use only if it has the configured size.
     let is_live = |slot: u32| live.iter().any(|head| head.slot == slot);
-    for (slot, bytes) in segments.iter().filter(|(slot, _)| !is_live(*slot)) {
+    for (slot, bytes) in files.iter().filter(|(slot, _)| !is_live(*slot)) {
         if bytes.len() as u64 == config.segment_bytes {
-            slots.ready.push_back(*slot);
+            segments.ready.push_back(*slot);
         } else {
-            slots.to_recreate.push(*slot);
+            segments.to_recreate.push(*slot);
         }
     }
 
-    // The last run may have had a higher limit on segments, and so have used up this run's reserve.
-    // Allow one more segment then, because freeing a segment needs room for a batch.
-    if slots.is_in_last_reserve() {
-        slots.max = count(slots.live.len()) + 1;
+    // The WAL can be full already, for example if the limit on segments was higher before the
+    // restart. Freeing a segment needs room for a batch, so allow one more segment than are live.
+    if segments.is_in_last_reserve() {
+        segments.max = count(segments.live.len()) + 1;
     }
-    slots
+    segments
 }

@@ -121,6 +121,11 @@ impl TtlWhen {
     /// There is no condition.
     pub const ALWAYS: TtlWhen = TtlWhen(15);
 
+    #[inline(always)]
+    fn has_only_known_bits(self) -> bool {
+        self.0 <= TtlWhen::ALWAYS.0
+    }
+
     fn holds(self, ttl_ms: u64, left_ms: u64) -> bool {
         let case = match ttl_ms.cmp(&left_ms) {
             _ if left_ms == NO_EXPIRY => TtlWhen::UNSET,
@@ -305,7 +310,7 @@ impl<'a> Keyed<'a> {
             (kind::DELETE, UNUSED, 0) => Op::Delete,
             (kind::ADD, UNUSED, amount) => Op::Add(amount.cast_signed()),
             (kind::APPEND, UNUSED, 0) => Op::Append(value),
-            (kind::EXPIRE, _, 0..=APPLY_TTL_MS_MAX) if condition <= TtlWhen::ALWAYS.0 => {
+            (kind::EXPIRE, _, 0..=APPLY_TTL_MS_MAX) if TtlWhen(condition).has_only_known_bits() => {
                 Op::Expire(number, TtlWhen(condition))
             }
             (kind::PERSIST, UNUSED, 0) => Op::Persist,

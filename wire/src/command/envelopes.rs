@@ -61,13 +61,13 @@ struct Enclosed<'a> {
 
 impl<'a> Enclosed<'a> {
     /// Decodes and validates a request that another request encloses, and that must be of one of
-    /// the `allowed` kinds. A mistake in it is recorded in the result, as its `flaw` or as
-    /// `is_misplaced`. Its call identity and its wait are ignored.
+    /// the `allowed` kinds. Its call identity and its wait are ignored. This never fails: the
+    /// result records what is wrong, and the enclosing request chooses the error to report.
     #[inline(never)]
     fn decode(kind: Kind, body: &'a [u8], allowed: &[Kind]) -> Enclosed<'a> {
         let mut request = match Request::read(kind, body) {
             Ok(request) => request,
-            Err(code) => return Enclosed::invalid(kind, body, Some(code)),
+            Err(code) => return Enclosed::unreadable(kind, body, code),
         };
 
         // Replace the ignored fields with valid values, so that they cannot fail the validation.
@@ -78,7 +78,7 @@ impl<'a> Enclosed<'a> {
         // `Command::from` calls this function again if the request is an envelope itself. Stopping
         // at a kind that is not allowed here bounds that recursion.
         if !allowed.contains(&kind) {
-            return Enclosed { is_misplaced: true, ..Enclosed::invalid(kind, body, flaw) };
+            return Enclosed::misplaced(kind, body, flaw);
         }
 
         let command = Command::from(request);
@@ -90,6 +90,17 @@ impl<'a> Enclosed<'a> {
             guard: command.guard().copied(),
             op: command.op,
         }
+    }
+
+    /// A request that could not be decoded.
+    fn unreadable(kind: Kind, body: &'a [u8], flaw: Code) -> Enclosed<'a> {
+        Enclosed::invalid(kind, body, Some(flaw))
+    }
+
+    /// A request of a kind that may not be enclosed here. It keeps the `flaw` from its validation,
+    /// if it has one, because some envelopes report that first.
+    fn misplaced(kind: Kind, body: &'a [u8], flaw: Option<Code>) -> Enclosed<'a> {
+        Enclosed { is_misplaced: true, ..Enclosed::invalid(kind, body, flaw) }
     }
 
     fn invalid(kind: Kind, body: &'a [u8], flaw: Option<Code>) -> Enclosed<'a> {
@@ -143,7 +154,7 @@ impl<'a> Batch<'a> {
     pub fn writes(&self) -> impl Iterator<Item = Command<'a>> + use<'a> {
         batch::split(self.writes).map(|write| match write {
             Ok((kind, body)) => batched(Enclosed::decode(kind, body, BATCHED)),
-            Err(code) => batched(Enclosed::invalid(Kind(0), &[], Some(code))),
+            Err(code) => batched(Enclosed::unreadable(Kind(0), &[], code)),
         })
     }
 }

@@ -37,17 +37,16 @@ impl<'a> Address<'a> {
             return Err(wrong("it is a list. Write one HOST:PORT"));
         }
 
-        let (host, port) = match text.rsplit_once(':') {
-            // An IPv6 address that is invalid without its last group, such as `::1`, has no port.
-            Some((before, _)) if is_ipv6(text) && !is_ipv6(before) => (text, None),
-            Some((host, port)) => (host, Some(port)),
-            None => (text, None),
-        };
+        let (host, port) = split_port(text);
         let is_bare_port = port.is_none() && host.bytes().all(|b| b.is_ascii_digit());
         if host.is_empty() || is_bare_port {
             return Err(wrong("the host is missing. Write HOST:PORT"));
         }
-        if !is_ipv6(host) && !is_name_or_ipv4(host, port.is_some()) {
+
+        // A form such as 127.1 needs a port, because without one it is more likely a typing error.
+        let is_valid_host =
+            is_ipv6(host) || is_name_or_ipv4(host) || (is_loose_ipv4(host) && port.is_some());
+        if !is_valid_host {
             return Err(wrong("the host is neither a name nor an IP address. Write HOST:PORT"));
         }
 
@@ -108,6 +107,16 @@ pub fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| c == ',' || c == ';' || c.is_whitespace()).filter(|it| !it.is_empty())
 }
 
+/// Splits `text` at its last colon into a host and a port, unless that colon is part of an IPv6
+/// address. Validates neither part.
+fn split_port(text: &str) -> (&str, Option<&str>) {
+    let Some((host, port)) = text.rsplit_once(':') else { return (text, None) };
+
+    // `::1` and `[::1]` are addresses only as a whole. In `::1:7400`, the host is one as well.
+    let is_colon_in_address = is_ipv6(text) && !is_ipv6(host);
+    if is_colon_in_address { (text, None) } else { (host, Some(port)) }
+}
+
 fn unbracketed(host: &str) -> &str {
     host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
 }
@@ -126,17 +135,25 @@ fn is_name(text: &str) -> bool {
     text.strip_suffix('.').unwrap_or(text).split('.').all(is_label)
 }
 
-fn is_name_or_ipv4(host: &str, has_port: bool) -> bool {
-    if !host.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
-        return is_name(host);
+fn is_name_or_ipv4(host: &str) -> bool {
+    if is_digits_and_dots(host) { host.parse::<Ipv4Addr>().is_ok() } else { is_name(host) }
+}
+
+/// True for the short and zero-padded IPv4 forms that the system resolver accepts, such as 127.1.
+fn is_loose_ipv4(host: &str) -> bool {
+    if !is_digits_and_dots(host) {
+        return false;
     }
 
-    // The system resolver also accepts short and zero-padded IPv4 forms, such as 127.1. Accept
-    // those only with a port, because without one they are more likely a typing error.
-    let parts = host.split('.').count();
-    let is_octet = |part: &str| part.parse::<u8>().is_ok();
-    let is_loose = (parts < 4 && is_name(host)) || (parts == 4 && host.split('.').all(is_octet));
-    host.parse::<Ipv4Addr>().is_ok() || (has_port && is_loose)
+    match host.split('.').count() {
+        ..4 => is_name(host),
+        4 => host.split('.').all(|part| part.parse::<u8>().is_ok()),
+        _ => false,
+    }
+}
+
+fn is_digits_and_dots(host: &str) -> bool {
+    host.bytes().all(|b| b.is_ascii_digit() || b == b'.')
 }
 
 #[cfg(test)]

@@ -15,9 +15,9 @@ use wire::Code;
 use wire::peer::PeerHello;
 use wire::topology::{NODE_ID_SPAN, ids_collide};
 
-/// The pause between discovery rounds on the node with the lowest id, which founds the cluster.
-const LOWEST_ID_ASKS_EVERY: Duration = Duration::from_millis(50);
-/// The pause between discovery rounds on a node that does not have the lowest id.
+/// The pause between discovery rounds on the node that is to found the cluster.
+const FOUNDING_NODE_ASKS_EVERY: Duration = Duration::from_millis(50);
+/// The pause between discovery rounds on any other node.
 const OTHERS_ASK_EVERY: Duration = Duration::from_secs(1);
 /// How long a node must refrain from founding a cluster after it receives a `RollCall` that names
 /// its id.
@@ -120,9 +120,11 @@ impl Bootstrap {
 
         // Only the node with the lowest id founds a cluster, and only if there is no sign of an
         // existing one: neither in a peer's answer, nor in a recent roll call for this node's id.
-        let may_found =
+        let is_founding_node =
             self.is_lowest() && findings.existing_cluster.is_none() && !self.was_called(now);
-        if may_found && findings.obstacles.is_empty() {
+
+        // That node waits until every peer has answered and is ready to join.
+        if is_founding_node && findings.obstacles.is_empty() {
             self.found_cluster(findings.empty_peers);
             return;
         }
@@ -138,7 +140,7 @@ impl Bootstrap {
             self.on_cluster_seen(now, &cluster);
         }
 
-        let pause = if may_found { LOWEST_ID_ASKS_EVERY } else { OTHERS_ASK_EVERY };
+        let pause = if is_founding_node { FOUNDING_NODE_ASKS_EVERY } else { OTHERS_ASK_EVERY };
         self.discovery.next_round = Some(now + pause);
     }
 

@@ -37,6 +37,16 @@ pub enum Wanted {
     Cores(u32),
 }
 
+impl Wanted {
+    /// The number of engines that this asks of a node that has `current` engines.
+    fn engines(self, current: u32) -> u32 {
+        match self {
+            Wanted::Exactly(engines) => engines,
+            Wanted::Cores(cores) => cores.max(current),
+        }
+    }
+}
+
 /// The reason why a node cannot run its configured number of engines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Limit {
@@ -71,35 +81,30 @@ pub struct Decision {
 /// Chooses the number of engines that a member runs, at startup. The result has the node's new
 /// record if that number changes, and the limit, if any, that keeps it from the wanted number.
 pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
-    let engines_wanted = match wanted {
-        Wanted::Exactly(engines) => engines,
-        Wanted::Cores(cores) => cores.max(record.engines),
-    };
+    let engines_wanted = wanted.engines(record.engines);
     assert!(engines_wanted > 0, "a node has at least one engine");
 
     // Each engine needs a shard, but a node may keep the engines that it already has.
     let members = record.members();
-    let level = members.level();
     let shards = members.layout().count();
     let engines_max = shards.max(record.engines);
-    let engines_possible = engines_wanted.min(engines_max);
-    let limit = (engines_wanted > engines_max).then_some(Limit::Shards(shards));
-
-    let is_unchanged = engines_possible == record.engines;
-    if is_unchanged {
-        return Decision { record: None, limit };
+    let engines = engines_wanted.min(engines_max);
+    let shard_limit = (engines < engines_wanted).then_some(Limit::Shards(shards));
+    if engines == record.engines {
+        return Decision { record: None, limit: shard_limit };
     }
 
-    // Below `Level::SCALING`, all nodes need the same count. A node learns the cluster's level
-    // from its saved member list.
+    // Below `Level::SCALING`, all nodes need the same count. The level comes from the saved member
+    // list, which an initial member lacks until it has served.
+    let level = members.level();
     if !level.rules().scaling {
-        let knows_level = !record.nodes.is_empty();
-        let limit = if knows_level { Limit::Level(level) } else { Limit::Bootstrap };
-        return Decision { record: None, limit: Some(limit) };
+        let has_member_list = !record.nodes.is_empty();
+        let level_limit = if has_member_list { Limit::Level(level) } else { Limit::Bootstrap };
+        return Decision { record: None, limit: Some(level_limit) };
     }
 
     // Clear `renewed`, the list of repaired engines. Its only purpose is to keep an engine with an
     // empty WAL from creating its Raft groups a second time, and regrouping leaves no WAL empty.
-    let regrouped = NodeRecord { engines: engines_possible, renewed: Vec::new(), ..record.clone() };
-    Decision { record: Some(regrouped), limit }
+    let regrouped = NodeRecord { engines, renewed: Vec::new(), ..record.clone() };
+    Decision { record: Some(regrouped), limit: shard_limit }
 }

@@ -99,16 +99,22 @@ pub fn rewrite_wals(
             writers[new_engine as usize].copy(replay, write)
         })?;
 
-        // An initial member's engine creates its Raft groups itself, unless a repair has emptied
-        // it. If its WAL is empty, it has lost its data or has yet to create the groups. Refuse,
-        // because the new WALs are never empty, and would hide either case from the engine.
-        let founds_groups = record.is_initial_member() && may_found_groups(record, engine);
-        if founds_groups && recovered.is_fresh() {
-            return Err(RegroupError::Empty { engine });
+        if recovered.is_fresh() {
+            check_may_be_empty(record, engine)?;
         }
     }
 
     writers.into_iter().map(|writer| writer.finish(write)).collect()
+}
+
+/// Fails if the old `engine`, whose WAL is empty, should have created Raft groups of its own, as an
+/// initial member's engine does unless a repair has emptied it.
+///
+/// Such an engine has lost its data, or has yet to create the groups. Regrouping would hide both
+/// cases, because a new WAL is never empty.
+fn check_may_be_empty(record: &NodeRecord, engine: u32) -> Result<(), RegroupError> {
+    let founds_groups = record.is_initial_member() && may_found_groups(record, engine);
+    if founds_groups { Err(RegroupError::Empty { engine }) } else { Ok(()) }
 }
 
 /// Recovers the WAL of the old engine `engine`, and passes its items to `copy` until that fails. An
