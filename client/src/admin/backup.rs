@@ -418,34 +418,48 @@ impl Backup<'_> {
         Ok(())
     }
 
-    /// Cuts the output back to its last complete section, and encodes the start of the section of
-    /// `group`. Before the first section, it also encodes the backup's header.
+    /// Starts the section of `group`, directly after the last complete section. The first section
+    /// starts at the beginning of the output, with the backup's header before it.
     fn begin_section(
         &mut self,
         node: &mut NodeConnection,
         group: u32,
         BackupReady { index, term, total, cache_bytes_max }: BackupReady,
     ) -> Result<SectionCopy, ReadError> {
-        let mut unwritten = Vec::new();
-        let (mut writer, first_piece) = match self.writer {
-            Some(writer) => (writer, None),
+        let mut copy = match self.writer {
+            Some(writer) => {
+                // Discard what a failed attempt has written after the last complete section.
+                self.out.truncate(writer.at())?;
+                SectionCopy { group, total, writer, unwritten: Vec::new(), first_piece: None }
+            }
             None => {
                 self.head.cache_bytes_max = cache_bytes_max;
-
-                // The header's version depends on the snapshot, so read the piece at offset 0 now.
-                let body = self.request_piece(node, group, 0)?;
-                let piece = BackupPiece::decode(&body).map_err(ReadError::transient)?;
-                let version = version_of_snapshot(piece.bytes);
-                (Writer::begin_version(&self.head, version, &mut unwritten), Some(body))
+                self.begin_output(node, group, total)?
             }
         };
 
-        // Discard what a failed attempt has written after the last complete section.
-        let complete_bytes = self.writer.as_ref().map_or(0, Writer::at);
-        self.out.truncate(complete_bytes)?;
+        let section = Section { group, index, term, length: total };
+        copy.writer.section(&section, &mut copy.unwritten);
+        Ok(copy)
+    }
 
-        writer.section(&Section { group, index, term, length: total }, &mut unwritten);
-        Ok(SectionCopy { group, total, writer, unwritten, first_piece })
+    /// Empties the output, and encodes the backup's header. Returns the state for copying the first
+    /// snapshot, which is that of `group` and has `total` bytes.
+    fn begin_output(
+        &mut self,
+        node: &mut NodeConnection,
+        group: u32,
+        total: u64,
+    ) -> Result<SectionCopy, ReadError> {
+        // The header's version depends on the snapshot, so read the piece at offset 0 now.
+        let body = self.request_piece(node, group, 0)?;
+        let piece = BackupPiece::decode(&body).map_err(ReadError::transient)?;
+        let version = version_of_snapshot(piece.bytes);
+
+        let mut unwritten = Vec::new();
+        let writer = Writer::begin_version(&self.head, version, &mut unwritten);
+        self.out.truncate(0)?;
+        Ok(SectionCopy { group, total, writer, unwritten, first_piece: Some(body) })
     }
 
     /// Copies a snapshot from `node` to the output, piece by piece. After each piece, it sets

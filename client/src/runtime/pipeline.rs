@@ -30,7 +30,8 @@ struct InFlight<T> {
     call: Pending<T>,
     shard: u32,
     bytes: usize,
-    name_hash: u64,
+    /// The hash of the name that the call writes, or `None` for a read.
+    written_name: Option<u64>,
 }
 
 impl Pipeline {
@@ -42,9 +43,6 @@ impl Pipeline {
 
     /// Makes a call for each of `ops`, at most `window` at a time, and returns their results in
     /// order. Writes to one name run one after another, because a retry could reorder them.
-    ///
-    /// `ops` must be all reads or all writes. Collecting any result frees its name for the next
-    /// write, so a read's result could free a name that a write still uses.
     pub async fn run<T>(
         &mut self,
         ops: Vec<Op>,
@@ -58,26 +56,28 @@ impl Pipeline {
         let mut names_being_written = HashSet::<u64>::default();
 
         for op in ops {
-            let name_hash = names_being_written.hasher().hash_one(op.name());
             // The protocol's "calls" are the requests that a shard applies exactly once.
             let is_write = op.facts().is_call;
+            let written_name = is_write.then(|| names_being_written.hasher().hash_one(op.name()));
 
             // Collect the oldest results until there is room, and no earlier write to this name is
             // in flight.
             while in_flight.len() >= window
                 || bytes_in_flight >= BYTES_IN_FLIGHT
-                || (is_write && names_being_written.contains(&name_hash))
+                || written_name.is_some_and(|name| names_being_written.contains(&name))
             {
                 let oldest = in_flight.pop_front().expect("only an open call delays another");
                 bytes_in_flight -= oldest.bytes;
-                names_being_written.remove(&oldest.name_hash);
+                if let Some(name) = oldest.written_name {
+                    names_being_written.remove(&name);
+                }
                 results.push(self.result_of(oldest).await);
             }
 
-            if is_write {
-                names_being_written.insert(name_hash);
+            if let Some(name) = written_name {
+                names_being_written.insert(name);
             }
-            let started = self.start(op, name_hash, finish);
+            let started = self.start(op, written_name, finish);
             bytes_in_flight += started.bytes;
             in_flight.push_back(started);
         }
@@ -94,7 +94,7 @@ impl Pipeline {
     fn start<T>(
         &self,
         op: Op,
-        name_hash: u64,
+        written_name: Option<u64>,
         finish: impl Fn(Outcome) -> Result<T, Error> + Send + 'static,
     ) -> InFlight<T> {
         let shard = self.layout.shard(op.name());
@@ -111,7 +111,7 @@ impl Pipeline {
                 self.handle.call(op, extra_wait, bound_session, move |_, it| finish(it))
             }
         };
-        InFlight { call, shard, bytes, name_hash }
+        InFlight { call, shard, bytes, written_name }
     }
 
     async fn result_of<T>(&mut self, sent: InFlight<T>) -> Result<T, Error> {

@@ -196,13 +196,7 @@ impl Group {
         };
         let leader = is_serving_leader(row).then_some(*reporter);
 
-        // Observers are the permanently non-voting replicas, which a view leaves out. An intended
-        // observer has joined once it is also among the group's non-voting members.
-        let intended_observers = growth::ids(&row["observers"]);
-        let joined_observers = growth::observers(row);
-        let lacks_observers = joined_observers.len() < intended_observers.len();
-        let members = members_except(row, &joined_observers);
-
+        let members = members_without_observers(row);
         let voters = members.iter().filter(|member| member.voter).map(|member| member.node);
         let missing =
             voters.filter(|voter| !is_available(*voter, id, leader, row, nodes)).collect();
@@ -215,7 +209,7 @@ impl Group {
             hears_of_leader,
             wanted: row["wanted"].as_array().map(|ids| ids.iter().filter_map(as_number).collect()),
             preferred: number(row, "preferred"),
-            changing: row["changing"] == true || lacks_observers,
+            changing: row["changing"] == true || lacks_observers(row),
         }
     }
 
@@ -471,13 +465,22 @@ fn is_serving_leader(row: &Value) -> bool {
     row["role"] == "leader" && row["serves"] != false
 }
 
-/// Returns the members that a replica's row lists, without those on the `excluded` nodes.
-fn members_except(row: &Value, excluded: &[u32]) -> Vec<Member> {
+/// Returns whether a group's status row names an observer that has not joined the group yet.
+fn lacks_observers(row: &Value) -> bool {
+    let intended = growth::ids(&row["observers"]);
+    let joined = growth::observers(row);
+    joined.len() < intended.len()
+}
+
+/// Returns the members in a group's status row, except for the observers, which are the permanently
+/// non-voting replicas.
+fn members_without_observers(row: &Value) -> Vec<Member> {
+    let observers = growth::observers(row);
     let parse = |member: &Value| {
         Some(Member { node: number(member, "node")?, voter: member["standing"] == "voter" })
     };
     let listed = row["members"].as_array().into_iter().flatten().filter_map(parse);
-    listed.filter(|member| !excluded.contains(&member.node)).collect()
+    listed.filter(|member| !observers.contains(&member.node)).collect()
 }
 
 /// Returns the rows of a status that describe the node's replicas, one for each group.

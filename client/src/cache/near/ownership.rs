@@ -221,6 +221,7 @@ impl Near {
         let outcome = if state.is_closing || value.len() > VALUE_BYTES_MAX {
             WriteOutcome::Through
         } else if intent.is_unbufferable {
+            // The write has a TTL. This marks the key for release, and always returns `Through`.
             state.owned.write_with_ttl(now, key, value)
         } else if intent.access == Access::Update {
             state.owned.update(now, key, value)

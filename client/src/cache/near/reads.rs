@@ -58,6 +58,8 @@ enum Plan {
         promise: Arc<Promise<Fetched>>,
         /// The request to send, or `None` if the fetch is already in flight.
         request: Option<FetchRequest>,
+        /// False if the fetch began before the read did, so that its result may be stale.
+        may_use_result: bool,
     },
 }
 
@@ -102,64 +104,63 @@ impl NearCache {
         }
 
         let begun = Moment::now();
-        // `miss` separates the fetches that began before this read from the later ones. The first
-        // `plan` sets it, under the entry table's mutex, and later attempts keep it.
-        let mut miss = None;
-
+        let mut first_miss = None;
         loop {
             let now = Moment::now();
-            let plan = near.plan(now, key, &mut miss);
+            let plan = near.plan(now, key, &mut first_miss);
 
-            let result_if_usable = if now <= begun + DEADLINE_SLACK {
-                // The request's own deadline is close enough to the read's, so no timer is needed.
-                self.execute_plan(plan, miss, key, caller).await
+            // A request that starts soon after the read has almost the same deadline. A later one
+            // could outlast the read's deadline, so it needs a timer.
+            let fetched = if now <= begun + DEADLINE_SLACK {
+                self.execute_plan(plan, key, caller).await
             } else {
-                // A request that starts this late could outlast the read's deadline, so race it
-                // against a timer. It must not block the thread, or the timer could not end it.
-                let attempt = self.execute_plan(plan, miss, key, Caller::Async);
-                let timer = sleep(&near.shared, begun + near.shared.config.deadline);
-                race_timer(timer, attempt).await.ok_or_else(|| timed_out(near, key, begun))?
+                self.execute_plan_with_timer(plan, key, begun).await
             };
 
             // Without a usable result, for example after joining an earlier fetch, plan again.
-            if let Some(result) = result_if_usable {
+            if let Some(result) = fetched {
                 return result;
             }
         }
     }
 
-    /// Carries out `plan`. Returns `None` if the read must be planned again: either the fetch ended
-    /// without a result, or it began before `miss`, the start of this read.
-    async fn execute_plan(
-        &self,
-        plan: Plan,
-        miss: Option<Miss>,
-        key: &[u8],
-        caller: Caller,
-    ) -> Fetched {
+    /// Like `execute_plan`, but fails at the deadline of a read that started at `begun`.
+    async fn execute_plan_with_timer(&self, plan: Plan, key: &[u8], begun: Moment) -> Fetched {
         let near = &self.near;
-        let (id, promise, request) = match plan {
-            Plan::Cached(entry) => return Some(Ok(entry)),
+        // The attempt must not block the thread, or the timer could not end it.
+        let attempt = self.execute_plan(plan, key, Caller::Async);
+        let timer = sleep(&near.shared, begun + near.shared.config.deadline);
+        match race_timer(timer, attempt).await {
+            Some(fetched) => fetched,
+            None => Some(Err(timed_out(near, key, begun))),
+        }
+    }
+
+    /// Carries out `plan`. Returns `None` if the read must be planned again: either the fetch ended
+    /// without a result, or it began before the read and may have returned a stale value.
+    async fn execute_plan(&self, plan: Plan, key: &[u8], caller: Caller) -> Fetched {
+        let near = &self.near;
+        match plan {
+            Plan::Cached(entry) => Some(Ok(entry)),
             Plan::Uncached => {
                 let read = self.read_uncached(key, caller).await;
                 if let Ok(entry) = &read {
                     let version = entry.as_ref().map_or(0, |entry| entry.version);
                     near.table.with(|entries| entries.on_uncached_read(key, version));
                 }
-                return Some(read);
+                Some(read)
             }
-            Plan::Fetch { id, promise, request } => (id, promise, request),
-        };
+            Plan::Fetch { id, promise, request, may_use_result } => {
+                // Start the fetch, unless this read has joined one.
+                if let Some(request) = request {
+                    near.start_fetch(id, request, caller);
+                }
 
-        // Start the fetch, unless this read has joined one.
-        if let Some(request) = request {
-            near.start_fetch(id, request, caller);
+                // Even a fetch with an unusable result is awaited, because it may cache the key.
+                let fetched = promise.get().await;
+                if may_use_result { fetched } else { None }
+            }
         }
-
-        // A fetch that began before this read may have returned a stale value.
-        let fetched = promise.get().await;
-        let began_after_read = miss.is_some_and(|miss| miss.may_use(id));
-        if began_after_read { fetched } else { None }
     }
 
     /// Reads a key from the cluster without caching it.
@@ -193,10 +194,11 @@ impl Near {
         }
     }
 
-    /// Decides how to serve a read that missed. Initializes `miss` on the read's first attempt.
-    fn plan(self: &Arc<Near>, now: Moment, key: &[u8], miss: &mut Option<Miss>) -> Plan {
+    /// Decides how to serve a read that missed. The read's first attempt sets `first_miss`, which
+    /// separates the fetches that began before the read from the later ones.
+    fn plan(self: &Arc<Near>, now: Moment, key: &[u8], first_miss: &mut Option<Miss>) -> Plan {
         self.with_entries(|entries, layout| {
-            miss.get_or_insert_with(|| entries.begin_miss());
+            let miss = *first_miss.get_or_insert_with(|| entries.begin_miss());
             if let Some(entry) = self.table.lookup(key) {
                 return Plan::Cached(entry);
             }
@@ -204,8 +206,10 @@ impl Near {
             // Join a fetch of the key that is in flight.
             let mut promises = self.fetches.promises();
             let joined = entries.fill_in_flight(key).and_then(|id| promises.get_key_value(&id));
-            if let Some((id, promise)) = joined {
-                return Plan::Fetch { id: *id, promise: Arc::clone(promise), request: None };
+            if let Some((&id, promise)) = joined {
+                let promise = Arc::clone(promise);
+                let may_use_result = miss.may_use(id);
+                return Plan::Fetch { id, promise, request: None, may_use_result };
             }
 
             // Bypass the near cache if it is closed, or if caching costs more than its hits save.
@@ -229,7 +233,8 @@ impl Near {
 
             let promise = Promise::new();
             promises.insert(id, Arc::clone(&promise));
-            Plan::Fetch { id, promise, request: Some(FetchRequest { op, shard }) }
+            let request = Some(FetchRequest { op, shard });
+            Plan::Fetch { id, promise, request, may_use_result: miss.may_use(id) }
         })
     }
 }

@@ -684,26 +684,9 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         self.changes.push(entry);
     }
 
-    /// Evicts one entry by the SIEVE algorithm. `hand` scans the entries in insertion order and
-    /// clears their visited bits. The victim is the first entry whose bit was already clear.
+    /// Evicts one entry by the SIEVE algorithm.
     fn evict_one(&mut self) {
-        // One lap runs from `hand` to the newest entry, and then on from the oldest.
-        let lap = self.order.range(self.hand..).chain(self.order.range(..self.hand));
-        let mut lap = lap.map(|(_, key)| &self.by_key[key]).peekable();
-        let first = *lap.peek().expect("a full cache has an entry");
-
-        // If every scanned entry was read, the first one is evicted.
-        let mut victim = first;
-        for entry in lap.take(EVICTION_SCAN_MAX) {
-            self.hand = entry.number + 1;
-            let was_read = entry.is_read.swap(false, Ordering::Relaxed);
-            if !was_read {
-                victim = entry;
-                break;
-            }
-        }
-        let key = Arc::clone(&victim.key);
-        let shard = victim.shard;
+        let victim = self.scan_for_victim();
 
         // Wrap `hand` to the oldest entry once it has passed the newest. Otherwise the next scan
         // would start at the entry about to be inserted, and could evict it before its first read.
@@ -711,8 +694,26 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             self.hand = 0;
         }
 
-        self.shard(shard).discarded += 1;
-        self.drop_entry(&key);
+        self.shard(victim.shard).discarded += 1;
+        self.drop_entry(&victim.key);
+    }
+
+    /// Moves `hand` over the entries in insertion order, and clears their `is_read` flags. Returns
+    /// the first entry whose flag was already clear, or else the entry at which the scan began.
+    fn scan_for_victim(&mut self) -> Arc<CachedEntry<V>> {
+        // One lap runs from `hand` to the newest entry, and then on from the oldest.
+        let lap = self.order.range(self.hand..).chain(self.order.range(..self.hand));
+        let mut lap = lap.map(|(_, key)| &self.by_key[key]).peekable();
+        let first = *lap.peek().expect("a full cache has an entry");
+
+        for entry in lap.take(EVICTION_SCAN_MAX) {
+            self.hand = entry.number + 1;
+            let was_read = entry.is_read.swap(false, Ordering::Relaxed);
+            if !was_read {
+                return Arc::clone(entry);
+            }
+        }
+        Arc::clone(first)
     }
 }
 

@@ -12,6 +12,7 @@
 //! timer, for its deadline or its next attempt.
 
 use super::links::{Sent, request_id};
+use super::proxied::ProxiedSessions;
 use super::routes::NoRoute;
 use super::session::{CallClass, Opening, ShardSession};
 use crate::core::base::slab::Key;
@@ -187,15 +188,27 @@ impl<A: ShardRequest> Call<A> {
         self.caller == Caller::Nobody && self.request.facts().grants && !self.ambiguous
     }
 
-    /// Takes a slot in the session's window, and returns its sequence number. Returns `None` if the
-    /// call must wait for a slot.
+    /// Returns the sequence number of the call's slot in the session's window. The call takes a
+    /// slot once, and keeps it across attempts. Returns `None` if it must wait for a slot.
     #[inline]
-    fn try_take_slot(
+    fn keep_or_take_slot(
         &mut self,
+        now: Moment,
         id: CallId,
         incarnation: u32,
         in_shard: &mut ShardSession,
+        proxied: &ProxiedSessions,
     ) -> Option<u64> {
+        if let Some(slot) = self.slot {
+            return Some(slot.sequence);
+        }
+
+        // Gateways that share a session each take numbers from a *run* of their own. Skip ahead to
+        // this gateway's current run.
+        if let Some(run) = proxied.run(now, self.session) {
+            in_shard.catch_up(run);
+        }
+
         let class = CallClass::of(&self.request);
         let sequence = in_shard.try_reserve(id, class)?;
         self.assign_slot(incarnation, sequence, class);
@@ -438,27 +451,16 @@ impl<A: ShardRequest> Core<A> {
             }
 
             let in_shard = session.in_shard_or_insert(shard, now);
-            let sequence = match call.slot {
-                // The call keeps its number across attempts.
-                Some(slot) => slot.sequence,
-                None => {
-                    // A resumed session has no lease until a heartbeat is confirmed, so make sure
-                    // that the core wakes up for that heartbeat.
-                    if let Opening::Resumed { .. } = in_shard.opening {
-                        self.sessions_due_at = self.sessions_due_at.min(in_shard.heartbeat_at);
-                        self.due_at = self.due_at.min(in_shard.heartbeat_at);
-                    }
-                    // Gateways that share a session each take numbers from a *run* of their own.
-                    // Skip ahead to this gateway's current run.
-                    if let Some(run) = self.proxied.run(now, call.session) {
-                        in_shard.catch_up(run);
-                    }
 
-                    let reserved = call.try_take_slot(id, incarnation, in_shard);
-                    let Some(sequence) = reserved else { return self.wait_for_slot(now, id) };
-                    sequence
-                }
-            };
+            // A resumed session has no lease until a heartbeat is confirmed, so a new call makes
+            // sure that the core wakes up for that heartbeat.
+            if call.slot.is_none() && matches!(in_shard.opening, Opening::Resumed { .. }) {
+                self.sessions_due_at = self.sessions_due_at.min(in_shard.heartbeat_at);
+                self.due_at = self.due_at.min(in_shard.heartbeat_at);
+            }
+
+            let sequence = call.keep_or_take_slot(now, id, incarnation, in_shard, &self.proxied);
+            let Some(sequence) = sequence else { return self.wait_for_slot(now, id) };
             InSession::of(in_shard, session_id, sequence)
         } else {
             InSession::NONE
@@ -479,15 +481,9 @@ impl<A: ShardRequest> Core<A> {
             self.timers.set(id.0.index() as u32, call.deadline);
 
             self.requests_sent += 1;
+            let request_id = request_id(self.requests_sent, id);
             let epoch = self.map.as_ref().map_or(0, |map| map.epoch);
-            call.send_attempt(
-                now,
-                link_id,
-                link,
-                request_id(self.requests_sent, id),
-                epoch,
-                identity,
-            );
+            call.send_attempt(now, link_id, link, request_id, epoch, identity);
             if link.needs_on_sent() {
                 self.on_sent(now, link_id);
             }

@@ -233,15 +233,17 @@ impl<A: ShardRequest> Core<A> {
         slot: WindowSlot,
         freed_early: FreedEarly,
     ) -> Option<SessionLease> {
-        let lease = self.lease;
+        let lease_duration = self.lease;
         let session = &mut self.sessions[key.0 as usize];
         if slot.incarnation != session.incarnation {
             return None;
         }
 
         let in_shard = session.in_shard(shard).expect("a numbered call has a window");
+        let until_in_shard = in_shard.grant_valid_until(lease_duration);
+
         // A split may have moved the grant to a child shard, whose lease may end earlier.
-        let until = session.capped_by_children(in_shard, in_shard.grant_valid_until(lease), lease);
+        let until = session.capped_by_children(in_shard, until_in_shard, lease_duration);
         let session_lease = SessionLease { session: session.id, shard, until };
 
         if freed_early == FreedEarly::No {
@@ -298,8 +300,7 @@ impl<A: ShardRequest> Core<A> {
 
         let why = || Obstacle::refused(&address, &refusal);
         let requested_pause = Duration::from_millis(u64::from(refusal.retry_ms));
-        let is_sequence_superseded = code == Code::SequenceStale && self.was_superseded(now, id);
-        let call = self.calls.get_mut(id.0).expect("the caller found it");
+        let call = &self.calls[id.0];
         let Call { shard, attempts, .. } = *call;
         let waited = now.since(call.begun);
 
@@ -315,6 +316,7 @@ impl<A: ShardRequest> Core<A> {
             Code::WrongShard | Code::Unavailable | Code::NotReady | Code::Stopping => {
                 // The call may still be applied: a deposed leader returns `Unavailable` for calls
                 // that it had begun.
+                let call = self.calls.get_mut(id.0).expect("the caller found it");
                 call.ambiguous |= code == Code::Unavailable;
                 self.back_off(now, id, requested_pause, why());
                 self.request_topology(now);
@@ -337,16 +339,13 @@ impl<A: ShardRequest> Core<A> {
             Code::DeadlineExceeded | Code::OutcomeUnknown if call.request.is_owed() => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
-            // Neither this attempt nor an earlier one was applied.
-            Code::DeadlineExceeded if !call.ambiguous => {
-                self.fail(now, id, Failure::Deadline { waited, last: why() });
-            }
-            Code::DeadlineExceeded => {
-                // An earlier attempt may have been applied, so `Failure::Deadline`, which means
-                // "not applied", could be wrong. Retry instead. If the call has a deadline, its
-                // timer then reports an unknown outcome.
+            // An earlier attempt may have been applied, so retry to learn its outcome. If the call
+            // has a deadline, its timer ends the retries and reports an unknown outcome.
+            Code::DeadlineExceeded if call.ambiguous => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
+            // No attempt was applied, as `Failure::Deadline` promises.
+            Code::DeadlineExceeded => self.fail(now, id, Failure::Deadline { waited, last: why() }),
             // The pop took a message, which became visible again before this client received it.
             Code::MessageUnknown if call.is_pop() => self.repeat_pop(now, id, why()),
             // This attempt covered only a part of the caller's wait, so request the rest.
@@ -358,7 +357,7 @@ impl<A: ShardRequest> Core<A> {
                 self.retry(now, id, Duration::ZERO, why());
             }
             // Another gateway has used later sequence numbers in the shared session.
-            Code::SequenceStale if is_sequence_superseded => self.renumber(now, id, why()),
+            Code::SequenceStale if self.was_superseded(now, id) => self.renumber(now, id, why()),
             // The call may have been applied, and the shard cannot report its result.
             Code::OutcomeUnknown | Code::SequenceStale => {
                 self.fail(now, id, Failure::Unknown(UnknownReason::Told(why())));
@@ -471,27 +470,29 @@ impl<A: ShardRequest> Core<A> {
     /// not been opened there yet, the call is retried. Otherwise the session has ended.
     fn on_session_unknown(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = &self.calls[id.0];
-        let session = call.session;
-        let in_shard = self.sessions[session.0 as usize].in_shard_mut(call.shard);
+        let in_shard = self.sessions[call.session.0 as usize].in_shard_mut(call.shard);
         let in_shard = in_shard.expect("a numbered call has a window");
-
-        if !in_shard.opening.is_known_to_shard() {
-            // The preceding `SessionOpen` did not succeed. It is resent with the next attempt.
-            if let Opening::Sent { since, .. } = in_shard.opening {
-                in_shard.opening = Opening::Due { since: Some(since) };
-            }
-
-            // If the shard has refused the opening, that explains the retry better than `why`.
-            let opening_error = in_shard
-                .last_error
-                .as_ref()
-                .map(|node_error| Obstacle::Unopened(node_error.clone()));
-            let pause = self.next_backoff(id);
-            return self.retry(now, id, pause, opening_error.unwrap_or(why));
+        if in_shard.opening.is_known_to_shard() {
+            return self.on_session_ended_in_shard(now, id, why);
         }
 
-        // The shard knew the session, so it has ended there. A gateway's waiting call does not
-        // fail: `end_session` resends it in the new session.
+        // The preceding `SessionOpen` did not succeed. It is resent with the next attempt.
+        if let Opening::Sent { since, .. } = in_shard.opening {
+            in_shard.opening = Opening::Due { since: Some(since) };
+        }
+
+        // If the shard has refused the opening, that explains the retry better than `why`.
+        let why = in_shard.last_error.clone().map_or(why, Obstacle::Unopened);
+        let pause = self.next_backoff(id);
+        self.retry(now, id, pause, why);
+    }
+
+    /// Handles a call that a shard has refused because the call's session has ended there.
+    fn on_session_ended_in_shard(&mut self, now: Moment, id: CallId, why: Obstacle) {
+        let call = &self.calls[id.0];
+        let session = call.session;
+
+        // A gateway's waiting call does not fail: `end_session` resends it in the new session.
         let is_gateway_wait = self.waits.is_resent_after_session_loss(call);
         if is_gateway_wait {
             return self.end_session(now, session, SessionEnd::Told(why));

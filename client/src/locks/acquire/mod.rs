@@ -266,41 +266,49 @@ impl Lock {
             return Pending::failed(Error::Invalid { subject, what });
         }
 
+        let op = self.acquire_op(effective_owner);
+        if self.has_legacy_fallback() {
+            let Lock { handle, name, mode, wait, lease, .. } = self;
+            return legacy::Plain { name, mode, wait, lease }.acquire(&handle, op);
+        }
+
+        let is_standalone = self.owner.is_none();
+        let Lock { handle, name, grants, mode, wait, lease, .. } = self;
+        handle.call(op, wait, None, move |handle, outcome| {
+            Ok(LockGuard::new(handle, outcome?, name, lease, mode, is_standalone)
+                .in_transaction(grants))
+        })
+    }
+
+    /// Encodes the request that acquires this lock for `owner`.
+    fn acquire_op(&self, owner: Owner) -> Op {
         // The note also names the owners of the enclosing locks, for deadlock detection.
         let mut note = self.holder_note();
         nesting::declare(&mut note, &self.outer);
-        let hold_min_ms = millis(self.hold_min);
-        let op = Op::new(LockAcquireFor {
+
+        Op::new(LockAcquireFor {
             call: Call::NONE,
-            transaction: effective_owner.transaction,
-            begun_ms: effective_owner.begun_ms,
+            transaction: owner.transaction,
+            begun_ms: owner.begun_ms,
             wait_ms: millis(self.wait),
             lease_ms: self.lease.map_or(0, millis),
-            hold_min_ms,
+            hold_min_ms: millis(self.hold_min),
             ahead_max: self.ahead_max,
             permits: self.permits,
             weight: self.weight,
             mode: self.mode,
             name: &self.name,
             note: note.as_bytes(),
-        });
-
-        let is_standalone = self.owner.is_none();
-        let Lock { handle, name, grants, mode, wait, ahead_max, lease, .. } = self;
-
-        // If the older request `LockAcquire` can also express this acquire, send `op` with that
-        // request as a fallback for older clusters. A gateway's callers get no fallback.
-        let limits_waiters_ahead = ahead_max != u32::MAX;
-        let uses_newer_option = mode == Mode::Counted || hold_min_ms > 0 || limits_waiters_ahead;
-        let has_fallback = is_standalone && !uses_newer_option && !handle.is_proxied();
-        if has_fallback {
-            return legacy::Plain { name, mode, wait, lease }.acquire(&handle, op);
-        }
-
-        handle.call(op, wait, None, move |handle, outcome| {
-            Ok(LockGuard::new(handle, outcome?, name, lease, mode, is_standalone)
-                .in_transaction(grants))
         })
+    }
+
+    /// Returns whether this acquire may fall back to `LockAcquire` on an older cluster. That
+    /// request cannot express a transaction or the newer options. A gateway's callers never use it.
+    fn has_legacy_fallback(&self) -> bool {
+        let limits_waiters_ahead = self.ahead_max != u32::MAX;
+        let uses_newer_option =
+            self.mode == Mode::Counted || millis(self.hold_min) > 0 || limits_waiters_ahead;
+        self.owner.is_none() && !uses_newer_option && !self.handle.is_proxied()
     }
 
     /// Returns the reason, if any, why the wait, the lease or the minimum hold time is invalid.

@@ -459,41 +459,52 @@ impl Lanes {
             .find(|partition| matches!(self.lanes[*partition], Lane::MustFetch | Lane::Holding(..)))
     }
 
-    /// Builds a batch of up to `most` messages from the lanes that have some, in round-robin order
-    /// from lane `first`.
+    /// Builds a batch of up to `most` messages, starting with lane `first`, which `next_lane` has
+    /// chosen.
     fn collect_batch(&mut self, first: usize, most: usize) -> Vec<Received> {
+        let batch = match &mut self.lanes[first] {
+            // A take may have fetched a message that crashed an earlier consumer, so its messages
+            // form a batch of their own. Restarting the lane gives back those that do not fit.
+            Lane::Holding(ReceiveKind::Take { .. }, deliveries) => {
+                let count = deliveries.messages.len().min(most);
+                let batch = deliveries.messages.drain(..count).collect();
+                self.rotation = first + 1;
+                self.restart(first);
+                batch
+            }
+            // `next_lane` prefers a lane with the messages of a take, so no other lane has any.
+            _ => self.collect_prefetched(first, most),
+        };
+
+        // The application has its batch, so it no longer waits for a take in another lane.
+        self.end_takes();
+        batch
+    }
+
+    /// Removes up to `most` prefetched messages from the lanes, in round-robin order from lane
+    /// `first`.
+    fn collect_prefetched(&mut self, first: usize, most: usize) -> Vec<Received> {
         let count = self.lanes.len();
         let mut batch = Vec::new();
         for partition in (first..first + count).map(|position| position % count) {
-            let (kind, deliveries) = match &mut self.lanes[partition] {
-                Lane::Holding(kind, deliveries) => (*kind, &mut deliveries.messages),
+            let messages = match &mut self.lanes[partition] {
+                Lane::Holding(_, deliveries) => &mut deliveries.messages,
                 // This lane is next in round-robin order but has not fetched its messages yet, so
                 // end the batch here.
                 Lane::MustFetch => break,
                 Lane::Backoff(_) | Lane::Unreachable(_) | Lane::Receiving(..) => continue,
             };
-            let handed = deliveries.len().min(most - batch.len());
-            batch.extend(deliveries.drain(..handed));
+            let fitting = messages.len().min(most - batch.len());
+            batch.extend(messages.drain(..fitting));
             self.rotation = partition + 1;
 
-            // A take may have fetched a message that crashed an earlier consumer, so its messages
-            // never share a batch with others.
-            // Restarting the lane gives back those that did not fit.
-            if matches!(kind, ReceiveKind::Take { .. }) {
-                self.restart(partition);
-                break;
-            }
-
-            if deliveries.is_empty() {
+            if messages.is_empty() {
                 self.restart(partition);
             }
             if batch.len() == most {
                 break;
             }
         }
-
-        // The application has its batch, so it no longer waits for a take in another lane.
-        self.end_takes();
         batch
     }
 

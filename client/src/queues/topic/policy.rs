@@ -196,6 +196,8 @@ impl Topic {
             // first.
             for _ in 0..POLICY_CHANGES_MAX {
                 let before = topic.read_or_create_policy().await?;
+
+                // If the topic was not created, only a plain queue that is in use may become one.
                 if !before.is_topic() && topic.is_unused().await? {
                     return Err(topic.refused("configure topic", 0, Code::TopicUnknown));
                 }

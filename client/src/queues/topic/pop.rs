@@ -142,27 +142,31 @@ impl Pop {
         Ok(None)
     }
 
-    /// Takes the messages that are ready. `limit` is the time allowed for reading the partitions'
-    /// backlogs, which is needed only if the topic has several partitions.
+    /// Adds the messages that are ready to the batch. `limit` is the time allowed for reading the
+    /// partitions' backlogs, which is needed only if the topic has several partitions.
     async fn take_ready(&mut self, limit: Option<Duration>) -> Result<Attempt, Error> {
         let known = self.topic.look_up_policy().await;
         let Some(known) = self.ok_or_save_transient(known)? else { return Ok(Attempt::Finished) };
-
-        // With one partition there is nothing to choose, so take from it directly.
-        if known.policy.partitions == 1 {
-            self.take_from_partition(0, self.demand.most).await?;
-            let has_messages = !self.is_empty();
-            if has_messages || self.last_error.is_some() {
-                return Ok(Attempt::Finished);
-            }
-
-            // The cached policy may omit partitions that were added since.
-            let has_grown = self.has_several_partitions().await?;
-            if !has_grown {
-                return Ok(Attempt::Finished);
-            }
+        if known.policy.partitions != 1 {
+            return self.take_by_backlogs(limit).await;
         }
 
+        // With one partition there is nothing to choose, so take from it directly.
+        self.take_from_partition(0, self.demand.most).await?;
+
+        // The cached policy may omit partitions that were added since, and those may have messages.
+        let is_partition_empty = self.is_empty() && self.last_error.is_none();
+        if is_partition_empty {
+            let has_grown = self.has_several_partitions().await?;
+            if has_grown {
+                return self.take_by_backlogs(limit).await;
+            }
+        }
+        Ok(Attempt::Finished)
+    }
+
+    /// Reads the partitions' backlogs for at most `limit`, and takes the most urgent messages.
+    async fn take_by_backlogs(&mut self, limit: Option<Duration>) -> Result<Attempt, Error> {
         let mut timeout = limit.map_or(Timeout::Never, |it| self.timeout(Moment::now() + it));
         let backlogs = self.read_backlogs(&mut timeout).await?;
         self.take_most_urgent(backlogs).await?;
@@ -340,6 +344,8 @@ impl Pop {
         // back the messages that remain in it.
         while let Some(message) = deliveries.messages.front() {
             let headers = message.headers.iter().map(|(name, value)| name.len() + value.len());
+
+            // A message that does not fit stays counted, which marks the batch as full.
             self.batch_bytes += message.payload.len() + headers.sum::<usize>();
             if self.batch_bytes > VALUE_BYTES_MAX && !self.is_empty() {
                 break;

@@ -48,6 +48,23 @@ struct BatchKey {
     key: Vec<u8>,
 }
 
+impl BatchKey {
+    /// Returns the key for the messages that have no group, and a deduplication id that starts with
+    /// `prefix`. Returns `None` if there are fewer than two, because one needs no shared key.
+    fn of(messages: &[Outgoing], prefix: Vec<u8>) -> Option<BatchKey> {
+        let drafts = messages.iter().map(Outgoing::draft);
+        let mut sharing = drafts.filter(|draft| draft.follows_batch_key(&prefix));
+        let first = sharing.next()?;
+        let has_second = sharing.next().is_some();
+        has_second.then(|| BatchKey { prefix, key: first.dedup.to_vec() })
+    }
+
+    /// Returns whether this key, instead of the message's own, selects the message's partition.
+    fn routes(&self, message: &Outgoing) -> bool {
+        message.draft().follows_batch_key(&self.prefix)
+    }
+}
+
 /// The indexes of the messages to send to each partition.
 type Round = BTreeMap<u32, Vec<usize>>;
 
@@ -97,25 +114,19 @@ impl Topic {
         key: impl Into<Vec<u8>>,
         messages: impl IntoIterator<Item = M>,
     ) -> Operation<Vec<Result<Sent, Error>>> {
-        let prefix = key.into();
+        let dedup_prefix = key.into();
         let with_dedup_id = |(position, message): (u32, M)| {
             let message: Outgoing = message.into();
-            match message.draft().dedup {
-                [] => message.dedup([&prefix[..], &position.to_be_bytes()].concat()),
-                _ => message,
+            if message.draft().dedup.is_empty() {
+                message.dedup([&dedup_prefix[..], &position.to_be_bytes()].concat())
+            } else {
+                message
             }
         };
         let messages: Vec<_> = (0..).zip(messages).map(with_dedup_id).collect();
 
-        // The messages that must stay together are all routed by the id of the first one. A single
-        // such message needs no shared key.
-        let mut together =
-            messages.iter().map(Outgoing::draft).filter(|it| it.follows_batch_key(&prefix));
-        let routing_key = match (together.next(), together.next()) {
-            (Some(first), Some(_)) => Some(first.dedup.to_vec()),
-            _ => None,
-        };
-        self.send_batch(messages, routing_key.map(|key| BatchKey { prefix, key }))
+        let batch_key = BatchKey::of(&messages, dedup_prefix);
+        self.send_batch(messages, batch_key)
     }
 
     fn send_batch(
@@ -208,7 +219,7 @@ impl Sending {
     /// Returns the batch's shared routing key, or `None` if the message at index `at` is routed by
     /// its own key.
     fn batch_key_of(&self, at: usize) -> Option<&BatchKey> {
-        self.batch.as_ref().filter(|it| self.messages[at].draft().follows_batch_key(&it.prefix))
+        self.batch.as_ref().filter(|it| it.routes(&self.messages[at]))
     }
 
     /// The partition that a message is sent to first.
@@ -330,45 +341,38 @@ impl Sending {
         known: &KnownPolicy,
         next_round: &mut Round,
     ) {
-        // A batch that was sent before may have been sent below feature level 15, where each
-        // message was routed by its own id instead of the batch's shared key. Only the partition
-        // that has a message detects its duplicate, so go back to that routing.
-        let gives_up_batch_key = self.was_batch_sent_before(indexes, receipts);
+        // If this send repeats an earlier one, stop using the batch key. The original may date from
+        // below feature level 15, which routes each message by its own key, and only the partition
+        // that has a message can detect its duplicate.
+        let is_repeat = self.was_batch_sent_before(indexes, receipts);
+        let abandoned_key = if is_repeat { self.batch.take() } else { None };
 
         for (&index, receipt) in indexes.iter().zip(receipts) {
-            if receipt.send_status() == Some(SendStatus::Moved) {
-                // If the known policy has no next partition, `run` refreshes it and starts over.
-                let next =
-                    self.partition_after_redirect(index, partition, gives_up_batch_key, known);
-                if let Some(next) = next {
-                    next_round.entry(next).or_default().push(index);
-                }
-            } else {
+            if receipt.send_status() != Some(SendStatus::Moved) {
                 self.results[index] = Some(self.result_of(partition, receipt));
+                continue;
             }
-        }
 
-        // Clear the key only now, because the loop needs it to tell which messages it had routed.
-        if gives_up_batch_key {
-            self.batch = None;
+            let message = &self.messages[index];
+            let next = if abandoned_key.as_ref().is_some_and(|key| key.routes(message)) {
+                // The message starts over with its own key.
+                Some(partition::first(message.draft().key(), &known.policy))
+            } else {
+                partition::next(self.routing_key_of(index), &known.policy, partition)
+            };
+
+            // If the known policy has no next partition, `run` refreshes it and starts over.
+            if let Some(next) = next {
+                next_round.entry(next).or_default().push(index);
+            }
         }
     }
 
-    /// Returns the partition to try after `moved_from` has redirected the message at index `at`, or
-    /// `None` if the policy `known` has no later partition for it.
-    fn partition_after_redirect(
-        &self,
-        at: usize,
-        moved_from: u32,
-        gives_up_batch_key: bool,
-        known: &KnownPolicy,
-    ) -> Option<u32> {
-        let message_key = self.messages[at].draft().key();
+    /// Returns the key that selects the partition of the message at index `at`.
+    fn routing_key_of(&self, at: usize) -> &[u8] {
         match self.batch_key_of(at) {
-            // The message was routed by the batch key, and now starts over with its own key.
-            Some(_) if gives_up_batch_key => Some(partition::first(message_key, &known.policy)),
-            Some(batch) => partition::next(&batch.key, &known.policy, moved_from),
-            None => partition::next(message_key, &known.policy, moved_from),
+            Some(batch) => &batch.key,
+            None => self.messages[at].draft().key(),
         }
     }
 

@@ -59,6 +59,15 @@ fn note_awaited(shared: &Arc<Shared>) {
     });
 }
 
+/// Runs `poll`, and also returns the client that `poll_slot` has recorded meanwhile.
+#[inline]
+fn record_awaited<T>(poll: impl FnOnce() -> T) -> (T, Awaited) {
+    // This call may itself run inside another future's poll, so that poll's record is put back.
+    let enclosing_record = swap_awaited(Awaited::Unknown);
+    let polled = poll();
+    (polled, swap_awaited(enclosing_record))
+}
+
 #[inline]
 fn swap_awaited(new: Awaited) -> Awaited {
     AWAITED.try_with(|awaited| awaited.replace(new)).unwrap_or(Awaited::NotAsked)
@@ -98,17 +107,9 @@ pub(crate) fn block_until<T>(
     let mut parker = PARKER.try_with(Cell::take).ok().flatten().unwrap_or_else(Parker::new);
 
     let result = loop {
-        // The signal is cleared before the poll, so that a wake-up during the poll is not lost.
-        // Unlike a store, `swap` also reads the signal, which makes everything that an earlier
-        // waker wrote visible to the poll.
-        parker.signal.is_set.swap(false, Ordering::SeqCst);
-
-        // During the poll, `poll_slot` records in a thread-local which client the future waits for.
-        // This call may itself run inside another future's poll, so that poll's record is put back.
-        let enclosing_record = swap_awaited(Awaited::Unknown);
-        let polled = poll(&mut Context::from_waker(&parker.waker));
-        let awaited = swap_awaited(enclosing_record);
-
+        // Clear the signal before the poll, so that a wake-up during the poll is not lost.
+        parker.signal.clear();
+        let (polled, awaited) = record_awaited(|| poll(&mut Context::from_waker(&parker.waker)));
         if let Poll::Ready(result) = polled {
             break Some(result);
         }
@@ -116,20 +117,11 @@ pub(crate) fn block_until<T>(
             break None;
         }
 
-        let Awaited::Client(shared) = awaited else {
-            // The poll recorded no client, so there are no sockets to read. Wait for the waker.
-            parker.park(deadline);
-            continue;
-        };
-
-        // Only the first blocked thread reads the client's sockets. If it was woken while it read
-        // them, `park` returns at once.
-        let others_blocked = shared.blocked.fetch_add(1, Ordering::Relaxed);
-        if others_blocked == 0 {
-            parker.read_sockets(&shared, deadline);
+        // If the future waits for a client's reply, this thread can read that reply itself.
+        match awaited {
+            Awaited::Client(shared) => parker.read_or_park(&shared, deadline),
+            Awaited::NotAsked | Awaited::Unknown => parker.park(deadline),
         }
-        parker.park(deadline);
-        shared.blocked.fetch_sub(1, Ordering::Relaxed);
     };
 
     let _exiting = PARKER.try_with(|kept| kept.set(Some(parker)));
@@ -152,6 +144,13 @@ struct Signal {
 impl Signal {
     fn is_set(&self) -> bool {
         self.is_set.load(Ordering::SeqCst)
+    }
+
+    #[inline]
+    fn clear(&self) {
+        // Unlike a store, `swap` also reads the signal, which makes everything that an earlier
+        // waker wrote visible to this thread.
+        self.is_set.swap(false, Ordering::SeqCst);
     }
 
     fn sleep_on(&self, shared: Option<&Arc<Shared>>) {
@@ -203,6 +202,20 @@ impl Parker {
                 Some(left) => std::thread::park_timeout(left),
             }
         }
+    }
+
+    /// Blocks until the thread is woken or the deadline passes. The first thread that blocks on the
+    /// client reads its sockets meanwhile.
+    #[inline]
+    fn read_or_park(&mut self, shared: &Arc<Shared>, deadline: Moment) {
+        let others_blocked = shared.blocked.fetch_add(1, Ordering::Relaxed);
+        if others_blocked == 0 {
+            self.read_sockets(shared, deadline);
+        }
+
+        // This returns at once if the thread was woken while it read the sockets.
+        self.park(deadline);
+        shared.blocked.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Reads the client's sockets until the thread is woken or the deadline passes. Returns at once

@@ -268,9 +268,27 @@ impl Shared {
     /// `reader` is released before the callers are woken, because a woken caller may preempt this
     /// thread and want to read the sockets itself.
     pub(super) fn read(self: &Arc<Shared>, reader: impl Deref<Target = Reader>) {
-        // Reuse this thread's two empty lists, for the socket reads and for the completed calls.
-        let (mut reads, completions) = SPARE.try_with(Cell::take).unwrap_or_default();
+        let (mut reads, spare_completions) = SPARE.try_with(Cell::take).unwrap_or_default();
+        self.read_ready_sockets(&reader, &mut reads);
 
+        // Handle the frames. Publish the layout before any caller sees a reply that depends on it.
+        let ((), mut todo) = self.run_locked(|inner, now| {
+            inner.reuse_for_completions(spare_completions);
+            inner.on_reads(now, &mut reads);
+            self.publish_layout(inner.core.layout());
+        });
+        drop(reader);
+
+        // Wake the callers of the completed calls.
+        self.perform(&mut todo);
+
+        // Both lists are empty again, so keep their memory for this thread's next read.
+        let _exiting = SPARE.try_with(|spare| spare.set((reads, todo.completions)));
+    }
+
+    /// Reads each socket that `reader` found ready, and adds the results to the empty list `reads`.
+    #[inline]
+    fn read_ready_sockets(&self, reader: &Reader, reads: &mut Vec<Read>) {
         // Take the ready connections' buffers under the mutex, and read the sockets without it.
         let mut inner = self.lock();
         let now = Moment::now();
@@ -281,23 +299,9 @@ impl Shared {
         }
         drop(inner);
 
-        for read in &mut reads {
+        for read in reads {
             read.run();
         }
-
-        // Handle the frames under the mutex. That fills `completions`, which comes back as
-        // `todo.completions`. Publish the layout before any caller sees a reply that depends on it.
-        let ((), mut todo) = self.run_locked(|inner, now| {
-            inner.on_reads(now, &mut reads, completions);
-            self.publish_layout(inner.core.layout());
-        });
-        drop(reader);
-
-        // Wake the callers, which empties `todo.completions` again.
-        self.perform(&mut todo);
-
-        // Keep both lists for the next read. That fails only if the thread is exiting.
-        let _exiting = SPARE.try_with(|spare| spare.set((reads, todo.completions)));
     }
 
     /// Copies the core's shard layout to `self.layout`. It is called after each read, because only

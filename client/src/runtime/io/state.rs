@@ -312,12 +312,16 @@ impl Inner {
         self.core.on_wall_clock(now, node, u64::try_from(since.as_millis()).unwrap_or(0));
     }
 
-    /// Handles the frames from completed socket reads. `spare` is an empty vector, which is reused
-    /// for the outcomes of the calls that those frames complete.
-    pub fn on_reads(&mut self, now: Moment, reads: &mut Vec<Read>, spare: Vec<Completion>) {
+    /// Uses the memory of the empty list `spare` for the next `Todo::completions`, which saves an
+    /// allocation.
+    #[inline]
+    pub fn reuse_for_completions(&mut self, spare: Vec<Completion>) {
         debug_assert!(self.todo.completions.is_empty() && spare.is_empty());
         self.todo.completions = spare;
+    }
 
+    /// Handles the frames from completed socket reads, and empties `reads`.
+    pub fn on_reads(&mut self, now: Moment, reads: &mut Vec<Read>) {
         for mut read in reads.drain(..) {
             let link = read.link;
             // A new connection's first frame is the reply to its hello.

@@ -122,44 +122,51 @@ impl Inbox {
     ///
     /// # Errors
     /// Fails if a malformed frame follows them.
-    pub fn frames(
-        &mut self,
-        mut on_frame: impl FnMut(&Header, Body<'_, '_>),
-    ) -> Result<(), WireError> {
+    pub fn frames(&mut self, on_frame: impl FnMut(&Header, Body<'_, '_>)) -> Result<(), WireError> {
         let frame_sizes = || self.frames.iter().map(|(_, size)| *size);
         let framed_bytes: usize = frame_sizes().sum();
 
         // If any frame is large, the frames are split off the buffer, so that callers can keep
         // parts of it without a copy.
         let has_large = frame_sizes().any(|size| self.is_large(size));
-        let shared_frames =
-            if has_large { Some(self.buffer.split_to(framed_bytes).freeze()) } else { None };
+        let split_off = has_large.then(|| self.buffer.split_to(framed_bytes).freeze());
+        self.pass_frames(split_off.as_ref(), framed_bytes, on_frame);
 
-        let mut remaining_frames: &[u8] = match &shared_frames {
-            Some(shared_frames) => shared_frames,
-            None => &self.buffer[..framed_bytes],
-        };
-
-        // A large frame refers to `shared_frames`. Values from a small frame are copied instead, so
-        // that they do not keep those bytes alive.
-        let mut value_copier = Values::new(remaining_frames);
-        for (header, size) in &self.frames {
-            let bytes = &remaining_frames[HEADER_BYTES..*size];
-            let body = match &shared_frames {
-                Some(shared_frames) if self.is_large(*size) => Body::Shared(bytes, shared_frames),
-                _ => Body::Borrowed(bytes, &mut value_copier),
-            };
-            on_frame(header, body);
-            remaining_frames = &remaining_frames[*size..];
-        }
-
-        // Move an incomplete frame to the front. After `split_to`, it is already there.
-        if !has_large && framed_bytes > 0 {
+        // Otherwise the frames are still in the buffer, so move the bytes after them to the front.
+        if split_off.is_none() && framed_bytes > 0 {
             self.buffer.copy_within(framed_bytes..self.filled, 0);
         }
         self.filled -= framed_bytes;
         self.frames.clear();
         self.error.take().map_or(Ok(()), Err)
+    }
+
+    /// Calls `on_frame` for each frame. The frames are in `split_off`, or else in the first
+    /// `framed_bytes` of the buffer.
+    #[inline]
+    fn pass_frames(
+        &self,
+        split_off: Option<&Bytes>,
+        framed_bytes: usize,
+        mut on_frame: impl FnMut(&Header, Body<'_, '_>),
+    ) {
+        let mut remaining: &[u8] = match split_off {
+            Some(shared) => shared,
+            None => &self.buffer[..framed_bytes],
+        };
+
+        // A large frame shares the bytes that were split off. Values from a small frame are copied
+        // instead, so that they do not keep those bytes alive.
+        let mut value_copier = Values::new(remaining);
+        for (header, size) in &self.frames {
+            let bytes = &remaining[HEADER_BYTES..*size];
+            let body = match split_off {
+                Some(shared) if self.is_large(*size) => Body::Shared(bytes, shared),
+                _ => Body::Borrowed(bytes, &mut value_copier),
+            };
+            on_frame(header, body);
+            remaining = &remaining[*size..];
+        }
     }
 
     /// True if a frame fills so much of the buffer's allocation that a value from it may keep the

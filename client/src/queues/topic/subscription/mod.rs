@@ -174,8 +174,10 @@ impl Topic {
             }
             let version = written?;
 
-            // Wait for the other partitions, and read their count through this same handle.
-            return self.await_change(version, &self).await;
+            // Wait for the other partitions. Read their count from the subscription, because the
+            // client may have no right to read the topic.
+            let count_source = &self;
+            return self.await_change(version, count_source).await;
         }
         Err(self.refused(CHANGE, 0, Code::TopicChanged))
     }
@@ -266,11 +268,11 @@ impl Topic {
     }
 
     /// Waits until every partition has applied the change with this version. The partitions are
-    /// counted after the change, through the handle `counted`, because only those added later fetch
-    /// the subscriptions before they accept messages.
-    async fn await_change(&self, version: u64, counted: &Topic) -> Result<(), Error> {
+    /// counted after the change, through the handle `count_source`, because only those added later
+    /// fetch the subscriptions before they accept messages.
+    async fn await_change(&self, version: u64, count_source: &Topic) -> Result<(), Error> {
         let wait = async {
-            let partitions = counted.read_policy().await?.policy.partitions;
+            let partitions = count_source.read_policy().await?.policy.partitions;
             let how = SubscriptionAction::Await;
             let wait = |it| self.change_subscription(it, how, version, &Subscription::DEFAULT);
             all((1..partitions).map(wait)).await.map(drop)
