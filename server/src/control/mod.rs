@@ -207,61 +207,53 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let tls = site.guard.tls().cloned();
     let mut roll_calls = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers, tls);
 
-    let Setup { inbox, facts, plane, dir, manifest, segments_max, nodes, stop, .. } = setup;
-    let node = facts.node;
-    let data_plane = WeakDataPlane(plane);
-    let state = Rc::new(State::new(facts, data_plane.clone(), nodes, Arc::clone(&site.guard)));
-
-    // Start the threads that do blocking file I/O.
-    let Manifest { writer, segment_bytes, .. } = manifest;
-    let writers = Writers { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
-    let segment_writers = writers
-        .start_segments(&data_plane, Arc::clone(&state.segments_made))
-        .map_err(|e| Fatal::WalWrite(format!("cannot start the segment threads: {e}")))?;
-    let (manifest_updates, manifest_writer) =
-        writers::start_manifest(Arc::clone(&dir), manifest, setup.check_every, &state)
-            .map_err(|e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")))?;
-    let page_workers = PageWorkers::start(dir.path(), &data_plane)
-        .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
-    let snapshot_writers = SnapshotWriters::start(dir.path(), &data_plane)
-        .map_err(|e| Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}")))?;
+    let data_plane = WeakDataPlane(setup.plane);
+    let guard = Arc::clone(&site.guard);
+    let state = Rc::new(State::new(setup.facts, data_plane.clone(), setup.nodes, guard));
+    let file_threads = FileThreads::start(
+        &setup.dir,
+        setup.manifest,
+        setup.segments_max,
+        setup.check_every,
+        &state,
+    )?;
 
     // Give the HTTP handlers access to the running node.
-    let facts = Arc::clone(&state.facts);
-    let gather = start_gathering(&state);
-    let Setup { gateway_threads, principals_max, .. } = setup;
-    site.serving.get_or_init(|| Serving { facts, gather, gateway_threads, principals_max });
+    let serving = Serving {
+        facts: Arc::clone(&state.facts),
+        gather: start_gathering(&state),
+        gateway_threads: setup.gateway_threads,
+        principals_max: setup.principals_max,
+    };
+    site.serving.get_or_init(|| serving);
     publish_members(site, &state, &setup.on_members);
 
     http::spawn(await_policy(Rc::clone(&state)));
     // Timings are collected from now on, until `finish_timings` is awaited at shutdown.
     let finish_timings = timings::observe(&state);
-    http::spawn(headroom::measure(data_plane.clone(), dir.path().to_owned(), site.memory));
+    http::spawn(headroom::measure(data_plane.clone(), setup.dir.path().to_owned(), site.memory));
     http::spawn(watch_files(data_plane.clone()));
     http::spawn(leaders::watch(Rc::clone(&state)));
 
-    let mut bell = doorbell(&inbox)?;
+    let mut bell = doorbell(&setup.inbox)?;
     let mut recipients = Recipients {
         state: &state,
         site,
-        dir: &dir,
-        segment_writers: &segment_writers,
-        snapshot_writers: &snapshot_writers,
-        page_workers: &page_workers,
-        manifest_updates: &manifest_updates,
+        dir: &setup.dir,
+        file_threads: &file_threads,
         roll_calls: &mut roll_calls,
         on_members: &setup.on_members,
     };
     while !state.has_ended() {
-        if stop.is_asked() {
-            start_resigning(&state, site, &stop, setup.resign_within);
+        if setup.stop.is_asked() {
+            start_resigning(&state, site, &setup.stop, setup.resign_within);
         }
 
-        while let Some(message) = inbox.take() {
+        while let Some(message) = setup.inbox.take() {
             recipients.dispatch(message).await;
         }
 
-        state.leaders.borrow_mut().log_changes(node);
+        state.leaders.borrow_mut().log_changes(state.facts.node);
         wait_for_message(&state, &mut bell).await;
     }
 
@@ -269,18 +261,68 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     (setup.start_watchdog)();
     data_plane.stop();
     finish_timings.await;
-
-    // Wait for the file threads. The manifest's writer ends only once its sender is dropped.
-    snapshot_writers.join();
-    drop(manifest_updates);
-    segment_writers.join();
-    // The panic hook has already reported any panic.
-    let _ = manifest_writer.join();
-    page_workers.join();
+    file_threads.join();
 
     // A deleted data directory does not stop the node, but makes its exit a failure.
     let fatal = state.fatal.take().or_else(|| data_plane.lost_files());
     fatal.map_or(Ok(()), Err)
+}
+
+/// The threads that do the control plane's blocking file I/O.
+struct FileThreads {
+    segment_writers: Workers<SegmentJob>,
+    snapshot_writers: SnapshotWriters,
+    page_workers: PageWorkers,
+    /// The queue of `manifest_writer`.
+    manifest_updates: Sender<Nodes>,
+    manifest_writer: JoinHandle<()>,
+}
+
+impl FileThreads {
+    /// Starts the threads. Each WAL has at most `segments_max` segments, and the manifest is
+    /// checked for damage every `check_every`.
+    fn start(
+        dir: &Arc<DataDir>,
+        manifest: Manifest,
+        segments_max: u32,
+        check_every: Duration,
+        state: &State,
+    ) -> Result<FileThreads, Fatal> {
+        let data_plane = &state.data_plane;
+        let Manifest { writer, segment_bytes, .. } = manifest;
+        let data_dir = dir.path().to_owned();
+
+        let segment_writers = Writers { data_dir, writer, segment_bytes, segments_max }
+            .start_segments(data_plane, Arc::clone(&state.segments_made))
+            .map_err(|e| Fatal::WalWrite(format!("cannot start the segment threads: {e}")))?;
+        let (manifest_updates, manifest_writer) =
+            writers::start_manifest(Arc::clone(dir), manifest, check_every, state).map_err(
+                |e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")),
+            )?;
+        let page_workers = PageWorkers::start(dir.path(), data_plane)
+            .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
+        let snapshot_writers = SnapshotWriters::start(dir.path(), data_plane)
+            .map_err(|e| Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}")))?;
+
+        Ok(FileThreads {
+            segment_writers,
+            snapshot_writers,
+            page_workers,
+            manifest_updates,
+            manifest_writer,
+        })
+    }
+
+    /// Ends the threads, and waits for them.
+    fn join(self) {
+        self.snapshot_writers.join();
+        // The manifest's writer ends only once its sender is dropped.
+        drop(self.manifest_updates);
+        self.segment_writers.join();
+        // The panic hook has already reported any panic.
+        let _ = self.manifest_writer.join();
+        self.page_workers.join();
+    }
 }
 
 /// The parts of the control plane that act on the engines' messages.
@@ -288,10 +330,7 @@ struct Recipients<'a> {
     state: &'a Rc<State>,
     site: &'a Site,
     dir: &'a DataDir,
-    segment_writers: &'a Workers<SegmentJob>,
-    snapshot_writers: &'a SnapshotWriters,
-    page_workers: &'a PageWorkers,
-    manifest_updates: &'a Sender<Nodes>,
+    file_threads: &'a FileThreads,
     roll_calls: &'a mut RollCalls,
     on_members: &'a dyn Fn(),
 }
@@ -300,17 +339,10 @@ impl Recipients<'_> {
     /// Handles a message, or passes it to the thread that does. Waits only if the queue of the
     /// manifest's writer is full.
     async fn dispatch(&mut self, message: ToControl) {
-        let Self {
-            state,
-            site,
-            dir,
-            segment_writers,
-            snapshot_writers,
-            page_workers,
-            manifest_updates,
-            on_members,
-            ..
-        } = *self;
+        let Self { state, site, dir, file_threads, on_members, .. } = *self;
+        let FileThreads {
+            segment_writers, snapshot_writers, page_workers, manifest_updates, ..
+        } = file_threads;
 
         match message {
             ToControl::MakeSegment { engine, slot } => {

@@ -6,6 +6,7 @@ use super::failure::Failure;
 use super::plan::descriptor_needs;
 use crate::config::{Config, WalSpace};
 use crate::descriptors;
+use engine::cluster::NodeRecord;
 use engine::cluster::regroup::{Decision, Wanted, decide};
 use node::storage::data_dir::{DataDir, Manifest};
 use node::storage::wal::segments;
@@ -23,54 +24,81 @@ pub(super) fn regroup(
     // Complete or discard an earlier change that was interrupted.
     dir.finish_regroup(&manifest)?;
 
-    let old_engines = manifest.engines;
-    // Without --engines, aim for one engine per data thread that this host can run.
-    let cores = config.threads(config.cores);
-    let wanted = config.engines_asked.map_or(Wanted::Cores(cores), Wanted::Exactly);
-    let (Wanted::Cores(asked) | Wanted::Exactly(asked)) = wanted;
+    let wanted = wanted_engines(config);
+    let (Wanted::Cores(wanted_count) | Wanted::Exactly(wanted_count)) = wanted;
     let warn_unchanged = |why: &dyn std::fmt::Display| {
-        warn!(target: LOG_TARGET, "keeping {old_engines} engines instead of {asked}: {why}");
+        warn!(target: LOG_TARGET, "keeping {} engines instead of {wanted_count}: {why}", manifest.engines);
     };
 
-    let Decision { record: new_record, limit: why_not_as_asked } =
-        decide(&manifest.record(), wanted);
+    // The cluster may allow fewer engines than are wanted, or no change at all. `limit` says why.
+    let Decision { record: new_record, limit } = decide(&manifest.record(), wanted);
     let Some(new_record) = new_record else {
-        // The engine count stays.
-        if let Some(why) = &why_not_as_asked {
-            warn_unchanged(why);
+        if let Some(why) = limit {
+            warn_unchanged(&why);
         }
         return Ok(manifest);
     };
 
+    let new_engines = new_record.engines;
+    match change_engines(config, dir, &manifest, new_record)? {
+        Outcome::Regrouped(new_manifest) => {
+            if let Some(why) = limit {
+                warn!(target: LOG_TARGET, "using {new_engines} engines instead of {wanted_count}: {why}");
+            }
+            Ok(new_manifest)
+        }
+        Outcome::Unchanged { why } => {
+            warn_unchanged(&why);
+            Ok(manifest)
+        }
+    }
+}
+
+/// Returns the count from `--engines`, or else one engine for each core that the node may use.
+fn wanted_engines(config: &Config) -> Wanted {
+    match config.engines_asked {
+        Some(engines) => Wanted::Exactly(engines),
+        // `threads` caps the count at the number of CPUs that `--pin` lists.
+        None => Wanted::Cores(config.threads(config.cores)),
+    }
+}
+
+/// The result of an attempt to change the engine count. The node can start after either.
+enum Outcome {
+    Regrouped(Manifest),
+    Unchanged { why: String },
+}
+
+/// Rewrites the data directory for the engine count in `new_record`, if this host can afford it.
+/// After an error, the node must not start.
+fn change_engines(
+    config: &Config,
+    dir: &DataDir,
+    manifest: &Manifest,
+    new_record: NodeRecord,
+) -> Result<Outcome, Failure> {
+    let old_engines = manifest.engines;
     let new_engines = new_record.engines;
     let began = Instant::now();
 
     // The new engines must leave enough file descriptors for clients.
     let needs = descriptor_needs(config, &new_record);
     if let Err(why) = descriptors::connection_limits(descriptors::files_max(), needs) {
-        warn_unchanged(&why);
-        return Ok(manifest);
+        return Ok(Outcome::Unchanged { why: why.to_string() });
     }
 
     info!(target: LOG_TARGET, "regrouping the data directory from {old_engines} to {new_engines} engines");
-    let segments_max = segments_max_of_new_wals(config, dir, &manifest, new_engines);
-
-    // After an error, the node must not start. After a refusal, the directory is unchanged.
-    let regrouped_or_refused = dir.regroup(&manifest, new_record, segments_max)?;
-    let regrouped = match regrouped_or_refused {
-        Ok(regrouped) => regrouped,
-        Err(refusal) => {
-            warn_unchanged(&format_args!("{refusal}. The next start tries again"));
-            return Ok(manifest);
+    let segments_max = segments_max_of_new_wals(config, dir, manifest, new_engines);
+    match dir.regroup(manifest, new_record, segments_max)? {
+        Ok(new_manifest) => {
+            let took_ms = began.elapsed().as_millis();
+            info!(target: LOG_TARGET, engines = new_engines, took_ms, "regrouped the data directory");
+            Ok(Outcome::Regrouped(new_manifest))
         }
-    };
-
-    let took_ms = began.elapsed().as_millis();
-    info!(target: LOG_TARGET, engines = new_engines, took_ms, "regrouped the data directory");
-    if let Some(why) = why_not_as_asked {
-        warn!(target: LOG_TARGET, "using {new_engines} engines instead of {asked}: {why}");
+        Err(refusal) => {
+            Ok(Outcome::Unchanged { why: format!("{refusal}. The next start tries again") })
+        }
     }
-    Ok(regrouped)
 }
 
 /// Returns the maximum number of segments in each WAL once the node has `new_engines` engines.

@@ -94,7 +94,8 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     facts.startup = node.started.elapsed();
     log_ready(&facts);
 
-    // This thread now runs the control plane, until a stop request or a fatal error.
+    // Pass the running node to the control thread, and wait until a stop request or a fatal error
+    // ends that thread.
     let ended = node.control.run(Setup {
         inbox: node.inbox,
         facts,

@@ -66,21 +66,9 @@ async fn next_piece(
     deadline: Option<Instant>,
 ) -> Option<Bytes> {
     let time_left = deadline.map(|end| end.saturating_duration_since(Instant::now()));
-    let silence = async {
-        match time_left {
-            // The deadline comes before the next keep-alive, and ends the stream.
-            Some(time_left) if time_left < SILENCE_MAX => {
-                sleep(time_left).await;
-                None
-            }
-            _ => {
-                sleep(SILENCE_MAX).await;
-                Some(Bytes::from_static(KEEP_ALIVE))
-            }
-        }
-    };
+    let is_past_deadline = time_left == Some(Duration::ZERO);
 
-    let event_or_silence = async { Ok(or(events.next(), silence).await) };
+    let event_or_silence = async { Ok(or(events.next(), silence(time_left)).await) };
     let piece = match gateway.unless_stopping(event_or_silence).await {
         Ok(piece) => piece,
         Err(_stopping) => return None,
@@ -88,6 +76,19 @@ async fn next_piece(
 
     // `or` prefers a ready event to the timer. Without this check, a stream that always has an
     // event ready would run past its deadline.
-    let was_overdue = time_left == Some(Duration::ZERO);
-    if was_overdue { None } else { piece }
+    if is_past_deadline { None } else { piece }
+}
+
+/// Returns a keep-alive after [`SILENCE_MAX`], or `None` after `time_left` if that is shorter.
+async fn silence(time_left: Option<Duration>) -> Option<Bytes> {
+    match time_left {
+        Some(time_left) if time_left < SILENCE_MAX => {
+            sleep(time_left).await;
+            None
+        }
+        _ => {
+            sleep(SILENCE_MAX).await;
+            Some(Bytes::from_static(KEEP_ALIVE))
+        }
+    }
 }

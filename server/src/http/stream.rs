@@ -37,7 +37,8 @@ pub struct Stream {
 
 struct Tls {
     session: Session,
-    outcome: Handshake,
+    /// The identity that the client has proved in the handshake.
+    client_identity: Handshake,
     /// Decrypted bytes that the caller has not read yet.
     received: Vec<u8>,
     /// Outgoing ciphertext. Its first `written` bytes have already been written to the socket.
@@ -117,7 +118,7 @@ impl Stream {
 
     /// The outcome of the handshake, or `None` without TLS.
     pub fn handshake(&self) -> Option<Handshake> {
-        self.tls.as_ref().map(|tls| tls.outcome.clone())
+        self.tls.as_ref().map(|tls| tls.client_identity.clone())
     }
 
     /// True if TLS output is still buffered, waiting to be written to the socket.
@@ -164,7 +165,7 @@ impl Tls {
     fn new(session: Session) -> Box<Tls> {
         Box::new(Tls {
             session,
-            outcome: Handshake::ANONYMOUS,
+            client_identity: Handshake::ANONYMOUS,
             received: Vec::new(),
             unsent: Vec::new(),
             written: 0,
@@ -186,9 +187,11 @@ impl Tls {
                 return Err(io::Error::new(ErrorKind::UnexpectedEof, why));
             }
 
+            // Identifying the client looks up its certificate's CA, so the limiter paces that too.
+            // The last step leaves the final identity.
             let step = || {
                 let received = self.receive(&buffer[..count]);
-                self.outcome = security.handshake(&self.session);
+                self.client_identity = security.handshake(&self.session);
                 received
             };
             let received = limiter.run(step).await;

@@ -339,9 +339,7 @@ impl GroupSaver<'_> {
     /// becomes. There can be several if the new cluster has more shards than the backup.
     fn save_snapshots(&mut self) -> Result<(), RestoreError> {
         let GroupSaver { backup, conversion, dirs, write_failed, .. } = *self;
-        // A section has pages and then a snapshot. The pages are saved, so only the snapshot is
-        // left.
-        let OpenSection { header, unsaved: snapshot, saved_pages } =
+        let OpenSection { header, unsaved, saved_pages } =
             self.section.take().expect("a section begins before it ends");
         let old_group = GroupId(header.group);
         let index = Index(header.index);
@@ -349,6 +347,11 @@ impl GroupSaver<'_> {
         if index == Index::ZERO {
             return Err(backup.damaged("a group's snapshot has log index 0"));
         }
+
+        // A section has pages and then a snapshot, and the pages are already saved.
+        let snapshot = unsaved;
+        // Shards may have been split in the old cluster, or by this restore.
+        let has_split_shards = conversion.shards > backup.source.bootstrap_shards;
 
         for new_group in conversion.successors(old_group) {
             let restored =
@@ -360,9 +363,8 @@ impl GroupSaver<'_> {
                     Restoration::state(&restored.snapshot).unwrap_or_default().to_vec();
             }
 
-            // The pages were saved under `old_group`. If shards were split, in the old cluster or
-            // by this restore, each new group keeps only the message bodies of its own queues.
-            let has_split_shards = conversion.shards > backup.source.bootstrap_shards;
+            // The pages were saved under `old_group`. After a split, each new group keeps only the
+            // message bodies of its own queues.
             if has_split_shards {
                 dirs.divide_pages(old_group, &saved_pages.pages(), new_group, &restored)
                     .map_err(write_failed)?;

@@ -159,13 +159,8 @@ impl<'a> Visitor<'a> {
         slots: Fill,
         renews: impl Fn() -> bool,
     ) -> Result<(), Refusal> {
-        let own_connections = || {
-            lock(&self.guard.connections).get(&identity.principal).map_or(0, |it| u64::from(*it))
-        };
         let is_admin = identity.rights.allows_all(Verb::ClusterAdmin);
-        let fits_share = || slots.admits(1, own_connections);
-        let fits_renewal_share = || renews() && slots.admits_renewal(own_connections());
-        if is_admin || fits_share() || fits_renewal_share() {
+        if is_admin || self.fits_fair_share(identity, slots, &renews) {
             return self.count_against_quota(identity, renews);
         }
 
@@ -175,6 +170,21 @@ impl<'a> Visitor<'a> {
             identity.name
         );
         Err(Refusal::new(Code::Busy, why))
+    }
+
+    /// True if one more connection fits the principal's share of `slots`, or fits the larger share
+    /// for a request that `renews`.
+    fn fits_fair_share(&self, identity: &Identity, slots: Fill, renews: impl Fn() -> bool) -> bool {
+        // Counting takes a lock, so it is done only if the answer depends on it.
+        let count_own_connections = || {
+            lock(&self.guard.connections).get(&identity.principal).map_or(0, |it| u64::from(*it))
+        };
+
+        let added_connections = 1;
+        if slots.admits(added_connections, count_own_connections) {
+            return true;
+        }
+        renews() && slots.admits_renewal(count_own_connections())
     }
 
     fn authenticate(&self, scheme: Scheme, presented: &[u8]) -> Standing {

@@ -153,6 +153,7 @@ impl Write {
             }
             Op::Increment => batch.increment(key, self.by.as_ref().map_or(1, |by| by.0), ttl),
             Op::Touch => batch.touch(key, ttl),
+            // A check without a version requires the key to be absent, as `if_absent` asks.
             Op::Check => batch.check(key, version),
         }
     }

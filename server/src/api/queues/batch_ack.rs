@@ -70,13 +70,21 @@ async fn ack_batch(
     // Prefer an error with an unknown outcome, because that ack may have been applied.
     let worst = failures.iter().max_by_key(|(_, error)| error.is_outcome_unknown());
     let Some((_, worst)) = worst else { return Ok(()) };
-    let problem = Problem::from(worst.clone());
-    let is_partly_acked = failures.len() < count;
-    let problem = if is_partly_acked { problem.partly_applied() } else { problem };
 
-    let failed = failures.into_iter().map(|(receipt, error)| {
-        let code = ctx.gateway.attribute_session_loss(error.into()).code;
-        json!({ "receipt": receipt, "title": code.slug() })
-    });
+    let mut problem = Problem::from(worst.clone());
+    let is_partly_acked = failures.len() < count;
+    if is_partly_acked {
+        problem = problem.partly_applied();
+    }
+
+    let failed = failures.into_iter().map(|(receipt, error)| failed_ack(&ctx, receipt, error));
     Err(problem.and("failed", failed.collect::<Value>()))
+}
+
+/// Describes one failed ack, for the `failed` member of a problem document.
+fn failed_ack(ctx: &RequestContext, receipt: &Receipt, error: client::Error) -> Value {
+    // A lost session may be the gateway's own, which must not be reported as the caller's.
+    // `Route::serve` corrects that only in the problem itself, not in its members.
+    let code = ctx.gateway.attribute_session_loss(error.into()).code;
+    json!({ "receipt": receipt, "title": code.slug() })
 }

@@ -415,7 +415,8 @@ fn check_used(name: &Name, it: &QueueState<'_>) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Applies `change` to the policy of a topic, and creates the topic if there is none.
+/// Applies `change` to the policy of a topic, and creates the topic if there is none. If another
+/// caller creates the topic first, `change` is applied to that caller's policy.
 async fn configure(
     ctx: RequestContext,
     it: Which,
@@ -429,21 +430,20 @@ async fn configure(
         check_not_shrinking(&topic, partitions).await?;
     }
 
-    let configured = topic.configure(move |policy| change.apply(policy)).await;
-    let policy = match configured {
-        // The name is unused. A new topic starts from the default policy of its namespace.
-        Err(error) if error.code() == Some(Code::TopicUnknown) => {
-            let mut policy =
-                client.topics().quota(wire::name::namespace(&it.topic.0)).await?.policy;
-            change.apply(&mut policy);
-            create_or_change(&topic, policy, change).await?
-        }
-        // The name may still be a plain queue, because a change that leaves its policy as it was
-        // does not convert it to a topic. Create the topic explicitly.
+    let policy = match topic.configure(move |policy| change.apply(policy)).await {
+        // `configure` converts a plain queue to a topic only if the policy changes. With the policy
+        // of a plain queue, the name may therefore not be a topic yet.
         Ok(policy) if policy == topic::Policy::PLAIN => {
-            create_or_change(&topic, policy, change).await?
+            create_or_change_existing(&topic, policy, change).await?
         }
         Ok(policy) => policy,
+        // The name is unused. A new topic starts from the default policy of its namespace.
+        Err(error) if error.code() == Some(Code::TopicUnknown) => {
+            let namespace = wire::name::namespace(&it.topic.0);
+            let mut initial = client.topics().quota(namespace).await?.policy;
+            change.apply(&mut initial);
+            create_or_change_existing(&topic, initial, change).await?
+        }
         Err(error) => return Err(error.into()),
     };
 
@@ -466,7 +466,7 @@ async fn check_not_shrinking(topic: &topic::Topic, asked: u32) -> Result<(), Pro
 
 /// Creates the topic with the policy `initial`. If another caller has just created it with a
 /// different policy, this applies `change` to that policy instead. Returns the resulting policy.
-async fn create_or_change(
+async fn create_or_change_existing(
     topic: &topic::Topic,
     initial: topic::Policy,
     change: Policy,

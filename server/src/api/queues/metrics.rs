@@ -8,7 +8,8 @@ use crate::http::{Answer, respond};
 use crate::security::Access;
 use crate::telemetry::metrics::Exposition;
 use crate::telemetry::metrics::topics::{ScrapedSubscription, ScrapedTopic, TopicScrape};
-use client::topic::Stats;
+use client::topic::{Stats, Topics};
+use engine::status::GroupStatus;
 use hyper::StatusCode;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Deserialize;
@@ -59,49 +60,86 @@ async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape,
     let replicas = node_status.engines.iter().flat_map(|engine| &engine.groups);
     let confirmed_leaders = replicas.filter(|replica| replica.serves());
 
-    // List each shard's topics, and then its subscriptions. The two kinds have separate limits on
-    // their partitions, and each limit applies to all shards together.
-    let mut scraped_topics = Vec::new();
-    let mut scraped_subscriptions = Vec::new();
-    let mut topic_partitions_left = SCRAPED_PARTITIONS_MAX;
-    let mut subscription_partitions_left = SCRAPED_SUBSCRIPTION_PARTITIONS_MAX;
+    let mut scraper = Scraper {
+        topics_api,
+        prefix,
+        topic_partitions_left: SCRAPED_PARTITIONS_MAX,
+        subscription_partitions_left: SCRAPED_SUBSCRIPTION_PARTITIONS_MAX,
+    };
+    let mut scrape = TopicScrape::default();
     for leader in confirmed_leaders {
         // Skip the meta shard's Raft group, which has no queues.
         let Some(shard) = leader.group.shard() else { continue };
-        let scraped_topic = |stats: Stats| ScrapedTopic {
-            name: Name::of(&stats.name).to_string(),
-            group: leader.group,
-            term: leader.term,
-            total: stats.total,
-        };
+        scrape.found.extend(scraper.topics(shard, leader).await?);
+        scrape.subscriptions.extend(scraper.subscriptions(shard, leader).await?);
+    }
 
-        let shard_topics = topics_api.list_some(prefix.clone(), vec![shard], topic_partitions_left);
-        for stats in shard_topics.await? {
-            topic_partitions_left = topic_partitions_left.saturating_sub(stats.partitions.len());
-            scraped_topics.push(scraped_topic(stats));
-        }
+    scrape.is_cut = scraper.has_reached_limit();
+    Ok(scrape)
+}
 
-        let listing =
-            topics_api.subscriptions_in(prefix.clone(), shard, subscription_partitions_left);
-        let shard_subscriptions = match listing.await {
+/// Lists the topics and subscriptions of one shard after another. The two kinds have separate
+/// limits on their partitions, and each limit applies to all shards together.
+struct Scraper {
+    topics_api: Topics,
+    prefix: Vec<u8>,
+    topic_partitions_left: usize,
+    subscription_partitions_left: usize,
+}
+
+impl Scraper {
+    /// Lists the topics of `shard`, and counts their partitions against the limit.
+    async fn topics(
+        &mut self,
+        shard: u32,
+        leader: &GroupStatus,
+    ) -> Result<impl Iterator<Item = ScrapedTopic>, client::Error> {
+        let left = self.topic_partitions_left;
+        let topics = self.topics_api.list_some(self.prefix.clone(), vec![shard], left).await?;
+
+        let partitions = topics.iter().map(|it| it.partitions.len()).sum();
+        self.topic_partitions_left = left.saturating_sub(partitions);
+
+        Ok(topics.into_iter().map(|stats| scraped_topic(leader, stats)))
+    }
+
+    /// Lists the subscriptions of `shard`, and counts their partitions against the limit.
+    async fn subscriptions(
+        &mut self,
+        shard: u32,
+        leader: &GroupStatus,
+    ) -> Result<impl Iterator<Item = ScrapedSubscription>, client::Error> {
+        let left = self.subscription_partitions_left;
+        let listing = self.topics_api.subscriptions_in(self.prefix.clone(), shard, left);
+        let subscriptions = match listing.await {
             Ok(subscriptions) => subscriptions,
             // A cluster whose feature level is too low for subscriptions has none.
             Err(error) if error.code() == Some(wire::Code::LevelTooLow) => Vec::new(),
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
         };
-        for subscription in shard_subscriptions {
-            let stats = subscription.stats;
-            subscription_partitions_left =
-                subscription_partitions_left.saturating_sub(stats.partitions.len());
-            scraped_subscriptions.push(ScrapedSubscription {
-                name: Name::of(&subscription.name).to_string(),
-                of: scraped_topic(stats),
-                dropped: subscription.dropped,
-                refused: subscription.refused,
-            });
-        }
+
+        let partitions = subscriptions.iter().map(|it| it.stats.partitions.len()).sum();
+        self.subscription_partitions_left = left.saturating_sub(partitions);
+
+        Ok(subscriptions.into_iter().map(|subscription| ScrapedSubscription {
+            name: Name::of(&subscription.name).to_string(),
+            of: scraped_topic(leader, subscription.stats),
+            dropped: subscription.dropped,
+            refused: subscription.refused,
+        }))
     }
 
-    let is_cut = topic_partitions_left == 0 || subscription_partitions_left == 0;
-    Ok(TopicScrape { found: scraped_topics, subscriptions: scraped_subscriptions, is_cut })
+    fn has_reached_limit(&self) -> bool {
+        self.topic_partitions_left == 0 || self.subscription_partitions_left == 0
+    }
+}
+
+/// Labels a topic's statistics with the Raft group and the term of the `leader` that reported them.
+fn scraped_topic(leader: &GroupStatus, stats: Stats) -> ScrapedTopic {
+    ScrapedTopic {
+        name: Name::of(&stats.name).to_string(),
+        group: leader.group,
+        term: leader.term,
+        total: stats.total,
+    }
 }

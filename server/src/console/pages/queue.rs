@@ -59,6 +59,11 @@ impl Shown<'_> {
         flag.unwrap_or_default() + &show::argument(self.name)
     }
 
+    /// The command line, without `tercet`, that applies `verb` to this queue or subscription.
+    fn command(self, verb: &str) -> String {
+        format!("queue {verb} {}", self.arguments())
+    }
+
     /// Makes an action on the topic apply to the subscription instead.
     fn narrow(self, action: Action) -> Action {
         let Some(name) = self.subscription else { return action };
@@ -97,51 +102,55 @@ pub async fn sheet(
         Ok(Vec::new())
     };
 
-    // If the subscriptions cannot be read, their card shows the error, and the rest omits them.
+    // The numbers and the actions of a topic cover its subscriptions, if those could be read.
     let known_subscriptions = subscriptions_or_error.as_deref().unwrap_or_default();
-    // The numbers of a topic include those of its subscriptions.
     let summary = Summary::of(&stats, known_subscriptions);
-    let total = &summary.total;
+    sheet.lead = lead(shown, &summary);
+    sheet.tiles = tiles(&summary.total, rates.of_one(cx, &summary));
+    sheet.actions = scoped_actions(shown, &summary, known_subscriptions);
 
-    let push_and_ack_rates = rates.of_one(cx, &summary);
+    sheet.cards = common_cards(cx, shown, &stats, &summary, depths).await;
+    if is_topic_page {
+        // The list of subscriptions comes first, unless the topic has only the default one.
+        let has_named_subscriptions = summary.subscriptions > 0;
+        let position = if has_named_subscriptions { 0 } else { sheet.cards.len() };
+        let card = subscriptions(shown, subscriptions_or_error);
+        sheet.cards.insert(position, card.cli_command(shown.command("subscriptions")));
 
+        let card = schedules(cx, shown.name).await;
+        sheet.cards.push(card.cli_command(shown.command("schedule ls")));
+    }
+    sheet
+}
+
+/// Builds the cards that the pages of queues, topics and subscriptions all have.
+async fn common_cards(
+    cx: &Sources<'_>,
+    shown: Shown<'_>,
+    stats: &Stats,
+    summary: &Summary,
+    depths: &mut Depths,
+) -> Vec<Card> {
     // The queries for these three cards run concurrently.
-    let read_dead = messages(cx, shown, &stats, SubQueue::Dead);
-    let read_live = messages(cx, shown, &stats, SubQueue::Live);
-    let read_consumers = consumers(cx, shown, &stats);
+    let read_dead = messages(cx, shown, stats, SubQueue::Dead);
+    let read_live = messages(cx, shown, stats, SubQueue::Live);
+    let read_consumers = consumers(cx, shown, stats);
     let ((dead_card, live_card), consumers_card) =
         zip(zip(read_dead, read_live), read_consumers).await;
 
-    sheet.lead = lead(shown, &summary);
-    sheet.tiles = tiles(total, push_and_ack_rates);
-    sheet.actions = scoped_actions(shown, &summary, known_subscriptions);
-
     // The totals include named subscriptions, but the message cards do not list their messages.
     // Each card notes how many messages it omits.
-    let omitted_dead_note = named_subscriptions_note(&summary, |it| it.dead);
-    let omitted_live_note = named_subscriptions_note(&summary, live_count);
+    let dead_card = dead_card.warn_of_missing(named_subscriptions_note(summary, |it| it.dead));
+    let live_card = live_card.warn_of_missing(named_subscriptions_note(summary, live_count));
 
-    let command = |verb| format!("queue {verb} {}", shown.arguments());
-    sheet.cards = vec![
-        depths.record_and_chart(total),
-        consumers_card.cli_command(command("stats")).half_width(),
-        dead_card.warn_of_missing(omitted_dead_note).cli_command(command("dlq")),
-        live_card.warn_of_missing(omitted_live_note).cli_command(command("peek")),
-        partitions(&stats).cli_command(command("stats")),
-        policy(total),
-    ];
-    if is_topic_page {
-        let card =
-            subscriptions(shown, subscriptions_or_error).cli_command(command("subscriptions"));
-        let has_named_subscriptions = summary.subscriptions > 0;
-        if has_named_subscriptions {
-            sheet.cards.insert(0, card);
-        } else {
-            sheet.cards.push(card);
-        }
-        sheet.cards.push(schedules(cx, shown.name).await.cli_command(command("schedule ls")));
-    }
-    sheet
+    vec![
+        depths.record_and_chart(&summary.total),
+        consumers_card.cli_command(shown.command("stats")).half_width(),
+        dead_card.cli_command(shown.command("dlq")),
+        live_card.cli_command(shown.command("peek")),
+        partitions(stats).cli_command(shown.command("stats")),
+        policy(&summary.total),
+    ]
 }
 
 /// A viewer who may not read the topic may still have rights on some of its subscriptions.
@@ -178,27 +187,41 @@ fn live_count(state: &QueueState<'_>) -> u64 {
     state.ready + state.in_flight + state.delayed
 }
 
+/// Returns the page's introduction, which says what is shown and whether it delivers messages.
 fn lead(shown: Shown<'_>, summary: &Summary) -> String {
-    let lead = match (summary.own.version, summary.total.halt) {
-        (_, Halt::No) if shown.subscription.is_some() => {
-            "A subscription that is delivering messages."
-        }
-        _ if shown.subscription.is_some() => {
-            "A subscription that is paused, halted or loading: it delivers nothing."
-        }
-        _ if summary.subscriptions > 0 => {
-            "A topic with subscriptions. The numbers, the chart and the actions cover all of them. The consumers, messages \
-             and partitions are those of the default one."
-        }
-        (0, _) => "A plain queue: it has one partition, no policy and no dead letters.",
-        (_, Halt::No) => "A topic that is delivering messages.",
-        (_, Halt::Paused) => "A paused topic: it accepts messages and delivers none.",
-        (_, Halt::Breaker) => "A topic halted by its circuit breaker: too many deliveries failed.",
-        (_, Halt::DeadFull) => "A halted topic: its dead letters are at their limit.",
-    };
+    let halt = summary.total.halt;
+    let has_named_subscriptions = summary.subscriptions > 0;
 
-    let unread = " Nobody reads that one. Delete it, or it will fill up and stop the producers.";
-    format!("{lead}{}", if summary.is_default_unread() { unread } else { "" })
+    let lead = if shown.subscription.is_some() {
+        match halt {
+            Halt::No => "A subscription that is delivering messages.",
+            _ => "A subscription that is paused, halted or loading: it delivers nothing.",
+        }
+    } else if has_named_subscriptions {
+        return lead_with_subscriptions(summary);
+    } else if is_plain_queue(&summary.own) {
+        "A plain queue: it has one partition, no policy and no dead letters."
+    } else {
+        match halt {
+            Halt::No => "A topic that is delivering messages.",
+            Halt::Paused => "A paused topic: it accepts messages and delivers none.",
+            Halt::Breaker => "A topic halted by its circuit breaker: too many deliveries failed.",
+            Halt::DeadFull => "A halted topic: its dead letters are at their limit.",
+        }
+    };
+    String::from(lead)
+}
+
+/// Returns the introduction for a topic that has named subscriptions.
+fn lead_with_subscriptions(summary: &Summary) -> String {
+    let mut lead = String::from(
+        "A topic with subscriptions. The numbers, the chart and the actions cover all of them. \
+         The consumers, messages and partitions are those of the default one.",
+    );
+    if summary.is_default_unread() {
+        lead += " Nobody reads that one. Delete it, or it will fill up and stop the producers.";
+    }
+    lead
 }
 
 fn tiles(total: &QueueState<'_>, [pushed, acked]: [String; 2]) -> Vec<Tile> {

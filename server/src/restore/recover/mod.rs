@@ -30,6 +30,7 @@
 mod conflicts;
 mod directories;
 mod lineage;
+mod output;
 mod survivor;
 
 use super::RestoreError;
@@ -48,15 +49,16 @@ use node::data_plane::MakeConfig;
 use node::storage::data_dir::{DataDir, DirError, Manifest};
 use node::storage::files::sync_dir;
 use node::storage::pages;
+use output::BackupOutput;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use survivor::OtherSurvivor;
-use wire::backup::{Head, Section, Writer, version_of_level};
+use wire::backup::{Head, Section, version_of_level};
 use wire::layout::Layout;
 
 /// The time allowed for another node to answer a probe.
@@ -538,9 +540,7 @@ impl Survivor {
         Ok(bytes)
     }
 
-    /// Writes the backup's content, and returns its size in bytes. This repeats the merge that
-    /// produced `plan`, and writes each page file as it is merged. `plan` does not keep the pages,
-    /// so that only one is in memory at a time.
+    /// Writes the backup's content, and returns its size in bytes.
     fn write_to(
         &self,
         plan: &Plan,
@@ -558,45 +558,45 @@ impl Survivor {
         let Plan(group_plans) = plan;
         let level = group_plans.values().map(|it| it.merged.level).max().unwrap_or_default();
 
-        // `writer` encodes into the buffer `out`, and `flush` moves that buffer to the file.
-        let mut out = Vec::new();
-        let mut writer = Writer::begin_version(&head, version_of_level(level.0), &mut out);
-        let mut flush = |out: &mut Vec<u8>| file.write_all(&std::mem::take(out));
+        let mut output = BackupOutput::begin(file, &head, version_of_level(level.0));
+        for (group, group_plan) in group_plans {
+            self.write_section(*group, group_plan, &mut output, failed)?;
+        }
+        output.finish().map_err(failed)
+    }
 
-        for (group, GroupPlan { merged: planned, chosen, page_bytes }) in group_plans {
-            let (term, index) = chosen.last;
-            let snapshot = self.snapshot(*chosen)?;
-            // A section has the pages, followed by the snapshot.
-            let length = page_bytes + snapshot.len() as u64;
-            let section = Section { group: group.0, index: index.0, term: term.0, length };
-            writer.section(&section, &mut out);
+    /// Writes a group's section of the backup: its pages, followed by its snapshot. `plan` does not
+    /// keep the pages, so that only one is in memory at a time. This therefore repeats the merge
+    /// that produced `plan`, and writes each page as it is merged.
+    fn write_section(
+        &self,
+        group: GroupId,
+        plan: &GroupPlan,
+        output: &mut BackupOutput<'_>,
+        failed: &dyn Fn(io::Error) -> RecoverError,
+    ) -> Result<(), RecoverError> {
+        let (term, index) = plan.chosen.last;
+        let snapshot = self.snapshot(plan.chosen)?;
+        let length = plan.page_bytes + snapshot.len() as u64;
+        output.begin_section(&Section { group: group.0, index: index.0, term: term.0, length });
 
-            // The callback cannot fail, so it keeps the first error and skips the later pages.
-            let mut write_result = Ok(());
-            let (merged, _) = self.merge_group(*group, &mut |page| {
-                if write_result.is_ok() {
-                    writer.bytes(page, &mut out);
-                    write_result = flush(&mut out);
-                }
-            })?;
-            write_result.map_err(failed)?;
-            if merged != *planned {
-                let why = format!(
-                    "a page of group {group} changed between two reads. Run the command again"
-                );
-                return Err(failed(io::Error::other(why)));
+        // The callback cannot fail, so it keeps the first error and skips the later pages.
+        let mut write_result = Ok(());
+        let (merged, _) = self.merge_group(group, &mut |page| {
+            if write_result.is_ok() {
+                write_result = output.write_page(page);
             }
+        })?;
+        write_result.map_err(failed)?;
 
-            writer.bytes(&snapshot, &mut out);
-            writer.end_section(&mut out);
-            flush(&mut out).map_err(failed)?;
+        // The report and the section's length are valid only if both merges had the same outcome.
+        if merged != plan.merged {
+            let why =
+                format!("a page of group {group} changed between two reads. Run the command again");
+            return Err(failed(io::Error::other(why)));
         }
 
-        let bytes_before_trailer = writer.at();
-        writer.finish(&mut out);
-        let file_bytes = bytes_before_trailer + out.len() as u64;
-        flush(&mut out).map_err(failed)?;
-        Ok(file_bytes)
+        output.end_section(&snapshot).map_err(failed)
     }
 }
 
