@@ -220,6 +220,18 @@ pub enum Change {
     },
 }
 
+impl Change {
+    /// The name of the queue or topic whose messages the command changes.
+    pub fn queue_name(&self) -> &OsString {
+        match self {
+            Change::Redrive { name, .. }
+            | Change::Purge { name, .. }
+            | Change::Cancel { name, .. }
+            | Change::Reschedule { name, .. } => name,
+        }
+    }
+}
+
 #[derive(Subcommand, Debug)]
 pub enum Schedule {
     /// Create a schedule, or replace the one with the same label

@@ -197,16 +197,18 @@ impl Readers {
         written_at: Instant,
         lag_max: &mut Duration,
     ) -> Result<(), Error> {
-        let is_current =
-            |entry: &Option<Entry>| entry.as_ref().is_some_and(|it| it.version >= version);
+        // A reply has one element for the one key, which is `None` if the replica lacks the key.
+        let is_current = |reply: &Vec<Option<Entry>>| {
+            reply.iter().all(|entry| entry.as_ref().is_some_and(|it| it.version >= version))
+        };
 
         while written_at.elapsed() < LAG_MAX {
             let lag = written_at.elapsed();
 
             // Accept any version, so that a lagging replica answers with the one that it has.
             let reads = self.read_replicas(key, ANY_VERSION).into_iter();
-            let entries = reads.map(|read| read.wait()).collect::<Result<Vec<_>, _>>()?;
-            if entries.iter().flatten().all(is_current) {
+            let replies = reads.map(|read| read.wait()).collect::<Result<Vec<_>, _>>()?;
+            if replies.iter().all(is_current) {
                 break;
             }
 

@@ -101,21 +101,21 @@ impl Tool<'_> {
         let stays = |node: &&Node| {
             !gone.contains(&node.id) && !is_drained(node) && !growth.non_voting.contains(&node.id)
         };
-        match view.nodes.iter().filter(stays).count() {
-            // No voting node would remain, so fail before draining any node. The nodes are drained
-            // one at a time, and the cluster would refuse only to drain the last voting node, when
-            // the rest are already drained.
-            0 if gone.len() > 1 => Err(Failure::Other(
-                exit::FAILED,
-                "nothing was done: no voting node would remain. Add one first".into(),
-            )),
-            // With a single node to remove, the cluster's own refusal comes in time.
-            0 => Ok(()),
-            left if left >= replicas => Ok(()),
-            left => self.output.note(&format!(
-                "with {left} nodes, each shard has {left} replicas instead of {replicas} and tolerates fewer failures. Add a node soon"
-            )),
+        let left = view.nodes.iter().filter(stays).count();
+
+        // The cluster itself refuses to drain the last voting node. With several nodes, that
+        // refusal would come only after the others are drained, so fail before draining any.
+        if left == 0 && gone.len() > 1 {
+            let text = "nothing was done: no voting node would remain. Add one first";
+            return Err(Failure::Other(exit::FAILED, text.into()));
         }
+
+        if left > 0 && left < replicas {
+            self.output.note(&format!(
+                "with {left} nodes, each shard has {left} replicas instead of {replicas} and tolerates fewer failures. Add a node soon"
+            ))?;
+        }
+        Ok(())
     }
 }
 

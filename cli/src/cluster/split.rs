@@ -32,19 +32,21 @@ impl Tool<'_> {
             return self.dry_run(Planned::Split(target));
         }
 
-        // If the cluster already has this target, the command only follows the split.
-        let is_new_target = target != state.target_shards;
-        let mut warning = None;
-        if command.pause || command.resume {
+        let warning = if command.pause || command.resume {
             self.pause_or_resume(command, &state)?;
-        } else if is_new_target {
-            // More shards affect Redis commands only if the databases are spread over the shards.
-            if target > state.target_shards && is_redis_spread(&growth) {
-                warning = redis_warning(common);
-            }
+            None
+        } else if target == state.target_shards {
+            // This split was already requested, so the command only follows it.
+            None
+        } else {
+            let warning = warning_for_split(common, &state, &growth, target);
             check_may_split(command, &state, &view, &growth)?;
             self.request_split(command, target, warning.as_deref())?;
-        }
+            warning
+        };
+
+        // Advise an explicit --shards. Without it, a rerun after the split would begin a new one.
+        self.resume_advice = format!("run `tercet cluster split --shards {target}`");
 
         let Progress { shards, text } = self.announce_and_follow(command, shards_before, target)?;
         let document = json!({
@@ -92,33 +94,29 @@ impl Tool<'_> {
         Ok(())
     }
 
-    /// Announces the split to `target` shards, and follows it unless `--no-wait` is given.
+    /// Announces the split to `target` shards, and follows it unless `--no-wait` is given. If no
+    /// shard is left to split, there is no announcement, and `--no-wait` has no effect.
     fn announce_and_follow(
         &mut self,
         command: &Split,
         shards_before: u32,
         target: u32,
     ) -> Result<Progress, Failure> {
-        // The announcement, and the error after a timeout, advise this command. Without --shards,
-        // it would begin another split once this one has finished.
-        self.resume_advice = format!("run `tercet cluster split --shards {target}`");
-
-        // With no shard left to split, there is nothing to announce, and `--no-wait` has no effect.
-        if shards_before >= target {
-            return self.follow_split(command, shards_before, target);
+        let has_shards_to_split = shards_before < target;
+        if has_shards_to_split {
+            let announcement = match command.pause {
+                true => "the split pauses once its current shard is done".into(),
+                false => format!(
+                    "splitting from {shards_before} to {target} shards. This continues in the background; {} to follow it",
+                    self.resume_advice
+                ),
+            };
+            if command.no_wait {
+                return Ok(Progress { shards: shards_before, text: announcement });
+            }
+            self.output.note(&announcement)?;
         }
 
-        let announcement = match command.pause {
-            true => "the split pauses once its current shard is done".into(),
-            false => format!(
-                "splitting from {shards_before} to {target} shards. This continues in the background; {} to follow it",
-                self.resume_advice
-            ),
-        };
-        if command.no_wait {
-            return Ok(Progress { shards: shards_before, text: announcement });
-        }
-        self.output.note(&announcement)?;
         self.follow_split(command, shards_before, target)
     }
 
@@ -167,6 +165,18 @@ fn is_splitting(state: &State) -> bool {
 /// of shards.
 fn default_target(state: &State) -> u32 {
     if is_splitting(state) { state.target_shards } else { 2 * state.layout.count() }
+}
+
+/// Returns the warning that the user must accept before a split to `target` shards, if any.
+fn warning_for_split(
+    common: &Common,
+    state: &State,
+    growth: &Growth,
+    target: u32,
+) -> Option<String> {
+    // More shards affect Redis commands only if the databases are spread over the shards.
+    let adds_shards = target > state.target_shards;
+    if adds_shards && is_redis_spread(growth) { redis_warning(common) } else { None }
 }
 
 /// True unless the nodes report that they serve the Redis databases in the single layout.

@@ -52,10 +52,13 @@ fn describe(found: &Finding, output: &Output) -> String {
         ),
         Finding::Upgrade(hop) => format!("  which waits to upgrade to exclusive{}", since(hop)),
         Finding::Wait(hop) => {
-            let who = match (hop.is_nested(), hop.is_same_transaction()) {
-                (true, _) => format!("whose nested run {}", party_id(&hop.wait.party)),
-                (false, true) => String::from("which"),
-                (false, false) => String::from("whose client"),
+            let who = if hop.is_nested() {
+                format!("whose nested run {}", party_id(&hop.wait.party))
+            } else if hop.is_same_transaction() {
+                String::from("which")
+            } else {
+                // The waiter is another transaction of the holder's client.
+                String::from("whose client")
             };
             format!("  {who} waits for {}{}", hop.wait.name.readable(), since(hop))
         }

@@ -12,6 +12,7 @@ use client::topic::{
     Topic, Totals,
 };
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStringExt;
 use std::time::{Duration, Instant, SystemTime};
@@ -186,26 +187,36 @@ struct Baseline {
 /// Prints a topic's statistics. With `over`, it reads them twice, that far apart, and adds rates.
 fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), Failure> {
     let begun = Instant::now();
-    let (mut stats, mut subscriptions) = read_stats(topic)?;
+    let (stats, subscriptions) = read_stats(topic)?;
+    let Some(over) = over else { return print_stats(topic, &stats, &subscriptions, None, output) };
 
-    let mut baseline = None;
-    if let Some(over) = over {
-        let summary = Summary::of(&stats, &subscriptions);
-        std::thread::sleep(over);
-        (stats, subscriptions) = read_stats(topic)?;
-        baseline = Some(Baseline { summary, seconds_ago: begun.elapsed().as_secs_f64() });
-    }
     let summary = Summary::of(&stats, &subscriptions);
+    std::thread::sleep(over);
+    let (later_stats, later_subscriptions) = read_stats(topic)?;
+    let baseline = Baseline { summary, seconds_ago: begun.elapsed().as_secs_f64() };
+    print_stats(topic, &later_stats, &later_subscriptions, Some(&baseline), output)
+}
+
+/// Prints one reading of a topic's statistics, with the rates since `baseline` if there is one.
+fn print_stats(
+    topic: &Topic,
+    stats: &Stats,
+    subscriptions: &[SubscriptionStats],
+    baseline: Option<&Baseline>,
+    output: &Output,
+) -> Result<(), Failure> {
+    let summary = Summary::of(stats, subscriptions);
 
     // Each section is added to both the JSON document and the text.
     let (mut document, total_row) = summary_row(&summary);
     document["policy"] = format::policy(&stats.total.policy);
-    let mut text = add_depth_tables(&mut document, &stats, &subscriptions);
+    let mut text = add_depth_tables(&mut document, stats, subscriptions);
     text += &format!("{total_row}\n");
 
-    // The document has both sets of counters, and the text only the second.
-    add_counters(&mut document, CounterSet::DefaultSubscription, &summary, baseline.as_ref());
-    text += &add_counters(&mut document, CounterSet::AllSubscriptions, &summary, baseline.as_ref());
+    // The document has both sets of counters, and the text only those of all subscriptions.
+    let _unprinted =
+        add_counters(&mut document, CounterSet::DefaultSubscription, &summary, baseline);
+    text += &add_counters(&mut document, CounterSet::AllSubscriptions, &summary, baseline);
     if summary.subscriptions > 0 {
         text += "\n\nThe partitions above and the lines below are of the subscription default. See --subscription.";
     }
@@ -375,15 +386,7 @@ fn tail(topic: &Topic, last: usize, count: Option<usize>, output: &Output) -> Re
 fn trace(scope: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> Result<(), Failure> {
     let covered = Covered::of(scope, queue)?;
     covered.note(output)?;
-
-    // Each named subscription's copy of the message has an id of its own. A failure to read those
-    // ids is ignored, because a caller with rights on only one subscription passes the id of its
-    // own copy.
-    let has_named = covered.handles().iter().any(|it| it.subscription_name().is_some());
-    let copy_ids = match has_named {
-        true => topic_handle(scope, queue).copies(id).wait().unwrap_or_default(),
-        false => Default::default(),
-    };
+    let copy_ids = copy_ids_by_subscription(&topic_handle(scope, queue), &covered, id);
 
     let mut rows = Vec::new();
     for topic in covered.handles() {
@@ -403,6 +406,21 @@ fn trace(scope: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> Re
         return Err(Failure::Other(exit::NOT_THERE, what));
     }
     output.rows(rows.into_iter())
+}
+
+/// Returns the known ids of a message's copies. Each named subscription has a copy with its own id.
+fn copy_ids_by_subscription(
+    topic: &Topic,
+    covered: &Covered,
+    id: MessageId,
+) -> BTreeMap<Vec<u8>, MessageId> {
+    let covers_named = covered.handles().iter().any(|it| it.subscription_name().is_some());
+    if !covers_named {
+        return BTreeMap::new();
+    }
+
+    // Ignore a failure: a caller with rights on only one subscription passes its own copy's id.
+    topic.copies(id).wait().unwrap_or_default()
 }
 
 /// Traces a message in one subscription. If nothing is found under `id`, traces the subscription's

@@ -107,12 +107,17 @@ fn set_delivery(
         policies.push(topic.configure(move |it| it.paused = paused).wait()?);
     }
 
-    // The document has room for only one policy.
+    // There is always at least one handle. The document has room for only the first one's policy.
     let document = covered.add_to(with_queue_name(name, format::policy(&policies[0])));
-    let state = match delivery {
-        _ if covered.leaves_out_all() => "delivering as before",
-        Delivery::Paused => "paused",
-        Delivery::Resumed => "resumed",
+
+    // If the command has addressed a subscription that does not exist, such as a deleted default
+    // one, then the existing subscriptions are unaffected.
+    let state = if covered.leaves_out_all() {
+        "delivering as before"
+    } else if paused {
+        "paused"
+    } else {
+        "resumed"
     };
     let coverage = covered.text().map(|it| format!(": {it}")).unwrap_or_default();
     output.result(&document, &format!("{} is {state}{coverage}", name.as_bytes().readable()))
@@ -184,54 +189,54 @@ fn change_each(
 
 /// Runs a command that changes the selected messages, and prints their number.
 pub fn change(scope: &Scope<'_>, command: Change, output: &Output) -> Result<(), Failure> {
-    let (Change::Redrive { name, .. }
-    | Change::Purge { name, .. }
-    | Change::Cancel { name, .. }
-    | Change::Reschedule { name, .. }) = &command;
-    match &command {
-        // These commands need a filter, and fail below if it matches no message.
-        Change::Cancel { filter, .. } | Change::Reschedule { filter, .. } => {
-            refuse_empty_filter(filter)?;
-        }
-        // These commands succeed even if nothing matches, which would hide a mistyped name.
-        Change::Redrive { .. } | Change::Purge { .. } => note_if_missing(scope, name, output)?,
-    }
-
+    let name = command.queue_name();
+    check_change(scope, &command, output)?;
     let covered = Covered::of(scope, name)?;
     covered.note(output)?;
-    let print_count = |name: &OsStr, what: &str, count: u64| {
-        let document = covered.add_to(with_queue_name(name, json!({ what: count })));
-        output.result(&document, &format!("{count} {what}"))
-    };
 
-    match command {
-        Change::Redrive { name, filter, rate } => {
-            let redrive = |topic: &Topic, which| topic.redrive(which, rate);
-            let count = change_each(scope, &covered, &filter, SubQueue::Dead, redrive)?;
-            print_count(&name, "redriven", count)
+    let (what, count) = match &command {
+        Change::Redrive { filter, rate, .. } => {
+            let redrive = |topic: &Topic, which| topic.redrive(which, *rate);
+            ("redriven", change_each(scope, &covered, filter, SubQueue::Dead, redrive)?)
         }
-        Change::Purge { name, filter, sub_queue } => {
-            let count = change_each(scope, &covered, &filter, sub_queue, Topic::purge)?;
-            print_count(&name, "purged", count)
+        Change::Purge { filter, sub_queue, .. } => {
+            ("purged", change_each(scope, &covered, filter, *sub_queue, Topic::purge)?)
         }
-        Change::Cancel { name, filter } => {
-            let count = change_each(scope, &covered, &filter, SubQueue::Live, Topic::cancel)?;
-            print_count(&name, "cancelled", at_least_one(count)?)
+        Change::Cancel { filter, .. } => {
+            let count = change_each(scope, &covered, filter, SubQueue::Live, Topic::cancel)?;
+            ("cancelled", at_least_one(count)?)
         }
         // This command refuses `--all-subscriptions`, so it covers one subscription.
-        Change::Reschedule { name, filter, delay, priority } => {
-            let topic = topic_handle(scope, &name);
-            let which = filter.selection_in(SubQueue::Live);
+        Change::Reschedule { filter, delay, priority, .. } => {
+            let topic = topic_handle(scope, name);
+            let which = filter.clone().selection_in(SubQueue::Live);
 
             // Both calls select the same messages, so their counts are not added.
             let mut count = 0;
-            if let Some(priority) = priority {
+            if let Some(priority) = *priority {
                 count = topic.reprioritize(which.clone(), priority).wait()?;
             }
-            if let Some(delay) = delay {
+            if let Some(delay) = *delay {
                 count = count.max(topic.reschedule(which, delay).wait()?);
             }
-            print_count(&name, "changed", at_least_one(count)?)
+            ("changed", at_least_one(count)?)
+        }
+    };
+
+    let document = covered.add_to(with_queue_name(name, json!({ what: count })));
+    output.result(&document, &format!("{count} {what}"))
+}
+
+/// Catches mistakes before a change: refuses a missing filter, or warns of a missing queue.
+fn check_change(scope: &Scope<'_>, command: &Change, output: &Output) -> Result<(), Failure> {
+    match command {
+        // These commands need a filter, and fail later if it matches no message.
+        Change::Cancel { filter, .. } | Change::Reschedule { filter, .. } => {
+            refuse_empty_filter(filter)
+        }
+        // These commands succeed even if nothing matches, which would hide a mistyped name.
+        Change::Redrive { name, .. } | Change::Purge { name, .. } => {
+            note_if_missing(scope, name, output)
         }
     }
 }

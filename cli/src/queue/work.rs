@@ -191,19 +191,17 @@ impl Worker<'_> {
         while intake.jobs_left > 0 && !self.stop_signals.poll_any() {
             self.advance_jobs_and_acks()?;
 
-            // Receive nothing while all slots are busy, or if a signal has just arrived.
-            let are_all_slots_busy = self.busy_slots() >= self.work.concurrency.get();
-            if are_all_slots_busy || self.stop_signals.poll_any() {
+            // Check for a signal again, because a job that has just ended may have reported one.
+            let has_free_slot = self.busy_slots() < self.work.concurrency.get();
+            let may_receive = has_free_slot && !self.stop_signals.poll_any();
+            if !may_receive {
                 self.sleep_until_next_check();
                 continue;
             }
 
-            // Wait only briefly, so that the jobs are still checked. An unanswered call stays in
-            // `pending_receive` for the next iteration.
-            let call = pending_receive.get_or_insert_with(|| consumer.next_or_error(POLL_EVERY));
-            let Some(received) = client::wait_timeout(call, self.poll_interval()) else { continue };
-            pending_receive = None;
-
+            let Some(received) = self.poll_receive(consumer, &mut pending_receive) else {
+                continue;
+            };
             self.note_consumer_error(consumer, &mut intake)?;
             let is_idle_too_long = self.on_received(received, &mut intake)?.is_break();
             if is_idle_too_long {
@@ -211,6 +209,19 @@ impl Worker<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Requests a message unless a request is `pending`, and waits for the answer only until the
+    /// jobs must be checked again. Without an answer, returns `None` and keeps the request.
+    fn poll_receive(
+        &self,
+        consumer: &mut Consumer,
+        pending: &mut Option<client::Operation<Option<Received>>>,
+    ) -> Option<Result<Option<Received>, Error>> {
+        let request = pending.get_or_insert_with(|| consumer.next_or_error(POLL_EVERY));
+        let answer = client::wait_timeout(request, self.poll_interval())?;
+        *pending = None;
+        Some(answer)
     }
 
     /// Prints the last error that the consumer has survived, if any, and records a permanent one.

@@ -183,31 +183,35 @@ fn run_thread(
     report_sender: ReportSender,
 ) -> Result<(), Fatal> {
     let cpu = setup.common.plan.cpus.as_ref().map(|cpus| cpus[setup.thread]);
-    let why_not_started = match backend {
-        Backend::Uring => {
-            let builder =
-                LocalExecutorBuilder::new(cpu.map_or(Placement::Unbound, Placement::Fixed))
-                    .io_memory(GLOMMIO_BUFFER_BYTES)
-                    .ring_depth(GLOMMIO_RING_DEPTH)
-                    .preempt_timer(GLOMMIO_PREEMPT);
-            match builder.make() {
-                Ok(executor) => {
-                    return executor.run(serve(setup, report_sender, || async {
-                        glommio::executor().yield_now().await
-                    }));
-                }
-                Err(error) => error.to_string(),
-            }
-        }
-        Backend::Epoll => match cpu.map_or(Ok(()), pin) {
-            Ok(()) => return block_on(serve(setup, report_sender, || async {})),
-            Err(error) => format!("pinning a thread failed: {error}"),
-        },
+    let report_not_started = |sender: ReportSender, why: String| {
+        // `start_with` returns this error, so the thread itself ends normally.
+        let _ = sender.send(Err(StartError::Executor(why)));
+        Ok(())
     };
 
-    // The engines never ran. `start_with` returns that error, so the thread itself ends normally.
-    let _ = report_sender.send(Err(StartError::Executor(why_not_started)));
-    Ok(())
+    match backend {
+        Backend::Uring => match executor_builder(cpu).make() {
+            Ok(executor) => {
+                let yield_now = || async { glommio::executor().yield_now().await };
+                executor.run(serve(setup, report_sender, yield_now))
+            }
+            Err(error) => report_not_started(report_sender, error.to_string()),
+        },
+        Backend::Epoll => match cpu.map_or(Ok(()), pin) {
+            Ok(()) => block_on(serve(setup, report_sender, || async {})),
+            Err(error) => {
+                report_not_started(report_sender, format!("pinning a thread failed: {error}"))
+            }
+        },
+    }
+}
+
+/// Configures a data thread's glommio executor, which pins the thread to `cpu`, if one is given.
+fn executor_builder(cpu: Option<usize>) -> LocalExecutorBuilder {
+    LocalExecutorBuilder::new(cpu.map_or(Placement::Unbound, Placement::Fixed))
+        .io_memory(GLOMMIO_BUFFER_BYTES)
+        .ring_depth(GLOMMIO_RING_DEPTH)
+        .preempt_timer(GLOMMIO_PREEMPT)
 }
 
 fn pin(cpu: usize) -> rustix::io::Result<()> {
@@ -220,6 +224,7 @@ fn pin(cpu: usize) -> rustix::io::Result<()> {
 }
 
 /// Opens a thread's engines, and runs them until the thread is told to stop or cannot go on.
+/// `yield_now` gives the thread's executor a turn, and does nothing if there is no executor.
 async fn serve<F: Future>(
     setup: WorkerSetup,
     report_sender: ReportSender,

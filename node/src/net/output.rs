@@ -91,17 +91,14 @@ impl Net {
 
         // A lingering connection's input is discarded, so free the incomplete frame in its
         // splitter.
-        let conn = &mut self.conns[index as usize];
-        conn.splitter = Splitter::default();
+        self.conns[index as usize].splitter = Splitter::default();
+        self.recount_incomplete_frame_bytes(index);
 
         // With TLS, queue the alert that announces the end of the session.
-        if let Some(secured) = &mut conn.tls {
+        if let Some(secured) = &mut self.conns[index as usize].tls {
             secured.session.close();
             self.queue_tls_output(now, index);
         }
-
-        // The splitter is empty now, so the thread's total has shrunk.
-        self.recount_incomplete_frame_bytes(index);
 
         // Shut down writing now if no output is queued. Otherwise `on_send` does that once the
         // output is sent.

@@ -12,6 +12,7 @@ use crate::mailbox::{TIMINGS_MAX, ToCore};
 use crate::net::links::Link;
 use crate::net::{Backpressure, Net, Role};
 use crate::storage::stamps::Job;
+use engine::Pairing;
 use engine::effects::EngineUpdate;
 use engine::engine::Input;
 use engine::ids::NodeId;
@@ -30,17 +31,11 @@ fn slice_for_iteration(iteration: std::time::Duration) -> Slice {
     Slice { rows: times * Slice::SHORT.rows, bytes: times * Slice::SHORT.bytes }
 }
 
-/// Queues `frames` on a link's connection. Counts them as dropped if there is no link, the link is
-/// down, or its output buffer is full.
+/// Queues `frames` on a link's connection. Counts them as dropped if the link is down, or its
+/// output buffer is full.
 #[inline]
-fn queue_or_drop(
-    net: &mut Net,
-    counters: &Counters,
-    now: Time,
-    link: Option<&Link>,
-    frames: &mut Vec<u8>,
-) {
-    let is_queued = match link.and_then(Link::conn) {
+fn queue_or_drop(net: &mut Net, counters: &Counters, now: Time, link: &Link, frames: &mut Vec<u8>) {
+    let is_queued = match link.conn() {
         Some(conn) if net.is_open(conn) => {
             net.queue(now, conn.index, frames, PEER_OUTBOX_BYTES_MAX).is_ok()
         }
@@ -49,6 +44,31 @@ fn queue_or_drop(
     if !is_queued {
         counters.peer_bytes_dropped.add(frames.len() as u64);
     }
+}
+
+/// Appends each of `frames` to the buffer of every peer engine that must receive it. `buffers` is
+/// indexed by the peer engine's number, and grows as needed.
+#[inline]
+fn sort_by_peer_engine(pairing: Pairing, frames: &[u8], buffers: &mut Vec<Vec<u8>>) {
+    let peer_engines = pairing.peer_engines() as usize;
+    if buffers.len() < peer_engines {
+        buffers.resize_with(peer_engines, Vec::new);
+    }
+    pairing.route(frames, |engine, frame| buffers[engine as usize].extend_from_slice(frame));
+}
+
+/// Logs that the full mailbox of `thread` did not take a leader hint.
+fn warn_of_dropped_hint(thread: usize, update: &EngineUpdate) {
+    let shard = match update {
+        EngineUpdate::Leader { group, .. } => Some(tracing::field::display(group.label())),
+        EngineUpdate::Nodes(_) => None,
+    };
+    tracing::warn!(
+        thread,
+        shard,
+        news = ?update,
+        "dropped a leader hint: the receiving thread's mailbox is full"
+    );
 }
 
 impl Worker {
@@ -107,13 +127,14 @@ impl Worker {
             counters.snapshot_bytes_sent.get() - counters.snapshot_bytes_written.get();
         let is_disk_behind = unwritten_bytes > SNAPSHOT_UNWRITTEN_BYTES_MAX;
         if is_disk_behind {
+            // Paused work shortens the thread's sleep, so that it soon checks the disk again.
             self.is_work_paused = self.engines.iter().any(|hosted| hosted.engine.has_work());
             return;
         }
         self.is_work_paused = false;
 
-        // All engines get the same slice, which grows with the time that this iteration has taken
-        // since its start at `now`. The clock is read for it only once an engine has work.
+        // A slice limits one step of work, and grows with the time that this iteration has taken
+        // since `now`. It is computed for the first engine that has work, and reused for the rest.
         let mut shared_slice = None;
         for hosted in &mut self.engines {
             if !hosted.engine.has_work() {
@@ -146,29 +167,29 @@ impl Worker {
     }
 
     /// Queues the frames of `self.engines[engine_index]` on its links. Frames are dropped if their
-    /// link is down or its output buffer is full.
+    /// link is missing or down, or its output buffer is full.
     fn queue_peer_frames(&mut self, now: Time, engine_index: usize) {
         let Worker { net, links, counters, frames_by_peer_engine, .. } = self;
         self.engines[engine_index].effects.peers.drain(|node, bytes| {
             let peer = NodeId(node);
-            match links.to(engine_index, peer).next() {
-                // This engine is linked to several of the peer's engines. Sort the frames into one
-                // buffer per peer engine, and queue each buffer on the link to that engine.
-                Some(&Link { pairing, .. }) if !pairing.is_single() => {
-                    frames_by_peer_engine.resize_with(
-                        frames_by_peer_engine.len().max(pairing.peer_engines() as usize),
-                        Vec::new,
-                    );
-                    pairing.route(bytes, |engine, frame| {
-                        frames_by_peer_engine[engine as usize].extend_from_slice(frame)
-                    });
-                    for link in links.to(engine_index, peer) {
-                        let frames = &mut frames_by_peer_engine[link.peer_engine as usize];
-                        queue_or_drop(net, counters, now, Some(link), frames);
-                        frames.clear();
-                    }
-                }
-                only_link => queue_or_drop(net, counters, now, only_link, bytes),
+            let Some(first_link) = links.to(engine_index, peer).next() else {
+                counters.peer_bytes_dropped.add(bytes.len() as u64);
+                return;
+            };
+
+            // The pairing says which of the peer's engines this engine has links to.
+            let pairing = first_link.pairing;
+            if pairing.is_single() {
+                queue_or_drop(net, counters, now, first_link, bytes);
+                return;
+            }
+
+            // With several links, each gets the frames for its own peer engine.
+            sort_by_peer_engine(pairing, bytes, frames_by_peer_engine);
+            for link in links.to(engine_index, peer) {
+                let frames = &mut frames_by_peer_engine[link.peer_engine as usize];
+                queue_or_drop(net, counters, now, link, frames);
+                frames.clear();
             }
         });
     }
@@ -185,28 +206,27 @@ impl Worker {
         let mut clients = std::mem::take(&mut effects.clients);
         clients.drain(|index, bytes| {
             match (net.role(index), &mut *front) {
-                // A client with a socket gets its replies through the output buffer, below.
-                (Role::Client { engine_index: owner }, _) if owner == engine_index => {}
+                // A client with a socket gets its replies through its output buffer.
+                (Role::Client { engine_index: owner }, _) if owner == engine_index => {
+                    let queued = net.queue(now, index, bytes, CLIENT_OUTBOX_BYTES_MAX);
+                    if queued.is_err() {
+                        too_slow.push(index);
+                        return;
+                    }
+
+                    // Tell the engine, which then defers large replies to this client.
+                    let became_full = net.became_full(index);
+                    if became_full {
+                        engine.on(now, Input::Filled { conn: net.id(index) }, effects);
+                    }
+                }
                 // The front (the server of another protocol on this thread) connects without a
                 // socket, so it gets its replies directly.
                 (Role::Local { engine_index: owner }, Some(front)) if owner == engine_index => {
                     front.on_input(now, net.id(index), bytes);
-                    return;
                 }
                 // The connection is no longer this engine's client, so drop its replies.
-                _ => return,
-            }
-
-            let queued = net.queue(now, index, bytes, CLIENT_OUTBOX_BYTES_MAX);
-            if queued.is_err() {
-                too_slow.push(index);
-                return;
-            }
-
-            // Tell the engine, which then defers large replies to this client.
-            let became_full = net.became_full(index);
-            if became_full {
-                engine.on(now, Input::Filled { conn: net.id(index) }, effects);
+                _ => {}
             }
         });
         assert!(effects.clients.is_empty(), "`Input::Filled` produces no replies");
@@ -309,18 +329,7 @@ impl Worker {
             // losing it costs a client one more redirect.
             let is_sent = mailbox.send(ToCore::Update(update.clone())).is_ok();
             if !is_sent {
-                let shard = match update {
-                    EngineUpdate::Leader { group, .. } => {
-                        Some(tracing::field::display(group.label()))
-                    }
-                    EngineUpdate::Nodes(_) => None,
-                };
-                tracing::warn!(
-                    thread,
-                    shard,
-                    news = ?update,
-                    "dropped a leader hint: the receiving thread's mailbox is full"
-                );
+                warn_of_dropped_hint(thread, update);
             }
         }
     }

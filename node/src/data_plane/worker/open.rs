@@ -145,9 +145,8 @@ impl Opening<'_> {
             let damaged = |offset, what| self.damaged(WalError::Damaged { slot, offset, what });
             let length = fs::metadata(&path).map_err(self.failed("listing WAL segments"))?.len();
             if length < self.plan.segment_bytes {
-                // A short file may count as missing only if the high-water mark can show that the
-                // newest segment is still there. Marks that allow a new, empty WAL are absent or
-                // zero, and cannot show that. The short file then counts as damage.
+                // Skipping this file is safe only if recovery would notice that the WAL has lost
+                // its end. Recovery needs a non-zero high-water mark for that.
                 if marks.is_absent_or_zero() {
                     return Err(damaged(length, "the file was cut short"));
                 }

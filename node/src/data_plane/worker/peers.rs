@@ -193,11 +193,18 @@ impl Worker {
         hello_bytes: usize,
     ) -> io::Result<()> {
         let Link { peer, peer_engine, pairing, .. } = *self.links.get(link);
-        if peer.0 == hello.node && pairing.peer_engines() != hello.engines {
-            let gone = self.links.set_peer_engine_count(link, hello.engines);
-            return self.close_links(now, gone, ENGINE_COUNT_CHANGED);
+        let is_expected_node = hello.node == peer.0;
+
+        // The peer's engine count determines which links exist, so a new count replaces all of this
+        // engine's links to the peer. Check that first, because the expected engine may be gone.
+        let has_new_engine_count = hello.engines != pairing.peer_engines();
+        if is_expected_node && has_new_engine_count {
+            let replaced = self.links.set_peer_engine_count(link, hello.engines);
+            return self.close_links(now, replaced, ENGINE_COUNT_CHANGED);
         }
-        if (peer.0, peer_engine) != (hello.node, hello.engine) {
+
+        let is_expected_engine = is_expected_node && hello.engine == peer_engine;
+        if !is_expected_engine {
             self.log_link_refusal(
                 link,
                 "a different node or engine answered at the peer's address",

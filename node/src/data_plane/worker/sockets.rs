@@ -667,6 +667,8 @@ fn feed_engine(
     conn: ConnId,
     frame: CompleteFrame<'_>,
 ) {
+    // `since` is the arrival time of the frame's first byte. If that was in an earlier iteration,
+    // the engine needs it, because a request's deadline counts from then.
     let CompleteFrame { since, header, body } = frame;
     match role {
         Role::Client { engine_index } if since == now => {

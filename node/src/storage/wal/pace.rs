@@ -43,27 +43,27 @@ impl Pace<'_> {
         let mut throttle = Throttle::default();
 
         while offset < bytes {
-            let piece_bytes = match self {
-                Pace::AtOnce => PIECE_BYTES_MAX,
-                Pace::Throttled { written, is_urgent } => {
-                    throttle.on_wal_progress(written());
-                    // An idle WAL that needs this segment next may be waiting for it.
-                    let wal_may_be_waiting = throttle.is_wal_idle() && is_urgent();
-                    if wal_may_be_waiting { PIECE_BYTES_MAX } else { throttle.piece_bytes(offset) }
-                }
-            };
-
+            let piece_bytes = self.next_piece_bytes(&mut throttle, offset);
             write(offset, piece_bytes.min(bytes - offset) as usize)?;
             offset += piece_bytes;
 
-            // A piece has the maximum size only if somebody may be waiting for the segment, or if
-            // filling has fallen far behind the WAL.
-            let must_hurry = piece_bytes == PIECE_BYTES_MAX;
-            if !must_hurry {
+            let is_full_speed = piece_bytes == PIECE_BYTES_MAX;
+            if !is_full_speed {
                 std::thread::sleep(PAUSE);
             }
         }
         Ok(())
+    }
+
+    /// Updates `throttle`, and returns the size of the piece at `offset`. The size is the maximum
+    /// only if somebody may be waiting for the segment, or filling has fallen far behind the WAL.
+    fn next_piece_bytes(self, throttle: &mut Throttle, offset: u64) -> u64 {
+        let Pace::Throttled { written, is_urgent } = self else { return PIECE_BYTES_MAX };
+        throttle.on_wal_progress(written());
+
+        // An idle WAL that needs this segment next may be waiting for it.
+        let wal_may_be_waiting = throttle.is_wal_idle() && is_urgent();
+        if wal_may_be_waiting { PIECE_BYTES_MAX } else { throttle.piece_bytes(offset) }
     }
 }
 
