@@ -202,10 +202,35 @@ impl Meta {
     /// Applies the next entry of the meta shard's log, and returns its outcome. An entry that
     /// changes the state raises the epoch, and a successful one returns the epoch as its token.
     ///
-    /// A client's request gets an outcome even if it is refused, except for an [`AuthWrite`] below
-    /// [`Level::PRINCIPALS`]. That request changes nothing and returns `None`. So does an entry of
-    /// an unknown kind, and one of the leader's own entries that is malformed or does not apply.
+    /// Returns `None` if the entry is ignored: its kind is unknown at this feature level, or it is
+    /// one of the leader's own entries and is malformed or does not apply.
     pub fn apply(&mut self, kind: Kind, payload: &[u8]) -> Option<Outcome> {
+        // This request's token is the policy's version, and it raises the epoch by itself.
+        if kind == AuthWrite::KIND && self.level.rules().principals {
+            return Some(match self.replace_policy(payload) {
+                Ok(version) => Outcome::Done { token: version },
+                Err(code) => Outcome::refused(code),
+            });
+        }
+
+        let change = match self.apply_cluster_request(kind, payload) {
+            Some(Ok(change)) => change,
+            Some(Err(code)) => return Some(Outcome::refused(code)),
+            None => self.apply_leader_entry(kind, payload)?,
+        };
+
+        if change == MetaChange::Made {
+            self.epoch += 1;
+        }
+        Some(Outcome::Done { token: self.epoch })
+    }
+
+    /// Applies a client's request to change the cluster. Returns `None` if `kind` is not one.
+    fn apply_cluster_request(
+        &mut self,
+        kind: Kind,
+        payload: &[u8],
+    ) -> Option<Result<MetaChange, Code>> {
         let changed = match kind {
             ClusterConfigure::KIND => match ClusterConfigure::view(payload) {
                 Ok(configure) => self.configure(configure.changes),
@@ -231,24 +256,9 @@ impl Meta {
                 Ok(forget) => self.forget(NodeId(forget.node)),
                 Err(_) => Err(Code::BadMessage),
             },
-            // This request's result is the policy's version, and it raises the epoch by itself.
-            AuthWrite::KIND if self.level.rules().principals => {
-                let done = self.replace_policy(payload).map(|token| Outcome::Done { token });
-                return Some(done.unwrap_or_else(Outcome::refused));
-            }
-            AuthWrite::KIND => return None,
-            // Any other entry is not a client's request, so it has no outcome unless it applies.
-            _ => {
-                let change = self.apply_leader_entry(kind, payload)?;
-                Ok(change)
-            }
+            _ => return None,
         };
-
-        if changed == Ok(MetaChange::Made) {
-            self.epoch += 1;
-        }
-        let done = changed.map(|_| Outcome::Done { token: self.epoch });
-        Some(done.unwrap_or_else(Outcome::refused))
+        Some(changed)
     }
 
     /// Applies an entry that the leader has proposed by itself. Returns `None`, and changes

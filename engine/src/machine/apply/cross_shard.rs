@@ -12,6 +12,7 @@ use crate::machine::queues::topics::control::Control;
 use crate::machine::{ApplyContext, Machine};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
+use core::ops::ControlFlow;
 use wire::bytes::Reader;
 use wire::layout::Range;
 
@@ -47,30 +48,45 @@ impl Machine {
             let Ok(bytes) = from.take(length as usize) else { return };
             let Some(number) = first_number.checked_add(nth) else { return };
 
-            // A message that is not a control message at this feature level is accepted like any
-            // other, but has no effect.
-            let has_controls = self.registry.rules().topic_incarnations;
-            let message = if has_controls { Control::decode(bytes) } else { None };
-
-            // Check for room to forward the message before accepting it, because an accepted
-            // message is not sent again.
-            let child =
-                message.and_then(|it| self.child_owning(&it.receiver())).map(GroupId::of_shard);
-            if child.is_some_and(|child| !self.outbox.can_forward(child)) {
+            let flow = self.accept_message(sender, number, bytes, context);
+            if flow.is_break() {
                 return;
             }
+        }
+    }
 
-            let is_accepted = self.accept_if_next(sender, number, bytes);
-            if !is_accepted {
-                continue;
-            }
+    /// Accepts a message if `number` is its sender's next sequence number, and then forwards or
+    /// applies it. Returns `Break`, without accepting it, if there is no room to forward it.
+    fn accept_message(
+        &mut self,
+        sender: GroupId,
+        number: u64,
+        bytes: &[u8],
+        context: &mut ApplyContext<'_>,
+    ) -> ControlFlow<()> {
+        let has_controls = self.registry.rules().topic_incarnations;
+        let control = if has_controls { Control::decode(bytes) } else { None };
+        let Some(control) = control else {
+            // Only control messages have an effect. Any other just uses up its sequence number.
+            self.accept_if_next(sender, number, bytes);
+            return ControlFlow::Continue(());
+        };
 
-            if let Some(child) = child {
-                self.outbox.forward(child, bytes);
-            } else if let Some(message) = message {
-                self.answer_control(sender, message, context);
+        // A split may have moved the receiver to a child shard. Check for room to forward the
+        // message before accepting it, because an accepted message is not sent again.
+        let child = self.child_owning(&control.receiver()).map(GroupId::of_shard);
+        if child.is_some_and(|child| !self.outbox.can_forward(child)) {
+            return ControlFlow::Break(());
+        }
+
+        let is_accepted = self.accept_if_next(sender, number, bytes);
+        if is_accepted {
+            match child {
+                Some(child) => self.outbox.forward(child, bytes),
+                None => self.answer_control(sender, control, context),
             }
         }
+        ControlFlow::Continue(())
     }
 
     /// Marks a message as accepted and returns true, if `number` is its sender's next sequence

@@ -40,8 +40,8 @@ struct Attempt<'a> {
     name: &'a [u8],
     wait_ms: u32,
     proxy: Proxy,
-    /// True if the grant of an earlier attempt was found without the help of an idempotency record.
-    has_earlier_grant: bool,
+    /// True if an idempotency record must be consulted for the outcome of an earlier attempt.
+    consults_record: bool,
 }
 
 impl Machine {
@@ -130,24 +130,20 @@ impl Machine {
     ) -> Result<Verdict, Code> {
         let owner = self.renew_owner(call, named, context)?;
 
+        // Refuse a late duplicate of a cancelled acquire. An acquire that needs a record is refused
+        // later, when that record is consulted.
         let needs_record = self.needs_record(named, key, acquire);
-        let has_earlier_grant = if needs_record {
-            // `run_attempt` looks the key up, and so refuses a duplicate of a cancelled acquire. A
-            // retry whose transaction already holds the lock skips that lookup.
-            self.holds_its_single_lock(owner, acquire)
-        } else {
-            // `run_attempt` will not look the key up, so check for a cancellation here.
-            if self.may_have_late_duplicates(named) && self.is_cancelled(owner, key) {
-                return Err(Code::KeyUsed);
-            }
-            false
-        };
+        if !needs_record && self.is_cancelled_duplicate(named, owner, key) {
+            return Err(Code::KeyUsed);
+        }
+
+        // If a retry finds its earlier grant, the lock table repeats it without a record.
+        let consults_record = needs_record && !self.holds_its_single_lock(owner, acquire);
 
         let wait_ms = wait_ms_of(named, acquire);
         let acquire = LockAcquireFor { wait_ms, ..*acquire };
         let proxy = Proxy::new(key, needs_record, named.keep_ms);
-        let attempt =
-            Attempt { call, owner, name: acquire.name, wait_ms, proxy, has_earlier_grant };
+        let attempt = Attempt { call, owner, name: acquire.name, wait_ms, proxy, consults_record };
         self.run_attempt(attempt, context, |machine, context| {
             machine.request_lock(SessionCall { session: owner, ..call }, key, &acquire, context)
         })
@@ -209,9 +205,12 @@ impl Machine {
         named.has_callers_key && self.registry.rules().provisional_grants
     }
 
-    /// True if an idempotency record says that the owner's acquire with this key was cancelled.
+    /// True if an acquire is a late duplicate of one that an idempotency record shows as cancelled.
     #[inline]
-    fn is_cancelled(&self, owner: u32, key: [u8; 16]) -> bool {
+    fn is_cancelled_duplicate(&self, named: &command::Owner, owner: u32, key: [u8; 16]) -> bool {
+        if !self.may_have_late_duplicates(named) {
+            return false;
+        }
         let recorded = self.registry.recorded(self.registry.principal(owner), key);
         recorded == Some(Outcome::refused(CANCELLED))
     }
@@ -235,7 +234,7 @@ impl Machine {
         let proxy = Proxy::new(key, needs_record, keep_ms);
 
         let &LockConvert { wait_ms, name, .. } = convert;
-        let attempt = Attempt { call, owner, name, wait_ms, proxy, has_earlier_grant: false };
+        let attempt = Attempt { call, owner, name, wait_ms, proxy, consults_record: needs_record };
         self.run_attempt(attempt, context, |machine, context| {
             let caller = SessionCall { session: owner, ..call };
             let op = LockOp::Convert(*convert);
@@ -312,12 +311,7 @@ impl Machine {
         attempt: &Attempt<'_>,
         principal: PrincipalId,
     ) -> Result<Option<Verdict>, Code> {
-        if !attempt.proxy.is_recorded {
-            return Ok(None);
-        }
-
-        // The transaction still has its grant, which the lock table repeats without the record.
-        if attempt.has_earlier_grant {
+        if !attempt.consults_record {
             return Ok(None);
         }
 

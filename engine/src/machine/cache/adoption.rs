@@ -81,6 +81,8 @@ struct Scanned {
     found: Vec<u8>,
     /// The slot of the next entry to scan, or `None` at the end of the common pool.
     next: Option<u32>,
+    /// The version of that entry, or 0 at the end. All entries with higher versions are scanned.
+    reached_version: u64,
 }
 
 impl Cache {
@@ -102,23 +104,18 @@ impl Cache {
         let pool = namespace.pool;
         assert!(pool != COMMON, "only a namespace with a budget adopts");
 
-        let Scanned { found, next } = self.scan_common_pool(namespace);
+        let Scanned { found, next, reached_version } = self.scan_common_pool(namespace);
 
-        // The version that the scan has reached. It is 0 at the end of the common pool.
-        let reached_version = next.map_or(0, |slot| self.entries[slot].version);
-
-        let is_worth_proposing = !found.is_empty() || next.is_none();
-        let expected_pooled_above = if is_worth_proposing {
-            // Applying this adoption lowers `pooled_above` to `reached_version`.
+        let is_finished = next.is_none();
+        let proposes = !found.is_empty() || is_finished;
+        if proposes {
             Adoption { above: reached_version, namespace: &namespace.name, entries: &found }
                 .encode(payload);
-            reached_version
-        } else {
-            // Nothing is proposed, so `pooled_above` keeps its value.
-            namespace.pooled_above
-        };
+        }
 
-        // Save the position for the next scan, which uses it only if `pooled_above` is as expected.
+        // If the proposal is lost, the next scan must restart, or it would skip the entries just
+        // found. It can tell by `pooled_above`, which an applied proposal lowers.
+        let expected_pooled_above = if proposes { reached_version } else { namespace.pooled_above };
         self.adoption = next.map(|slot| AdoptionCursor {
             pool,
             expected_pooled_above,
@@ -155,7 +152,9 @@ impl Cache {
             }
             next = order.before(entry.rank);
         }
-        Scanned { found, next }
+
+        let reached_version = next.map_or(0, |slot| self.entries[slot].version);
+        Scanned { found, next, reached_version }
     }
 
     /// True if `cursor` belongs to the present scan for `namespace`, and its entry is unchanged.

@@ -64,12 +64,13 @@ pub(in crate::machine) struct Growth {
 }
 
 impl Growth {
-    pub(super) fn after(staged: Added) -> Growth {
+    /// Starts a total whose writes must fit beside those that holds have `staged`.
+    pub(super) fn beside_staged(staged: Added) -> Growth {
         Growth { staged, ..Growth::default() }
     }
 
-    /// The entries and bytes that the writes add.
-    pub(super) fn added(&self) -> Added {
+    /// The entries and bytes that the counted writes add, without those that were staged before.
+    pub(super) fn added_by_writes(&self) -> Added {
         Added { entries: self.entries as u64, bytes: self.bytes.values().sum() }
     }
 
@@ -91,6 +92,14 @@ struct RoomNeeded {
     total: Added,
     /// The bytes that the earlier writes claim for other pools, which leaves less for this one.
     claimed_by_others: u64,
+}
+
+impl RoomNeeded {
+    /// The room for a write that is not part of a batch.
+    #[inline]
+    fn for_single(write: Added) -> RoomNeeded {
+        RoomNeeded { total: write, claimed_by_others: 0 }
+    }
 }
 
 /// The bytes that a cache's pools contain, summed by the kind of pool.
@@ -285,9 +294,8 @@ impl Cache {
     /// True if a write must be refused for lack of room. An overwrite that does not enlarge its
     /// entry never is. `found` is the key's current slot, if any.
     ///
-    /// `earlier` has the growth that must fit as well: that of a batch's previous writes, or, when
-    /// a hold stages this write, that of the writes that holds have staged. This write's growth is
-    /// added to it.
+    /// Writes that must fit together, such as those of a batch, pass the same `running_total`. Each
+    /// call adds its write's growth to that total, and checks the sum.
     #[inline(never)]
     pub(super) fn is_full_after(
         &self,
@@ -295,7 +303,7 @@ impl Cache {
         found: Option<u32>,
         key: &[u8],
         value_bytes: usize,
-        earlier: Option<&mut Growth>,
+        running_total: Option<&mut Growth>,
     ) -> bool {
         // Without eviction control, a write makes room by evicting entries itself.
         if !registry.rules().eviction_control {
@@ -309,9 +317,9 @@ impl Cache {
             bytes: self.bytes_grown(found, key.len() + value_bytes),
         };
 
-        let needed = match earlier {
-            Some(earlier) => self.add_to_batch(registry, earlier, pool, this_write),
-            None => RoomNeeded { total: this_write, claimed_by_others: 0 },
+        let needed = match running_total {
+            Some(total) => self.add_to_batch(registry, total, pool, this_write),
+            None => RoomNeeded::for_single(this_write),
         };
 
         // A write is refused only for a kind of room that it needs itself.

@@ -52,37 +52,55 @@ impl Cache {
     pub(super) fn admit_keys<'k>(
         &self,
         epoch: Option<Epoch>,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Result<(), Code> {
+        match epoch {
+            Some(epoch) => self.admit_keys_with_epoch(epoch, keys),
+            None => self.admit_keys_without_epoch(keys),
+        }
+    }
+
+    /// A request of the present epoch may run during a conversion, so only a hold stops it.
+    #[inline]
+    fn admit_keys_with_epoch<'k>(
+        &self,
+        epoch: Epoch,
         mut keys: impl Iterator<Item = &'k [u8]>,
     ) -> Result<(), Code> {
-        // A request of the present epoch may run during a conversion, so only a hold stops it.
-        if let Some(epoch) = epoch {
-            self.check_epoch(epoch)?;
-            let is_held = !self.holds.is_empty() && keys.any(|key| self.holds.cover(key));
-            return if is_held { Err(Code::Busy) } else { Ok(()) };
-        }
+        self.check_epoch(epoch)?;
+        let is_held = !self.holds.is_empty() && keys.any(|key| self.holds.cover(key));
+        if is_held { Err(Code::Busy) } else { Ok(()) }
+    }
 
+    /// A request without an epoch is stopped by a conversion as well as by a hold. Only the names
+    /// of its keys can show that its sender has missed a conversion.
+    #[inline]
+    fn admit_keys_without_epoch<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Result<(), Code> {
         // Fast path: no conversion has ever begun, and no key is held.
         if self.epoch == Epoch::FIRST && self.holds.is_empty() {
             return Ok(());
         }
 
-        // A request without an epoch is stopped by a conversion as well as by a hold.
         for key in keys {
             if self.is_blocked(key) {
                 return Err(Code::Busy);
             }
-
-            // Without an epoch, only the key's name shows that the sender has missed a conversion:
-            // the databases now have the single layout, but the name is in the spread layout.
-            let is_outdated = redis::database_of(key).is_some_and(|database| {
-                self.epoch.layout() == KeyLayout::Single
-                    && KeyLayout::of_key(database, key) == KeyLayout::Spread
-            });
-            if is_outdated {
+            if self.has_outdated_layout(key) {
                 return Err(Code::LayoutChanged);
             }
         }
         Ok(())
+    }
+
+    /// True if a key's name is in the spread layout, although the databases have the single layout.
+    #[inline]
+    fn has_outdated_layout(&self, key: &[u8]) -> bool {
+        let Some(database) = redis::database_of(key) else { return false };
+        self.epoch.layout() == KeyLayout::Single
+            && KeyLayout::of_key(database, key) == KeyLayout::Spread
     }
 
     /// Reports the usage of a bit set of databases. During a conversion it waits for the last hold,
@@ -116,21 +134,13 @@ impl Cache {
         let found = self.namespaces.find(name).map(|slot| &self.namespaces[slot]);
         usage.used = found.is_some().into();
 
-        // A pool that never evicts can grow into what the other pools have not claimed so far.
-        let further_claims = 0;
-        let capacity_without_eviction = |pool: &Pool| self.pinned_capacity(pool, further_claims);
-
-        // A database without a pool of its own reports the capacity of the pool that its first
-        // write would create. That pool never evicts, and has no budget.
         let with_own_pool = found.filter(|namespace| namespace.has_own_pool());
         let Some(namespace) = with_own_pool else {
-            let no_budget = 0;
-            let future_pool = Pool { evicts: false, ..Pool::new(no_budget) };
-            usage.capacity = capacity_without_eviction(&future_pool);
+            usage.capacity = self.capacity_of_new_database();
             return usage;
         };
 
-        let (pool, limit) = self.limits().nth(namespace.pool).expect("the pool exists");
+        let pool = &self.pools[namespace.pool];
         usage.keys = pool.by_version.len() as u64;
         usage.expiring = pool.expiring;
 
@@ -140,7 +150,7 @@ impl Cache {
 
         usage.bytes = pool.bytes;
         usage.budget = namespace.policy.bytes_max;
-        usage.capacity = if pool.evicts { limit } else { capacity_without_eviction(pool) };
+        usage.capacity = self.capacity_of_pool(namespace.pool);
         usage.evicts_s3fifo = (pool.evicts && namespace.policy.eviction == Eviction::S3Fifo).into();
         usage.evicts_lru = (pool.evicts && namespace.policy.eviction == Eviction::Lru).into();
 
@@ -149,5 +159,20 @@ impl Cache {
         usage.expired = pool.expired;
         usage.evicted = pool.evicted;
         usage
+    }
+
+    /// The size at which the pool at `index` evicts, or refuses writes if it never evicts.
+    fn capacity_of_pool(&self, index: usize) -> u64 {
+        let (pool, eviction_limit) = self.limits().nth(index).expect("the pool exists");
+        let further_claims = 0;
+        if pool.evicts { eviction_limit } else { self.pinned_capacity(pool, further_claims) }
+    }
+
+    /// The capacity of the pool that a database's first write would create. That pool never evicts,
+    /// and has no budget.
+    fn capacity_of_new_database(&self) -> u64 {
+        let no_budget = 0;
+        let further_claims = 0;
+        self.pinned_capacity(&Pool { evicts: false, ..Pool::new(no_budget) }, further_claims)
     }
 }

@@ -115,6 +115,27 @@ struct Lookup<'a> {
     found: Option<u32>,
 }
 
+/// The state that a write gives to an entry.
+#[derive(Clone, Copy)]
+struct EntryWrite<'a> {
+    key: &'a [u8],
+    /// The number of bytes of the old value that stay in front of `value`.
+    kept_bytes: usize,
+    value: &'a [u8],
+    version: u64,
+    deadline: Elapsed,
+    /// The index of the pool that the entry joins.
+    pool: usize,
+}
+
+impl EntryWrite<'_> {
+    /// The new length of the key and value together.
+    #[inline(always)]
+    fn length(&self) -> usize {
+        self.key.len() + self.kept_bytes + self.value.len()
+    }
+}
+
 /// One shard's cache.
 pub(super) struct Cache {
     entries: EntryTable,
@@ -524,48 +545,11 @@ impl Cache {
 
         let version = registry.issue_number();
         let pool = self.pool_of(key, version);
-        let length = key.len() + kept_bytes + value.len();
-
-        // Store the value in an entry that is in no pool. `resized` reports a reallocation.
-        let (slot, entry, resized) = match found {
-            Some(slot) => {
-                // A snapshot in progress may still need the old value.
-                self.save_entry_for_snapshot(slot);
-                let entry = self.entries.row_mut(slot);
-                let charge = charge_after_write(registry, entry.charge, length);
-
-                // Unlink the entry before it changes, so that its pool subtracts the old cost.
-                let old_pool = usize::from(entry.pool);
-                self.pools[old_pool].unlink(registry, slot, entry);
-                entry.version = version;
-                entry.charge = charge;
-                entry.deadline = deadline;
-                let resized = entry.set_value(kept_bytes, value);
-
-                // For the eviction policy, an overwrite counts as a read.
-                self.pools[pool].note_read(entry);
-                (slot, entry, resized)
-            }
-            None => {
-                let charge = charge_after_write(registry, Charge::FLAT, length);
-                let insert =
-                    |blocks: &mut Blocks| blocks.insert(key, value, version, deadline, charge);
-                let slot = self.entries.insert_by(probe, insert);
-                let entry = self.entries.row_mut(slot);
-                self.pools[pool].note_added(&probe, entry);
-                (slot, entry, None)
-            }
+        let update = EntryWrite { key, kept_bytes, value, version, deadline, pool };
+        let cost = match found {
+            Some(slot) => self.overwrite_entry(registry, slot, update),
+            None => self.create_entry(registry, probe, update),
         };
-
-        // Charge the new cost, arm the timer, and put the entry last in the eviction order.
-        let cost = self.pools[pool].link(pool, registry, slot, entry);
-
-        // A reallocation is reported only now, because the compaction that it may cause can move
-        // the entry.
-        if let Some(resized) = resized {
-            self.entries.rows_mut().on_resized(slot, resized);
-        }
-
         self.compact_order_if_sparse(pool);
 
         // Report the write to the simulation of the other eviction policy, and to watchers.
@@ -579,6 +563,56 @@ impl Cache {
             self.make_room(registry, pool, cost);
         }
         version
+    }
+
+    /// Overwrites the entry in `slot`, makes it the newest of its pool, and returns its new cost.
+    #[inline(always)]
+    fn overwrite_entry(
+        &mut self,
+        registry: &mut SessionRegistry,
+        slot: u32,
+        update: EntryWrite<'_>,
+    ) -> u64 {
+        let EntryWrite { kept_bytes, value, version, deadline, pool, .. } = update;
+        self.save_entry_for_snapshot(slot);
+        let entry = self.entries.row_mut(slot);
+        let charge = charge_after_write(registry, entry.charge, update.length());
+
+        // Unlink the entry before it changes, so that its pool subtracts the old cost.
+        let old_pool = usize::from(entry.pool);
+        self.pools[old_pool].unlink(registry, slot, entry);
+        entry.version = version;
+        entry.charge = charge;
+        entry.deadline = deadline;
+        let reallocation = entry.set_value(kept_bytes, value);
+
+        // For the eviction policy, an overwrite counts as a read.
+        self.pools[pool].note_read(entry);
+        let cost = self.pools[pool].link(pool, registry, slot, entry);
+
+        // Report a reallocation last, because the compaction that it may cause can move the entry.
+        if let Some(reallocation) = reallocation {
+            self.entries.rows_mut().on_resized(slot, reallocation);
+        }
+        cost
+    }
+
+    /// Creates an entry as the newest of its pool, and returns its cost. `probe` is the key's hash.
+    #[inline(always)]
+    fn create_entry(
+        &mut self,
+        registry: &mut SessionRegistry,
+        probe: Probe,
+        update: EntryWrite<'_>,
+    ) -> u64 {
+        let EntryWrite { key, value, version, deadline, pool, .. } = update;
+        let charge = charge_after_write(registry, Charge::FLAT, update.length());
+        let insert = |blocks: &mut Blocks| blocks.insert(key, value, version, deadline, charge);
+        let slot = self.entries.insert_by(probe, insert);
+
+        let entry = self.entries.row_mut(slot);
+        self.pools[pool].note_added(&probe, entry);
+        self.pools[pool].link(pool, registry, slot, entry)
     }
 
     /// Closes some of the gaps that overwrites leave in a pool's eviction order, if there are many.

@@ -240,16 +240,21 @@ impl Cache {
         let present_on_full = found.map_or(OnFull::Evict, |slot| self.namespaces[slot].on_full);
         let on_full = requested_on_full.unwrap_or(present_on_full);
 
+        // A namespace gets a pool of its own if it has a budget, and some requests force one.
         let forces_pool = forces_own_pool(registry, name, requested_on_full);
+        let needs_own_pool = policy.bytes_max > 0 || forces_pool;
         if let Err(code) = self.validate_policy(name, policy, on_full, found, forces_pool) {
             return Outcome::refused(code);
         }
 
         // The namespace's row is replaced as a whole.
         let old_row = found.map(|slot| self.take_namespace(slot));
-        let needs_own_pool = policy.bytes_max > 0 || forces_pool;
         let PoolChoice { pool, pooled_above } =
             self.choose_pool(registry, old_row.as_ref(), needs_own_pool);
+
+        // Entries with versions up to `pooled_above` are still in the common pool. Adoption moves
+        // them to `pool` later.
+        let adopts = registry.rules().eviction_control && pooled_above > 0;
 
         // A namespace with the default policy and no pool needs no row.
         if policy != Policy::DEFAULT || pool != COMMON {
@@ -262,8 +267,7 @@ impl Cache {
                 since: registry.clock(),
                 pool,
                 pooled_above,
-                // If older entries can be in the common pool, move them to `pool` later.
-                adopts: registry.rules().eviction_control && pooled_above > 0,
+                adopts,
                 divisor: inherited.divisor,
                 reads: inherited.reads,
             });
@@ -382,21 +386,33 @@ impl Cache {
 
         let old_row = found.map(|slot| &self.namespaces[slot]);
         let old_budget = old_row.map_or(0, |old| old.policy.bytes_max);
+        let require = |fits: bool| if fits { Ok(()) } else { Err(Code::BudgetUnfit) };
+
         let wants_budget = policy.bytes_max > 0;
-        let fits = if wants_budget {
-            // A budget may grow into what the other namespaces leave, and may always shrink.
-            let available = (self.assignable() + old_budget).saturating_sub(self.assigned());
-            policy.bytes_max <= available.max(old_budget)
-        } else if forces_pool {
-            true
-        } else if old_row.is_some_and(Namespace::has_own_pool) {
-            // A namespace keeps its pool, so it cannot give up a budget that the pool has.
-            old_budget == 0
-        } else {
-            // The namespace shares the common pool, which always evicts, by S3-FIFO.
-            policy.eviction == Eviction::S3Fifo && evicts(on_full)
-        };
-        if fits { Ok(()) } else { Err(Code::BudgetUnfit) }
+        if wants_budget {
+            return require(policy.bytes_max <= self.budget_max_replacing(old_budget));
+        }
+
+        // A forced pool needs no budget, and supports every policy.
+        if forces_pool {
+            return Ok(());
+        }
+
+        // Otherwise, a budget cannot be removed from a pool that has one.
+        if old_row.is_some_and(Namespace::has_own_pool) {
+            let removes_budget = old_budget > 0;
+            return require(!removes_budget);
+        }
+
+        // The namespace shares the common pool, which always evicts, by S3-FIFO.
+        require(policy.eviction == Eviction::S3Fifo && evicts(on_full))
+    }
+
+    /// The largest budget that may replace a namespace's `old_budget`. A budget may grow into what
+    /// the other namespaces leave, and may always stay or shrink.
+    fn budget_max_replacing(&self, old_budget: u64) -> u64 {
+        let left_by_others = (self.assignable() + old_budget).saturating_sub(self.assigned());
+        left_by_others.max(old_budget)
     }
 
     /// Inserts a namespace, and configures its pool from its policy.

@@ -47,6 +47,63 @@ pub(in crate::machine) struct Fetch<'a> {
     hold: u64,
 }
 
+/// An atomic group: consecutive operations of a list, which succeed or fail together.
+struct Group<'a> {
+    /// The index in the list of the group's first operation.
+    start: usize,
+    ops: &'a [Keyed<'a>],
+    /// The hash of each operation's key.
+    probes: &'a [Probe],
+    /// The conditions of those operations that have one, in list order.
+    conditions: &'a [IfValue<'a>],
+}
+
+/// One operation of a [`Group`].
+struct Operation<'a> {
+    key: &'a [u8],
+    probe: Probe,
+    op: Op<&'a [u8]>,
+    condition: Option<IfValue<'a>>,
+}
+
+impl<'a> Group<'a> {
+    /// Splits a list into its groups. An operation that `joins` its predecessor is in its group.
+    #[inline(always)]
+    fn split(
+        ops: &'a [Keyed<'a>],
+        probes: &'a [Probe],
+        mut conditions_left: &'a [IfValue<'a>],
+    ) -> impl Iterator<Item = Group<'a>> {
+        let mut end = 0;
+        ops.chunk_by(|_, next| next.joins).map(move |ops| {
+            let start = end;
+            end += ops.len();
+
+            let in_group = conditions_left.iter().take_while(|it| usize::from(it.index) < end);
+            let (conditions, later) = conditions_left.split_at(in_group.count());
+            conditions_left = later;
+            Group { start, ops, probes: &probes[start..end], conditions }
+        })
+    }
+
+    /// The group's operations, each with its key's hash and its condition.
+    #[inline(always)]
+    fn operations(&self) -> impl Iterator<Item = Operation<'a>> {
+        let mut conditions = self.conditions;
+        let probed = self.ops.iter().zip(self.probes).enumerate();
+        probed.map(move |(nth, (&Keyed { key, op, .. }, &probe))| {
+            let condition = match conditions {
+                [first, rest @ ..] if usize::from(first.index) == self.start + nth => {
+                    conditions = rest;
+                    Some(*first)
+                }
+                _ => None,
+            };
+            Operation { key, probe, op, condition }
+        })
+    }
+}
+
 /// The pending state of one key, while an atomic group of operations is evaluated.
 pub(super) struct Draft<'a> {
     key: &'a [u8],
@@ -123,24 +180,15 @@ impl Cache {
         &mut self,
         registry: &mut SessionRegistry,
         ops: &[Keyed<'_>],
-        mut conditions: &[IfValue<'_>],
+        conditions: &[IfValue<'_>],
     ) -> Vec<Receipt> {
         let mut results = Vec::with_capacity(ops.len());
         let mut drafts = Vec::new();
         let probes = self.prefetch_all(ops.iter().map(|it| it.key));
 
-        // An operation that `joins` its predecessor is in the same group.
-        for group in ops.chunk_by(|_, next| next.joins) {
-            // Each earlier operation has one result, so this is the group's index in the list.
-            let start = results.len();
-
-            // Skip the probes and conditions of the earlier groups.
-            let probed = group.iter().zip(&probes[start..]);
-            let skipped = conditions.iter().take_while(|it| usize::from(it.index) < start).count();
-            conditions = &conditions[skipped..];
-
+        for group in Group::split(ops, &probes, conditions) {
             // Evaluate the group on drafts, and check that the cache has room for them.
-            let evaluated = self.evaluate(registry, probed, conditions, &mut drafts, &mut results);
+            let evaluated = self.evaluate(registry, &group, &mut drafts, &mut results);
             let checked = evaluated.and_then(|()| self.find_room_for_group(registry, &drafts));
 
             match checked {
@@ -152,8 +200,8 @@ impl Cache {
                 // A failed group stores nothing, and the failure replaces all of its results.
                 Err(failure) => {
                     drafts.clear();
-                    results.truncate(start);
-                    results.resize(start + group.len(), ops::to_receipt(Err(failure)));
+                    results.truncate(group.start);
+                    results.resize(group.start + group.ops.len(), ops::to_receipt(Err(failure)));
                 }
             }
         }
@@ -168,35 +216,29 @@ impl Cache {
     fn evaluate<'a>(
         &mut self,
         registry: &mut SessionRegistry,
-        group: impl Iterator<Item = (&'a Keyed<'a>, &'a Probe)>,
-        mut conditions: &[IfValue<'_>],
+        group: &Group<'a>,
         drafts: &mut Vec<Draft<'a>>,
         results: &mut Vec<Receipt>,
     ) -> Result<(), Failure> {
         assert!(drafts.is_empty(), "a group starts from the stored entries");
 
         let mut previous_outcome = Ok(0);
-        for (&Keyed { key, op, .. }, &probe) in group {
+        for Operation { key, probe, op, condition } in group.operations() {
             let draft_index = self.find_or_add_draft(registry, drafts, probe, key);
             let draft = &mut drafts[draft_index];
 
             // A check refers to the stored entry, not to the draft.
-            let cached = draft.found.map(|slot| &self.entries[slot]);
-            if !self.passes_check(key, op, cached) {
+            let stored = draft.found.map(|slot| &self.entries[slot]);
+            if !self.passes_check(key, op, stored) {
                 return Err(Failure::Conflict);
             }
 
-            let stored = cached.map_or(&[][..], |cached| cached.value());
-
-            // `results` has one result for each earlier operation, including those of other groups.
-            let index_in_list = results.len();
-            let outcome = match conditions {
-                // Conditions are in list order, so only the first can belong to this operation.
-                [condition, rest @ ..] if usize::from(condition.index) == index_in_list => {
-                    conditions = rest;
-                    draft.apply_if(stored, op, *condition, previous_outcome)
-                }
-                _ => draft.apply(stored, op),
+            // A draft has only its changes to the stored value, so an operation needs both.
+            let stored_value = stored.map_or(&[][..], |stored| stored.value());
+            let outcome = match condition {
+                // A condition also requires that the previous operation has not failed.
+                Some(condition) => draft.apply_if(stored_value, op, condition, previous_outcome),
+                None => draft.apply(stored_value, op),
             };
             results.push(ops::to_receipt(outcome));
             previous_outcome = outcome;

@@ -211,11 +211,8 @@ impl Cache {
         let keeps_ownership = action == WriteBackAction::Kept;
         let writes_value = action != WriteBackAction::Unchanged;
 
-        // An ownership lease must end before its entry expires, so refuse a renewal that would not.
-        // The leader has already asked the owner to give the entry up, one lease period earlier.
-        let lease_periods = 1;
-        let expires_too_soon = |expiry| !outlasts(registry, expiry, lease_periods);
-        if keeps_ownership && entry_expiry.is_some_and(expires_too_soon) {
+        // Keeping the entry renews the lease, which must end before the entry expires.
+        if keeps_ownership && expires_within_lease(registry, entry_expiry) {
             return Outcome::refused(Code::NotOwner);
         }
 
@@ -281,6 +278,12 @@ impl Cache {
         registry.disarm(owner.deadline, owner.number);
         owner
     }
+}
+
+/// True if an entry would expire before the end of a lease that begins now. The leader has then
+/// already asked the entry's owner to give it up, one lease period earlier.
+fn expires_within_lease(registry: &SessionRegistry, expires_at: Option<Elapsed>) -> bool {
+    expires_at.is_some_and(|expires_at| !outlasts(registry, expires_at, 1))
 }
 
 /// True if the expiry time `expires_at` is more than `leases` lease periods away.

@@ -120,6 +120,17 @@ impl Lap {
         let spares_recent = without_victim <= RECENT_SPARED_LAPS;
         Lap { end, without_victim, copied_bytes: 0, spares_copies, spares_recent, probes }
     }
+
+    /// Records that the hand has passed an entry that has a copy in a near cache. The total of such
+    /// entries decides whether the next lap is a probe. If this lap is one, the copy is listed for
+    /// invalidation.
+    #[inline]
+    fn on_copy_passed(&mut self, entry: &CacheEntry, round: &mut EvictionRound) {
+        self.copied_bytes += entry.cost();
+        if self.probes {
+            round.probed.push(entry.key().into());
+        }
+    }
 }
 
 /// The slot of an entry that is considered for eviction.
@@ -129,6 +140,13 @@ enum Candidate {
     Young(u32),
     /// The clock hand has reached the entry.
     Old(u32),
+}
+
+impl Candidate {
+    fn slot(self) -> u32 {
+        let (Candidate::Young(slot) | Candidate::Old(slot)) = self;
+        slot
+    }
 }
 
 /// The limit on the clock hand's movement in the search for a candidate.
@@ -253,6 +271,15 @@ impl Replacement {
         (place & (self.ghosts.len() - 1), part | 1)
     }
 
+    /// Records that `victim` was chosen for eviction.
+    #[inline]
+    fn on_victim_chosen(&mut self, entries: &EntryTable, victim: Candidate) {
+        match victim {
+            Candidate::Young(slot) => self.add_ghost(&entries.probe(entries[slot].key())),
+            Candidate::Old(_) => self.lap.without_victim = 0,
+        }
+    }
+
     /// Remembers a key that is evicted young, so that writing it again counts as a read.
     fn add_ghost(&mut self, key: &Probe) {
         let (place, fingerprint) = self.ghost(key);
@@ -327,10 +354,10 @@ impl Pool {
             }
             inspected += 1;
 
+            // There is no candidate if the hand has finished its lap, and may not begin another.
             let hand_mode = self.hand_mode(entries, round, freed);
             let Some(candidate) = self.next_candidate(entries, hand_mode) else { return };
-            let (Candidate::Young(slot) | Candidate::Old(slot)) = candidate;
-            let entry = &entries[slot];
+            let entry = &entries[candidate.slot()];
 
             let is_spared = match candidate {
                 Candidate::Young(_) => self.inspect_young(entry, &is_copied),
@@ -342,12 +369,7 @@ impl Pool {
 
             freed += entry.cost();
             put_victim(&mut round.victims, entry);
-            match candidate {
-                // Remember the key, so that writing it again counts as a read.
-                Candidate::Young(_) => self.replacement.add_ghost(&entries.probe(entry.key())),
-                // The hand has found a victim, which ends its run of laps without one.
-                Candidate::Old(_) => self.replacement.lap.without_victim = 0,
-            }
+            self.replacement.on_victim_chosen(entries, candidate);
         }
     }
 
@@ -408,24 +430,25 @@ impl Pool {
     ) -> bool {
         let lap = &mut self.replacement.lap;
         if is_copied {
-            // The leader cannot see reads of a copy in a near cache. So if a lap meets many copies,
-            // the next lap invalidates them, to probe which ones are fetched again.
-            lap.copied_bytes += entry.cost();
-            if lap.probes {
-                round.probed.push(entry.key().into());
-            }
+            lap.on_copy_passed(entry, round);
         }
 
+        // The leader cannot see reads of a copy in a near cache, so a copy keeps its entry. A lap
+        // stops sparing copies only after several laps have found no victim.
         let is_kept_for_copy = is_copied && lap.spares_copies;
         if self.replacement.is_lru {
             self.inspect_old_by_lru(entry, is_kept_for_copy)
         } else {
-            // S3-FIFO decides by the read count, which each lap lowers.
-            let lowered_by = 1;
-            let (reads_before, is_recent) = self.recency.lower_reads(entry, lowered_by);
-            let is_kept_as_recent = is_recent && lap.spares_recent;
-            reads_before > 0 || is_kept_for_copy || is_kept_as_recent
+            self.inspect_old_by_s3fifo(entry, is_kept_for_copy)
         }
+    }
+
+    /// Decides by its read count whether S3-FIFO keeps an old entry, and lowers that count by 1.
+    #[inline]
+    fn inspect_old_by_s3fifo(&self, entry: &CacheEntry, is_kept_for_copy: bool) -> bool {
+        let (reads_before, is_recent) = self.recency.lower_reads(entry, 1);
+        let is_kept_as_recent = is_recent && self.replacement.lap.spares_recent;
+        reads_before > 0 || is_kept_for_copy || is_kept_as_recent
     }
 
     /// Decides by its age whether LRU keeps an old entry. A copy in a near cache counts as a use.

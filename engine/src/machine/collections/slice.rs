@@ -35,6 +35,11 @@ impl Slice {
     pub(in crate::machine) fn spend(&mut self, rows: usize, bytes: usize) -> bool {
         self.rows = self.rows.saturating_sub(rows);
         self.bytes = self.bytes.saturating_sub(bytes);
+        self.has_budget()
+    }
+
+    /// True until the work budget is used up.
+    pub(in crate::machine) fn has_budget(&self) -> bool {
         self.rows > 0 && self.bytes > 0
     }
 }

@@ -80,36 +80,74 @@ impl<'a> GrantDetails<'a> {
 /// A lock that has been only partly written to the snapshot in progress.
 pub(super) struct PartialLock {
     lock: u32,
-    /// The slot of the next grant to write, as long as the lock has not changed during the
-    /// snapshot.
-    next: Option<u32>,
-    /// The encoded part of the lock's row that was still unwritten when the lock changed; empty if
-    /// it has not changed.
-    saved: Box<[u8]>,
-    /// The number of bytes of `saved` that have since been written.
-    written: usize,
+    rest: RestOfLock,
+}
+
+/// The source of the part of a lock's row that is not written yet.
+enum RestOfLock {
+    /// The grants from the slot `next` on, which are unchanged in the table.
+    InTable { next: Option<u32> },
+    /// The bytes that were saved before the lock changed. The first `written` have been written.
+    Saved { bytes: Box<[u8]>, written: usize },
 }
 
 impl PartialLock {
-    /// Encodes the grants that are not written yet, if there are any, into `saved`. The snapshot
-    /// then continues from those bytes, and not from the table.
+    /// Encodes and saves the grants that are not written yet, if there are any. The snapshot then
+    /// continues from those bytes, and not from the table.
     fn save_unwritten_grants(
         &mut self,
         grants: &Slab<Grant>,
         registry: &SessionRegistry,
         level: Level,
     ) {
-        if self.next.is_none() {
-            return;
-        }
+        let RestOfLock::InTable { mut next } = self.rest else { return };
 
-        let mut rest = Vec::new();
-        while let Some(slot) = self.next {
+        let mut bytes = Vec::new();
+        while let Some(slot) = next {
             let grant = &grants[slot];
-            put_grant(&mut rest, grant, registry, level);
-            self.next = grant.links.next();
+            put_grant(&mut bytes, grant, registry, level);
+            next = grant.links.next();
         }
-        self.saved = rest.into_boxed_slice();
+        self.rest = RestOfLock::Saved { bytes: bytes.into_boxed_slice(), written: 0 };
+    }
+
+    /// Writes as much of the rest of the row as `slice` allows. Returns `Done` once the row is
+    /// complete, and `More` if it needs another call.
+    fn write_rest(
+        &mut self,
+        grants: &Slab<Grant>,
+        registry: &SessionRegistry,
+        level: Level,
+        slice: &mut Slice,
+        out: &mut Vec<u8>,
+    ) -> SliceProgress {
+        match &mut self.rest {
+            RestOfLock::InTable { next } => {
+                while let Some(slot) = *next {
+                    let grant = &grants[slot];
+                    let before = out.len();
+                    put_grant(out, grant, registry, level);
+                    *next = grant.links.next();
+
+                    let has_budget = slice.spend(1, out.len() - before);
+                    if !has_budget {
+                        return SliceProgress::More;
+                    }
+                }
+            }
+            RestOfLock::Saved { bytes, written } => {
+                let unwritten = &bytes[*written..];
+                if unwritten.len() > slice.bytes {
+                    out.put(&unwritten[..slice.bytes]);
+                    *written += slice.bytes;
+                    return SliceProgress::More;
+                }
+
+                out.put(unwritten);
+                slice.spend(0, unwritten.len());
+            }
+        }
+        SliceProgress::Done
     }
 }
 
@@ -164,19 +202,20 @@ impl Locks {
         let lock = owed.slot;
         let saved = owed.saved.unwrap_or_default();
 
-        let mut next = None;
-        if saved.is_empty() {
+        let rest = if saved.is_empty() {
             let at = begin_row(out);
             let row = &self.locks[lock];
             put_lock_header(out, row, self.walk_level);
-            next = row.grants.first();
+            let next = row.grants.first();
             end_row_after(out, at, grants_bytes(row, self.walk_level));
             self.locks.set_partly_written(Some(lock));
+            RestOfLock::InTable { next }
         } else {
             put_count(out, saved.len());
-        }
+            RestOfLock::Saved { bytes: saved, written: 0 }
+        };
 
-        self.partial = Some(PartialLock { lock, next, saved, written: 0 });
+        self.partial = Some(PartialLock { lock, rest });
     }
 
     /// Continues writing a partly written lock to the snapshot, if there is one. Returns `Done` if
@@ -187,36 +226,16 @@ impl Locks {
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
-        let level = self.walk_level;
         let Some(partial) = &mut self.partial else { return SliceProgress::Done };
-
-        // While the lock is unchanged, its grants are written from the table.
-        while let Some(grant) = partial.next {
-            let grant = &self.grants[grant];
-            let before = out.len();
-            put_grant(out, grant, registry, level);
-            partial.next = grant.links.next();
-
-            let has_budget = slice.spend(1, out.len() - before);
-            if !has_budget {
-                return SliceProgress::More;
-            }
-        }
-
-        // If the lock has changed, the rest of its row was saved. Otherwise `saved` is empty.
-        let unwritten = &partial.saved[partial.written..];
-        let length = unwritten.len().min(slice.bytes);
-        out.put(&unwritten[..length]);
-        partial.written += length;
-        if length < unwritten.len() {
+        let progress = partial.write_rest(&self.grants, registry, self.walk_level, slice, out);
+        if progress == SliceProgress::More {
             return SliceProgress::More;
         }
 
         // The row is complete. Tell the table too, so that the lock may change without being saved.
         self.partial = None;
         self.locks.set_partly_written(None);
-        let has_budget = slice.spend(0, length);
-        if has_budget { SliceProgress::Done } else { SliceProgress::More }
+        if slice.has_budget() { SliceProgress::Done } else { SliceProgress::More }
     }
 
     /// Preserves a lock's current state for the snapshot in progress. Must be called before the

@@ -223,9 +223,9 @@ impl Locks {
         held.map(|grant| self.grants[grant].fence())
     }
 
-    /// The owners that block a wait, with their fences. If the lock has more than `most` holders,
-    /// only the next `most` after `cursor` are returned, and the cursor advances round-robin. The
-    /// cursor is the [`Owner::key`] of the last holder that was returned.
+    /// The owners that block a wait, with their fences. A lock with more holders than both `most`
+    /// and [`FEW_GRANTS`] is paged: only the next `most` after `cursor` are returned. The cursor is
+    /// the [`Owner::key`] of the last holder that was returned, and advances round-robin.
     pub(in crate::machine) fn blocking_holders(
         &self,
         registry: &SessionRegistry,
@@ -243,8 +243,8 @@ impl Locks {
         let grants = &self.locks[lock].grants;
 
         // Paging needs the grant index, which omits a lock with few grants.
-        let is_indexed = grants.len() > FEW_GRANTS;
-        let slots: Vec<u32> = if is_indexed && grants.len() > most {
+        let is_paged = grants.len() > most.max(FEW_GRANTS);
+        let slots: Vec<u32> = if is_paged {
             self.next_page_of_grants(lock, cursor, most)
         } else {
             grants.iter(&self.grants).collect()

@@ -36,9 +36,6 @@ impl Locks {
     /// Does a lock's overdue work, until none is left or the step budget runs out. Each round
     /// reopens the lock if its minimum hold time is over, ends one expired grant, and advances the
     /// waitlist.
-    ///
-    /// Grants end oldest first, and only up to the first live grant, because that grant alone keeps
-    /// the lock held. For a semaphore, later grants are checked too.
     fn expire_due(
         &mut self,
         registry: &mut SessionRegistry,
@@ -73,7 +70,8 @@ impl Locks {
             // `serve_waiters` ends or serves the first waits, and removes the lock's row if it is
             // no longer used.
             self.serve_waiters(registry, lock, context);
-            if self.locks.find(name) != Some(lock) {
+            let is_row_removed = self.locks.find(name) != Some(lock);
+            if is_row_removed {
                 return LockLookup::Free;
             }
         }
@@ -86,7 +84,8 @@ impl Locks {
         registry.first_is_over(waitlist, now) || waitlist.has_unserved_waiter()
     }
 
-    /// Returns a lock's oldest grant, if it has expired. For a semaphore, returns the first expired
+    /// Returns a lock's oldest grant, if it has expired. Later grants do not matter while that one
+    /// is live, because it alone keeps the lock held. For a semaphore, returns the first expired
     /// grant among the oldest `CHECKED_GRANTS_MAX`.
     fn first_expired_grant(&self, registry: &SessionRegistry, lock: u32) -> Option<u32> {
         let row = &self.locks[lock];

@@ -255,18 +255,12 @@ impl Locks {
         acquire: &LockAcquireFor<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        let &LockAcquireFor { name, mode, permits, note, wait_ms, ahead_max, .. } = acquire;
-        let claim = Claim {
-            mode,
-            lease_ms: acquire.lease_ms,
-            hold_min_ms: acquire.hold_min_ms,
-            weight: acquire.weight,
-        };
+        let &LockAcquireFor { name, mode, permits, note, .. } = acquire;
+        let claim = claim_of(acquire);
         if let Some(code) = claim.validate(permits) {
             return Verdict::Now(Outcome::refused(code));
         }
-        let transaction = Transaction { id: acquire.transaction, begun_ms: acquire.begun_ms };
-        let owner = Owner { session: call.session, transaction };
+        let owner = acquiring_owner(call, acquire);
 
         // Timers may be late. If this owner has a grant of the lock whose lease has expired, end
         // it, so that the acquire does not count as re-entrant.
@@ -277,8 +271,7 @@ impl Locks {
             self.set_permits(registry, name, permits, context);
         }
 
-        // End the lock's other overdue grants and waits too. If the step budget runs out first, the
-        // lookup is `Unfinished`.
+        // End the lock's other overdue grants and waits too, as far as the step budget allows.
         let probe = self.locks.probe(name);
         let lookup = self.find_and_expire(registry, &probe, name, context);
 
@@ -304,24 +297,38 @@ impl Locks {
             return Verdict::Now(self.grant(registry, lock, owner, claim, note));
         }
 
-        // The lock cannot be granted now, so the call either is refused or waits.
-        if wait_ms == 0 {
-            return match lookup {
-                // The lock may turn out to be free once all its overdue grants and waits have
-                // ended.
-                LockLookup::Unfinished(_) => Verdict::NotYet,
-                _ => Verdict::Now(self.refusal_with_holder(registry, lock, Code::LockHeld)),
-            };
+        // The lock cannot be granted now, so the call waits if it may.
+        if acquire.wait_ms > 0 {
+            return self.wait_to_acquire(registry, lock, call, acquire, context);
         }
 
+        // If overdue grants or waits remain, the lock may turn out to be free once they have ended.
+        match lookup {
+            LockLookup::Unfinished(_) => Verdict::NotYet,
+            _ => Verdict::Now(self.refusal_with_holder(registry, lock, Code::LockHeld)),
+        }
+    }
+
+    /// Adds an acquire to a lock's waitlist, unless the waitlist or the owner has too many waits.
+    #[inline]
+    fn wait_to_acquire(
+        &mut self,
+        registry: &mut SessionRegistry,
+        lock: u32,
+        call: SessionCall,
+        acquire: &LockAcquireFor<'_>,
+        context: &ApplyContext<'_>,
+    ) -> Verdict {
+        let &LockAcquireFor { note, wait_ms, ahead_max, .. } = acquire;
+        let owner = acquiring_owner(call, acquire);
         if self.is_waitlist_full(lock, ahead_max) || registry.is_at_wait_limit(owner) {
             return Verdict::Now(Outcome::refused(Code::WaitersFull));
         }
 
-        let request = WaitRequest::Lock { claim, transaction };
+        let request =
+            WaitRequest::Lock { claim: claim_of(acquire), transaction: owner.transaction };
         let deadline = context.now + millis(wait_ms);
-        let waiter = self.start_wait(registry, lock, call, request, deadline, note);
-        Verdict::Later(waiter)
+        Verdict::Later(self.start_wait(registry, lock, call, request, deadline, note))
     }
 
     /// True if the shard can store no further grant or wait: the two have reached their shared
@@ -524,30 +531,11 @@ impl Locks {
     /// Applies a re-entrant acquire: raises the count of the grant in `slot`. A provisional grant
     /// becomes claimed.
     fn grant_again(&mut self, registry: &mut SessionRegistry, slot: u32, claim: Claim) -> Outcome {
-        let owner = self.grants[slot].owner();
-        let Grant { lock, count, weight, .. } = self.grants[slot];
-        let held_mode = self.locks[lock].mode;
-
-        if let Some(code) = permits::reentry_refusal(held_mode, weight, &claim) {
-            return Outcome::refused(code);
+        if let Err(refused) = self.check_reentry(registry, slot, &claim) {
+            return refused;
         }
 
-        // Refuse a shared holder that asks for the exclusive mode, because it would wait for
-        // itself. An acquire that would overflow the count is refused in the same way.
-        if !held_mode.covers(claim.mode) || count == u32::MAX {
-            // `HeldShared` advises a transaction to convert its grant instead.
-            let is_transaction = owner.transaction != Transaction::NONE;
-            let code = if is_transaction { Code::HeldShared } else { Code::LockHeld };
-            return self.refusal_with_holder(registry, lock, code);
-        }
-
-        // An upgrade will change the mode and fence that this caller would rely on.
-        let owner_waits_to_upgrade = self.waits_to_upgrade(registry, lock, owner);
-        if owner_waits_to_upgrade {
-            return Outcome::refused(Code::HeldAgain);
-        }
-
-        self.save_lock_for_snapshot(registry, lock);
+        self.save_lock_for_snapshot(registry, self.grants[slot].lock);
         let grant = &mut self.grants[slot];
         let now = registry.clock();
 
@@ -569,6 +557,39 @@ impl Locks {
             registry.arm(deadline, fence, Timer::LockLease(slot));
         }
         Outcome::Done { token: fence }
+    }
+
+    /// Checks that the owner of the grant in `slot` may acquire its lock again, with `claim`.
+    #[inline]
+    fn check_reentry(
+        &self,
+        registry: &SessionRegistry,
+        slot: u32,
+        claim: &Claim,
+    ) -> Result<(), Outcome> {
+        let owner = self.grants[slot].owner();
+        let Grant { lock, count, weight, .. } = self.grants[slot];
+        let held_mode = self.locks[lock].mode;
+
+        if let Some(code) = permits::reentry_refusal(held_mode, weight, claim) {
+            return Err(Outcome::refused(code));
+        }
+
+        // A shared holder that asks for the exclusive mode would wait for itself.
+        let would_wait_for_itself = !held_mode.covers(claim.mode);
+        let would_overflow_count = count == u32::MAX;
+        if would_wait_for_itself || would_overflow_count {
+            // `HeldShared` advises a transaction to convert its grant instead.
+            let is_transaction = owner.transaction != Transaction::NONE;
+            let code = if is_transaction { Code::HeldShared } else { Code::LockHeld };
+            return Err(self.refusal_with_holder(registry, lock, code));
+        }
+
+        // An upgrade will change the mode and fence that this caller would rely on.
+        if self.waits_to_upgrade(registry, lock, owner) {
+            return Err(Outcome::refused(Code::HeldAgain));
+        }
+        Ok(())
     }
 
     /// Ends a grant. Returns its lock's slot, for which the caller must call
@@ -863,6 +884,20 @@ impl Locks {
         let next = registry.first_in(&self.locks[lock].waitlist);
         next.filter(|next| self.can_answer(lock, next)).map_or(0, |next| next.ticket)
     }
+}
+
+/// The terms on which an acquire asks for its grant.
+#[inline(always)]
+fn claim_of(acquire: &LockAcquireFor<'_>) -> Claim {
+    let &LockAcquireFor { mode, lease_ms, hold_min_ms, weight, .. } = acquire;
+    Claim { mode, lease_ms, hold_min_ms, weight }
+}
+
+/// The owner that an acquire's grant or wait belongs to.
+#[inline(always)]
+fn acquiring_owner(call: SessionCall, acquire: &LockAcquireFor<'_>) -> Owner {
+    let transaction = Transaction { id: acquire.transaction, begun_ms: acquire.begun_ms };
+    Owner { session: call.session, transaction }
 }
 
 /// The owner of a wait for a lock.

@@ -39,28 +39,34 @@ impl Locks {
         };
         assert!(self.grants[grant].lock == lock, "it is a grant of this lock");
 
-        // Do not count the holder's own pending upgrade as a waiter. If there is one, it is first
-        // in the waitlist.
-        let holder_waits_to_upgrade =
-            self.waits_to_upgrade(registry, lock, self.grants[grant].owner());
-        let holder_waits = usize::from(holder_waits_to_upgrade);
-        let waitlist = &self.locks[lock].waitlist;
-        assert!(waitlist.len() >= holder_waits, "the upgrade is in the waitlist");
-        let waiters = count(waitlist.len() - holder_waits);
+        let Some((next, waiters)) = self.other_waiters(registry, grant) else { return View::Quiet };
         if waiters < waiters_min {
             return View::Quiet;
         }
-
-        // The notice describes the first of the other waiters, so there is no notice without one.
-        let Some(next) = registry.waitlist_slots(waitlist).nth(holder_waits) else {
-            return View::Quiet;
-        };
-        let next = registry.waiter(next);
 
         let since_ms = since_ms(next.wait.since, at.clock);
         let mut body = Vec::new();
         LockNotice { waiters, since_ms, mode: wanted_by(next) }.encode(&mut body);
         View::Answer { kind: LockNotice::KIND, body }
+    }
+
+    /// Returns the first waiter for the lock of `grant`, and the number of waiters. The holder's
+    /// own pending upgrade does not count. Returns `None` if nobody else waits.
+    fn other_waiters<'a>(
+        &self,
+        registry: &'a SessionRegistry,
+        grant: u32,
+    ) -> Option<(&'a Waiter, u32)> {
+        let grant = &self.grants[grant];
+        let waitlist = &self.locks[grant.lock].waitlist;
+
+        // An upgrade is always first in the waitlist.
+        let holder_waits_to_upgrade = self.waits_to_upgrade(registry, grant.lock, grant.owner());
+        let skipped = usize::from(holder_waits_to_upgrade);
+        assert!(waitlist.len() >= skipped, "the upgrade is in the waitlist");
+
+        let first = registry.waitlist_slots(waitlist).nth(skipped)?;
+        Some((registry.waiter(first), count(waitlist.len() - skipped)))
     }
 
     /// Returns the fencing token of the shared grant that is waiting to upgrade to exclusive mode,

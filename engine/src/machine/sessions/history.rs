@@ -218,21 +218,20 @@ impl LockHistory {
     fn sum_up_ring<'a>(&'a self, ring: usize, now: Elapsed, all: &mut Vec<Activity<'a>>) {
         let within_ms = millis_since(self.complete_since(ring), now);
 
-        // `all` already has the locks of other rings. This ring's locks follow from `ring_start`
-        // on, and `lock_hashes` identifies them, in the same order.
-        let ring_start = all.len();
-        let mut lock_hashes: Vec<u64> = Vec::new();
+        // The hash of each lock that this ring has shown so far, with its index in `all`.
+        let mut seen: Vec<(u64, usize)> = Vec::new();
         for row in self.ring(ring) {
-            let nth_lock = match lock_hashes.iter().position(|hash| *hash == row.lock) {
-                Some(nth_lock) => nth_lock,
+            let index = match seen.iter().find(|(lock, _)| *lock == row.lock) {
+                Some(&(_, index)) => index,
                 None => {
-                    lock_hashes.push(row.lock);
+                    let index = all.len();
                     all.push(row.empty_activity(within_ms));
-                    lock_hashes.len() - 1
+                    seen.push((row.lock, index));
+                    index
                 }
             };
 
-            let activity = &mut all[ring_start + nth_lock];
+            let activity = &mut all[index];
             if row.end.is_of_wait() {
                 activity.waits += 1;
                 activity.waited_ms += row.lasted_ms();

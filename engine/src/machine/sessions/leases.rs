@@ -70,8 +70,8 @@ impl SessionRegistry {
 
         self.sessions.leases += 1;
 
-        // List the lease for the check at the end of this entry, which removes a plain lease that
-        // the call left unused. A keyed lease stays until it ends.
+        // The call may leave the lease unused, for example if its acquire is refused. So have the
+        // end of this entry check whether the lease can be removed.
         self.sessions.leases_to_check.push(slot);
         Ok(slot)
     }

@@ -414,19 +414,34 @@ impl SessionRegistry {
     /// this session. The row is kept for a while, so that later calls with this session id are
     /// refused.
     pub(in crate::machine) fn end_session(&mut self, slot: u32) {
-        let forget_at = retention_deadline(self.clock);
-        let session = self.sessions.table.row_mut(slot);
-        let old_deadline = session.deadline;
-        let number = session.number;
-        session.state = SessionState::Ended;
-        session.deadline = forget_at;
+        self.discard_answered_calls(slot);
 
-        // Discard the stored outcomes, and the records of revoked grants.
-        session.window = Window::default();
+        let session = self.sessions.table.row_mut(slot);
+        session.state = SessionState::Ended;
         session.revoked = Vec::new();
 
-        // Of the separately numbered calls, keep only those that still wait. Subtract the others
-        // from the shard's count over all sessions.
+        // From now on, the session's timer removes its row.
+        let forget_at = retention_deadline(self.clock);
+        self.timers.disarm_session(session.deadline, session.number);
+        session.deadline = forget_at;
+        self.timers.arm(forget_at, session.number, Timer::SessionForget(slot));
+
+        // A lease's row is not kept: the end of the entry removes it if it owns nothing.
+        match session.lease {
+            Some(_) => self.sessions.leases_to_check.push(slot),
+            None => self.sessions.ended_count += 1,
+        }
+
+        // Register the deferred job, if the session still owns anything.
+        self.update_cleanup_job(slot);
+    }
+
+    /// Discards the stored outcomes of a session that is ending. Only those separately numbered
+    /// calls remain that still wait.
+    fn discard_answered_calls(&mut self, slot: u32) {
+        let session = self.sessions.table.row_mut(slot);
+        session.window = Window::default();
+
         let count_before = session.separate_count();
         if let Some(separate) = &mut session.separate {
             separate.calls.retain(|(_, call_state)| matches!(call_state, CallState::Waiting(_)));
@@ -436,18 +451,6 @@ impl SessionRegistry {
 
         let remaining_waits = still_waiting + self.waiters.proxied_of(slot).count();
         assert!(session.waits as usize == remaining_waits, "all others have ended");
-
-        // A lease's row is not kept: the end of the entry removes it if it owns nothing.
-        match session.lease {
-            Some(_) => self.sessions.leases_to_check.push(slot),
-            None => self.sessions.ended_count += 1,
-        }
-
-        self.timers.disarm_session(old_deadline, number);
-        self.timers.arm(forget_at, number, Timer::SessionForget(slot));
-
-        // Register the deferred job, if the session still owns anything.
-        self.update_cleanup_job(slot);
     }
 
     /// Keeps a deferred cleanup job registered for an ended session while the session still owns

@@ -232,18 +232,21 @@ impl Timers {
         // Timers run on two clocks: TTLs on the expiry clock, which also counts outages, and all
         // others on the shard's clock. Compare the first timer of each on the shard's clock.
         let (deadline, number) = self.first_on_shard_clock();
-        let (expiry_deadline, expiry_number) = self.expiries.first();
-        let expiry_on_shard_clock = self.expiries.earliest;
-        let is_expiry_first = (expiry_on_shard_clock, expiry_number) < (deadline, number);
-        if is_expiry_first {
-            assert!(expiry_on_shard_clock == self.earliest, "the first expiry is the earliest");
-            let timer = self.disarm_expiry(expiry_deadline, expiry_number)?;
-            return Some((expiry_number, timer));
-        }
+        let (ttl_deadline, ttl_number) = self.expiries.first();
+        let ttl_on_shard_clock = self.expiries.earliest;
 
-        // The first timer is on the shard's clock. It may be in any of three maps, so try to remove
-        // it from each.
-        assert!(deadline == self.earliest, "the first one is the earliest");
+        if (ttl_on_shard_clock, ttl_number) < (deadline, number) {
+            assert!(ttl_on_shard_clock == self.earliest, "the first expiry is the earliest");
+            Some((ttl_number, self.disarm_expiry(ttl_deadline, ttl_number)?))
+        } else {
+            assert!(deadline == self.earliest, "the first one is the earliest");
+            Some((number, self.disarm_on_shard_clock(deadline, number)?))
+        }
+    }
+
+    /// Disarms and returns a timer on the shard's clock, whichever of the three maps has it.
+    #[inline]
+    fn disarm_on_shard_clock(&mut self, deadline: Elapsed, number: u64) -> Option<Timer> {
         let was_in_messages = self.messages.remove(deadline, number);
         let timer = if was_in_messages {
             Timer::Message
@@ -254,7 +257,7 @@ impl Timers {
         };
 
         self.refresh_earliest(deadline);
-        Some((number, timer))
+        Some(timer)
     }
 
     /// Frees as many timers as `slice` allows. Returns true when none is left.

@@ -143,6 +143,37 @@ impl Machine {
         restore.finish()
     }
 
+    /// Reads the state at the start of a snapshot's first row. The snapshot must have been written
+    /// with the configuration `origin`.
+    fn read_head_state(
+        &mut self,
+        origin: MachineConfig,
+        from: &mut RowReader<'_>,
+    ) -> Result<(), Corrupt> {
+        self.registry.read_level(from)?;
+
+        for expected in [origin.cluster, origin.cache_bytes_max] {
+            let stored = from.u64()?;
+            if stored != expected {
+                return Err(Corrupt::Config);
+            }
+        }
+
+        self.registry.read_head(from)?;
+
+        if from.version >= VERSION_SPLITS {
+            self.read_split(from)?;
+            self.cache.inherit_changes(from.bytes()?)?;
+        }
+        if from.version >= VERSION_REMOVALS {
+            self.cache.read_removals(from)?;
+        }
+        if from.version >= VERSION_LENDING {
+            self.read_allotment(from)?;
+        }
+        Ok(())
+    }
+
     /// Loads only a snapshot's header. The returned state machine has the feature level, range and
     /// split state, but no rows.
     ///
@@ -350,29 +381,7 @@ impl Restore {
 
         let Some(row) = self.take_whole_row() else { return Ok(None) };
         let mut from = RowReader::new(&self.input[row.clone()], self.version);
-        let machine = &mut self.machine;
-        machine.registry.read_level(&mut from)?;
-
-        // The snapshot must have been written with the expected configuration.
-        for expected in [self.origin.cluster, self.origin.cache_bytes_max] {
-            let stored = from.u64()?;
-            if stored != expected {
-                return Err(Corrupt::Config);
-            }
-        }
-
-        machine.registry.read_head(&mut from)?;
-
-        if self.version >= VERSION_SPLITS {
-            machine.read_split(&mut from)?;
-            machine.cache.inherit_changes(from.bytes()?)?;
-        }
-        if self.version >= VERSION_REMOVALS {
-            machine.cache.read_removals(&mut from)?;
-        }
-        if self.version >= VERSION_LENDING {
-            machine.read_allotment(&mut from)?;
-        }
+        self.machine.read_head_state(self.origin, &mut from)?;
 
         // Read each section's number of rows. A section that this version lacks keeps a count of 0.
         for (left, section) in self.rows_left.iter_mut().zip(&SECTIONS) {

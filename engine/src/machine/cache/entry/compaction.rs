@@ -173,27 +173,21 @@ impl Blocks {
     /// Advances the compaction sweep past one entry, and returns the work done, in bytes. Up to two
     /// allocations move to new memory, each only if its size class is in `sweep.classes`. One is
     /// the entry's `spilled` key and value. The other is the `EntryChunk` that contains the entry,
-    /// which moves when the sweep reaches the chunk's first entry.
+    /// which moves only once, in the step that enters the chunk.
     fn sweep_step(&mut self, sweep: &mut Sweep) -> u64 {
-        // Find the chunk's next entry. If it has none, skip to the next chunk, for a nominal cost.
         let chunk_index = sweep.slot / CHUNK;
-        let offset = sweep.slot % CHUNK;
-        let bitmap_from_offset = self.chunks[chunk_index].taken >> offset;
-        if bitmap_from_offset == 0 {
+        let is_entering_chunk = sweep.slot.is_multiple_of(CHUNK);
+
+        let Some(slot) = self.next_entry_in_chunk(sweep.slot) else {
+            // Skip to the next chunk, for a nominal cost.
             sweep.slot = (chunk_index + 1) * CHUNK;
             return 1;
-        }
-
-        let free_blocks_skipped = bitmap_from_offset.trailing_zeros() as usize;
-        let slot = sweep.slot + free_blocks_skipped;
-        sweep.slot = slot + 1;
-        let slot = u32::try_from(slot).expect("slots have 32 bits");
+        };
+        sweep.slot = slot as usize + 1;
 
         // Inspecting an entry costs one CPU cache line.
         let mut work = BLOCK_ALIGN as u64;
 
-        // The sweep enters each chunk at offset 0, so the chunk moves only once.
-        let is_entering_chunk = offset == 0;
         let size_index = self[slot].size();
         if is_entering_chunk && sweep.moves(Class::of_block(size_index)) {
             work += self.sweep_chunk(sweep, chunk_index, size_index);
@@ -207,6 +201,17 @@ impl Blocks {
             work += spilled.len() as u64;
         }
         work
+    }
+
+    /// The first slot from `start` to the end of its chunk that has an entry.
+    fn next_entry_in_chunk(&self, start: usize) -> Option<u32> {
+        let taken_from_start = self.chunks[start / CHUNK].taken >> (start % CHUNK);
+        if taken_from_start == 0 {
+            return None;
+        }
+
+        let slot = start + taken_from_start.trailing_zeros() as usize;
+        Some(u32::try_from(slot).expect("slots have 32 bits"))
     }
 
     /// Moves chunk `number` to new memory, and packs it if it has enough free blocks. `size` is its

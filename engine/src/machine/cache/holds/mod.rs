@@ -224,14 +224,14 @@ impl Cache {
         // Check for room now, together with all that is staged already, so that a commit cannot
         // fail.
         let drafts = Vec::from_iter(ops.iter().map(|it| self.draft_blind_write(registry, it)));
-        let mut growth = Growth::after(self.holds.growth());
+        let mut growth = Growth::beside_staged(self.holds.growth());
         let room = self.find_room(registry, &drafts, Some(&mut growth));
         if room.is_err() {
             return Verdict::refused(Code::StateFull);
         }
 
         let Hold { head, lists, bytes } = &mut self.holds.all[index];
-        head.growth = head.growth.plus(growth.added());
+        head.growth = head.growth.plus(growth.added_by_writes());
         lists.push_back(list.into());
         *bytes += list.len();
         reply_with(drafts.iter().map(|it| it.found.is_some().into()))
