@@ -481,7 +481,7 @@ impl Parser {
                 self.check_trailer(element)?;
                 self.next = Next::Nothing;
             }
-            Next::Bytes { .. } | Next::Nothing => unreachable!("they have no head to be whole"),
+            Next::Bytes { .. } | Next::Nothing => unreachable!("no fixed-size element is expected"),
         }
         Ok(())
     }

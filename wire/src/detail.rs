@@ -195,6 +195,8 @@ impl<'a> Detail<'a> {
                 Detail::Holder { fence, mode: mode.ok_or(WireError::Malformed)? }
             }
             CYCLE => {
+                // `length` counts the whole deadlock cycle, but only the members that fit in a
+                // detail follow. `Circle` is the released name for a cycle.
                 let length = from.u16()?;
                 let mut members = Vec::new();
                 while !from.is_empty() {

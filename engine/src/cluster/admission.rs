@@ -102,7 +102,8 @@ impl Identity {
     ) {
         // With equal engine counts, an engine links to the peer's engine of the same number.
         // Otherwise the peer must be told which one is meant. `PeerHello` has no fields for that,
-        // so two fields of the frame header carry it to `dialled_engine`.
+        // so two fields of the frame header are reused. The peer decodes them in
+        // `Self::dialled_engine`.
         let mut header = Header::new(PeerHello::KIND, 0);
         if peer_engines != self.engines {
             header.shard = peer_engine;

@@ -91,35 +91,38 @@ fn may_drop_target(chosen: &[NodeId], settings: &Settings, blocked: &Blocked) ->
     blocked.group == GroupId::META && running_voters >= voters_min
 }
 
-/// The best running node to add to `chosen`. Prefers the zone with the fewest replicas, then a node
-/// that already has the data, then the lowest load.
+/// Returns the best running node to add to `chosen`, the voters picked so far for a group whose
+/// replica move is `blocked` by a node that is down. Prefers the zone with the fewest replicas,
+/// then a node that already has the data, then the lowest load.
 fn substitute(
     placement: &[Replicas],
     nodes: &[Candidate<'_>],
     chosen: &[NodeId],
     blocked: &Blocked,
 ) -> Option<NodeId> {
+    let Blocked { group, voters: current_voters, .. } = blocked;
+
     // A node's load is its number of voters in data shards. Group 0 is the meta group.
     let mut loads = BTreeMap::<NodeId, u32>::new();
-    for node in placement.iter().skip(1).flat_map(|group| &group.nodes) {
+    for node in placement.iter().skip(1).flat_map(|replicas| &replicas.nodes) {
         *loads.entry(*node).or_default() += 1;
     }
 
-    let free = nodes.iter().filter(|(id, profile)| {
-        profile.is_voting && !chosen.contains(id) && !blocked.down.contains(id)
-    });
+    let free = nodes
+        .iter()
+        .filter(|(id, profile)| profile.is_voting && !chosen.contains(id) && blocked.is_up(*id));
 
     // Exclude the group's observers, so that no node is both voter and observer. The `is_voting`
     // filter above is not enough: the placement is not recomputed during a shard split, so a node
     // that became voting meanwhile is still listed as an observer.
-    let observers = &placement[blocked.group.0 as usize].observers;
+    let observers = &placement[group.0 as usize].observers;
     let free = free.filter(|(id, _)| !observers.contains(id));
 
     let zones: Vec<&str> = chosen.iter().filter_map(|node| zone_of(nodes, *node)).collect();
     let best = free.min_by_key(|(id, profile)| {
         let replicas_in_zone = zones.iter().filter(|zone| **zone == profile.zone.as_str()).count();
         let load_per_engine = loads.get(id).copied().unwrap_or(0) / profile.engines.max(1);
-        let lacks_data = !blocked.voters.contains(id);
+        let lacks_data = !current_voters.contains(id);
         (replicas_in_zone, lacks_data, load_per_engine)
     });
     best.map(|(id, _)| *id)

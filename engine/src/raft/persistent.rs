@@ -84,8 +84,8 @@ impl PersistentState {
         self.term
     }
 
-    /// Replays a log entry. An identical duplicate is ignored, because reclaiming WAL space can
-    /// copy an entry into a newer segment.
+    /// Replays a log entry. An entry that a snapshot covers is ignored. So is an identical
+    /// duplicate, because reclaiming WAL space can copy an entry into a newer segment.
     ///
     /// # Errors
     /// - [`RestoreError::Gap`] if earlier entries are missing.
@@ -94,10 +94,12 @@ impl PersistentState {
     /// - [`RestoreError::Members`] if the entry contains a membership that cannot be decoded.
     pub fn on_entry(&mut self, entry: Entry<'_>) -> Result<(), RestoreError> {
         let index = entry.header.index;
-        let last = self.log.last_index();
-        if index < self.log.first_index() {
+        let is_covered_by_snapshot = index < self.log.first_index();
+        if is_covered_by_snapshot {
             return Ok(());
         }
+
+        let last = self.log.last_index();
         if index > last.next() {
             return Err(RestoreError::Gap { index, last });
         }

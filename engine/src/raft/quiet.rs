@@ -112,6 +112,7 @@ impl QuietFollower {
         self.heard_at = Some(now);
         self.campaign_at = now + self.campaign_delay;
 
+        // Acknowledge the heartbeat. The leader reads `index_term` only in a rejection.
         Some(AppendReply {
             term: term.0,
             index: index.0,

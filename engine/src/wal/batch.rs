@@ -210,7 +210,7 @@ pub fn unverified_header(segment: &[u8], offset: usize) -> Option<BatchHeader> {
 ///
 /// # Errors
 /// [`BatchError`] if the batch is absent, torn or of another format version, or if its header does
-/// not match its location.
+/// not match its location or contains a counter that is out of range.
 pub fn read(segment: &[u8], offset: usize) -> Result<Batch<'_>, BatchError> {
     assert!(offset.is_multiple_of(PAGE_BYTES), "batches begin on pages");
 
@@ -233,8 +233,13 @@ pub fn read(segment: &[u8], offset: usize) -> Result<Batch<'_>, BatchError> {
     }
 
     let is_at_its_page = header.page as usize == offset / PAGE_BYTES;
+    if !is_at_its_page {
+        return Err(BatchError::Misplaced);
+    }
+
+    // No real counter approaches `COUNTED_MAX`. A larger one could overflow in later additions.
     let counters = [header.segment, header.number.0, header.durable_below.0];
-    if !is_at_its_page || counters.iter().any(|it| *it > COUNTED_MAX) {
+    if counters.iter().any(|it| *it > COUNTED_MAX) {
         return Err(BatchError::Misplaced);
     }
 

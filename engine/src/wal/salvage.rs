@@ -45,18 +45,18 @@ pub(super) fn salvage(
     visit: &mut dyn FnMut(Replay<'_>),
 ) {
     let mut groups = BTreeMap::from_iter(snapshots.keys().map(|it| (*it, Remains::default())));
-    let mut last = Position::ZERO;
+    let mut previous_intact = Position::ZERO;
     for batch in intact_batches(segments) {
-        // If this batch's header says that a batch after `last` had already been synced, then that
-        // one is lost, and has left a hole.
-        let expected = last.0 + 1;
+        // All batches below `durable_below` had been synced when this batch was written. If the
+        // expected batch is among them, it is lost, and has left a hole.
+        let expected = previous_intact.0 + 1;
         let follows_hole = expected < batch.header.durable_below.0;
         if follows_hole {
             for remains in groups.values_mut() {
                 remains.on_hole();
             }
         }
-        last = batch.header.number;
+        previous_intact = batch.header.number;
 
         for (header, body) in batch.records() {
             match header.kind {

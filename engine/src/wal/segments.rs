@@ -137,8 +137,8 @@ impl Segments {
     }
 
     /// Opens the next segment, and prefers a zero-filled file to a sparse one. Returns false if no
-    /// segment is free. The previous segment stays live until a batch frees it, even if it is
-    /// sparse and was left before it was full.
+    /// segment is free. `seed` is a random number that distinguishes the new segment's batches from
+    /// stale ones in the same file.
     pub fn open(&mut self, seed: u64) -> bool {
         let is_sparse = self.ready.is_empty();
         let Some(slot) = self.ready.pop_front().or_else(|| self.sparse.pop_front()) else {
@@ -147,8 +147,11 @@ impl Segments {
         assert!(self.live.iter().all(|live| live.slot != slot), "a slot has one use at a time");
 
         let number = self.live.back().map_or(1, |last| last.number + 1);
-        if let Some(last) = self.live.back_mut() {
-            last.end = self.end;
+
+        // Record where the previous segment ends. It stays live until a batch frees it, even if it
+        // is sparse and was left before it was full.
+        if let Some(previous) = self.live.back_mut() {
+            previous.end = self.end;
         }
 
         let bytes = self.bytes;

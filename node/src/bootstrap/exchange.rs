@@ -375,17 +375,21 @@ impl Exchange {
     /// record). A malformed body is ignored.
     ///
     /// Returns this node's hello as the reply to `PeerHello` and `Birth`. Returns `None` for other
-    /// frames, while this node is checking whether it is a copy, or if `driver` has stopped.
+    /// frames, if the reply to `PeerHello` is withheld, or if `driver` has stopped.
     fn on_announcement_frame(
         &mut self,
         driver: &Arc<Driver>,
         kind: Kind,
         body: &[u8],
     ) -> Option<PeerHello> {
+        // The first two frames are stored until the bootstrap record arrives.
         match kind {
-            // The first two frames are stored until the bootstrap record arrives.
             PeerHello::KIND => {
                 self.peer_engines = PeerHello::view(body).map_or(0, |it| it.engines);
+
+                // A node that starts at a new address withholds its reply until it has checked that
+                // no node with its identity still runs at the old one. The member sends `Birth`
+                // only after this reply, so that arm needs no such test.
                 driver
                     .feed(|bootstrap, _| bootstrap.may_answer().then(|| bootstrap.hello()))
                     .flatten()

@@ -101,15 +101,22 @@ pub struct JoinPlan<'a> {
 pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
     let JoinPlan { listener, dir, manifest, peers, advertised, level_max, stop, .. } = plan;
     let JoinPlan { cache_bytes_asked, engines_asked, startup, security, .. } = plan;
+
+    // This random id is used only if the node founds a cluster.
+    let new_cluster_id = new_cluster();
     let config = BootstrapConfig {
         peers,
         advertised,
         cache_bytes_asked,
         engines_asked,
         level_max,
-        new_cluster: new_cluster(),
+        new_cluster: new_cluster_id,
     };
-    let disk = NodeDisk { record: manifest.record(), origin: dir.origin(), halt: dir.halt()? };
+
+    let record = manifest.record();
+    let origin = dir.origin();
+    let saved_halt_reason = dir.halt()?;
+    let disk = NodeDisk { record, origin, halt: saved_halt_reason };
     let bootstrap = Bootstrap::start(clock::now(), config, disk);
 
     let running = Running { bootstrap, dir, manifest };

@@ -263,7 +263,8 @@ impl Checker<'_> {
             }
             C::Hold(CacheHold { name, ops, .. }) => {
                 self.need(CACHE_READ_OR_WRITE, Name(name))?;
-                // Only a step that stages writes has `ops`. `operations` refuses an empty list.
+                // A hold is an atomic group that spans several requests. Those that carry no writes
+                // have an empty `ops`, which `operations` would refuse.
                 if ops.is_empty() { Ok(()) } else { self.operations(ops) }
             }
             C::Configure(it) => self.need(CACHE_MANAGE, Namespace(it.namespace)),

@@ -159,8 +159,11 @@ impl<'a> CacheOp<'a> {
             CacheOp::Update(it) => {
                 Footprint { near_cache: Some(it.agent), has_value: true, ..invalidating(it.key) }
             }
-            // An owned key is in no other near cache, so it needs no invalidation. Other calls may
-            // be waiting for the write-back, so its rate is limited with the renewals.
+            // An owned key is in no other near cache, so it needs no invalidation.
+            //
+            // `renews` charges a request to the rate limiter's reserve, which a client can still
+            // use when it has reached its quota. A write-back is not a renewal, but it gets the
+            // reserve too, because other calls may be waiting for it.
             CacheOp::WriteBack(_) => Footprint { renews: true, ..none() },
             CacheOp::Configure(it) => Footprint {
                 limits: Some(it.namespace),

@@ -82,8 +82,9 @@ impl Bootstrap {
         (sender_engines == self.record.engines).then_some(sender_engines)
     }
 
-    /// Builds this node's record as a member with `engines` engines, and joins the cluster. Only
-    /// warns if an initial member's address is unknown. `nodes` is the encoded member list.
+    /// Builds this node's record as a member with `engines` engines, and joins the cluster. If an
+    /// initial member's address is unknown, logs a warning and does not join. `nodes` is the
+    /// encoded member list.
     fn join_announced(&mut self, announced: Announced, nodes: &[u8], engines: u32) {
         let Announced { cluster, shards, cache_bytes_max, initial_members, members } = announced;
         let initial_members = match self.with_addresses(initial_members, members.as_ref()) {
@@ -105,11 +106,11 @@ impl Bootstrap {
             ..self.record.clone()
         };
 
-        // Save the member list only if this node was added after the cluster was founded. On an
-        // initial member, `repair::may_start_empty` takes a saved list as proof that the node has
-        // served before and must have a WAL. A joining node has no WAL yet, so it would refuse to
-        // start.
-        if !record.is_initial_member() {
+        // An initial member must not save the member list yet, because it has no WAL yet.
+        // `repair::may_start_empty` would take the list as proof that it has served before and lost
+        // its WAL, and would not let it start. That rule does not apply to a node added later.
+        let was_added_later = !record.is_initial_member();
+        if was_added_later {
             record.nodes = nodes.to_vec();
         }
         self.join(record);

@@ -287,12 +287,14 @@ impl Bootstrap {
         };
         let initial_members: Vec<InitialMember> = members.into_iter().map(initial_member).collect();
 
-        // Save the `Origin` before the `NodeRecord`. A wiped node without `--peers` can found a
-        // second cluster by accident, and a roll call from its old cluster halts it only if its
-        // origin is `Implicit`. With the opposite order, a crash between the two saves would leave
-        // the new cluster with the default, `Explicit`.
+        // A cluster founded without `--peers` may be an accident: this node may be a wiped member
+        // of another cluster. `Implicit` records that doubt, so that the node halts if the other
+        // cluster later calls it by its node id.
         self.origin =
             if self.config.peers.is_empty() { Origin::Implicit } else { Origin::Explicit };
+
+        // Save the origin before the `NodeRecord`. Otherwise a crash between the two saves would
+        // leave the new cluster with the default origin, `Explicit`.
         self.act(BootstrapAction::SaveOrigin(self.origin));
 
         let cluster = self.config.new_cluster;

@@ -133,8 +133,10 @@ impl Worker {
         }
         self.is_work_paused = false;
 
-        // A slice limits one step of work, and grows with the time that this iteration has taken
-        // since `now`. It is computed for the first engine that has work, and reused for the rest.
+        // A slice is the number of rows and bytes that one step may process. It grows with the time
+        // that this iteration has taken since `now`: a saturated thread runs few iterations, so
+        // with a fixed slice it would take minutes for a snapshot. The slice is computed for the
+        // first engine that has work, and reused for the rest.
         let mut shared_slice = None;
         for hosted in &mut self.engines {
             if !hosted.engine.has_work() {

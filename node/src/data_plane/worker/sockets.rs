@@ -404,7 +404,7 @@ impl Worker {
         let hello = Hello::view(frame.body)?;
         let precedes_reach = hello.name == gate::QUESTION_NAME && self.security().is_some();
         if !precedes_reach {
-            return Ok(self.validate_hello(index, &hello, frame.header.request)?);
+            return Ok(self.validate_hello(index, &hello, frame.header.request));
         }
 
         let next_frame = self.net.greeting(index, frame.used)?;
@@ -460,13 +460,9 @@ impl Worker {
     /// If the engine runs on another thread, returns `Greeting::OnOtherThread` and leaves the
     /// credential to that thread, so that it is verified only once.
     ///
-    /// Only the check of the credential returns `Err`. The other checks return `Greeting::Refused`.
-    fn validate_hello(
-        &self,
-        index: u32,
-        hello: &Hello<'_>,
-        request: u64,
-    ) -> Result<Greeting, Refusal> {
+    /// A bad credential gives `Greeting::Denied`, which is counted and logged as a security
+    /// failure. The other checks give `Greeting::Refused`.
+    fn validate_hello(&self, index: u32, hello: &Hello<'_>, request: u64) -> Greeting {
         // Use the highest protocol version that both sides support.
         let version = hello.version_max.min(PROTOCOL_MAX);
         let version_min = hello.version_min.max(VERSION);
@@ -475,14 +471,14 @@ impl Worker {
                 "the client supports protocol versions {} to {}, but this node supports {VERSION} to {PROTOCOL_MAX}",
                 hello.version_min, hello.version_max
             );
-            return Ok(Greeting::Refused(Code::WrongVersion, text));
+            return Greeting::Refused(Code::WrongVersion, text);
         }
 
         // A client that names no cluster accepts any.
         let cluster = ClusterId(hello.cluster);
         if cluster != ClusterId::NONE && cluster != self.identity.cluster {
             let text = format!("this is cluster {}, not {cluster}", self.identity.cluster);
-            return Ok(Greeting::Refused(Code::WrongCluster, text));
+            return Greeting::Refused(Code::WrongCluster, text);
         }
 
         let engines = self.common.plan.engines;
@@ -491,24 +487,27 @@ impl Worker {
                 "this node has {engines} engines, so engine {} does not exist",
                 hello.engine
             );
-            return Ok(Greeting::Refused(Code::BadMessage, text));
+            return Greeting::Refused(Code::BadMessage, text);
         }
 
         let thread = thread_of(hello.engine, self.common.plan.threads);
         if thread != self.thread {
-            return Ok(Greeting::OnOtherThread(thread));
+            return Greeting::OnOtherThread(thread);
         }
 
-        // A refusal must use an error code that the client's protocol version knows.
-        let credential = self.credential(index, hello.credentials).map_err(|refusal| Refusal {
-            code: refusal.code.for_client(version, Hello::KIND),
-            ..refusal
-        })?;
+        let credential = match self.credential(index, hello.credentials) {
+            Ok(credential) => credential,
+            Err(refusal) => {
+                // Use an error code that the client's protocol version knows.
+                let code = refusal.code.for_client(version, Hello::KIND);
+                return Greeting::Denied(Refusal { code, ..refusal });
+            }
+        };
 
         let kind = ClientKind::of(hello);
         let engine = hello.engine;
         let session = SessionId(hello.client);
-        Ok(Greeting::Client(ClientHello { engine, request, version, kind, credential, session }))
+        Greeting::Client(ClientHello { engine, request, version, kind, credential, session })
     }
 
     /// Hands a socket over to the thread that runs the engine requested in the connection's hello.

@@ -93,6 +93,8 @@ impl Uring {
         } else {
             (raw, 0)
         };
+
+        // Keep the kernel from accounting an idle thread's wait on the ring as iowait.
         if ring.params().is_feature_no_iowait() {
             enter_flags |= ENTER_NO_IOWAIT;
         }
