@@ -286,7 +286,8 @@ fn table(
     out.push_str(&page_problems(view, probes, output));
 
     if options.shards {
-        out.extend(view.groups.iter().skip(1).map(shard_line));
+        let groups_after_meta = view.groups.iter().skip(1);
+        out.extend(groups_after_meta.map(shard_line));
     }
 
     out.truncate(out.trim_end().len());

@@ -42,8 +42,8 @@ pub fn follow(
 
     let mut warned_at: Option<Instant> = None;
     loop {
-        // Save the position only after printing, so that the next run may repeat a change but never
-        // skips one.
+        // Every change received so far has been printed, so the position is safe to save here. The
+        // next run may repeat a change, but never skips one.
         if let Some(file) = &mut file {
             file.update(&watch)?;
         }

@@ -1,7 +1,7 @@
 //! `tercet cluster move-node`, and the check that all nodes can reach an address before the cluster
 //! adopts it.
 
-use super::{Candidate, Outcome, Tool, check_member, identify_candidate, no_stable_time};
+use super::{Candidate, Outcome, PollTerms, Tool, check_member, identify_candidate};
 use crate::output::{Failure, exit};
 use client::admin::{JoinMode, NodeIdentity, Reachability, Topology};
 use client::survey::{self, Group, View};
@@ -51,10 +51,12 @@ impl Tool<'_> {
         // Adding a member again, with the same data directory, changes only its address.
         self.join(&candidate, address, JoinMode::New)?;
 
-        let already_done = format!("node {id} is registered at {address}");
-        self.poll_until(&already_done, timeout, no_stable_time, |view, _| {
-            is_reached(view, id, address)
-        })?;
+        let terms = PollTerms {
+            timeout,
+            timeout_error_prefix: format!("node {id} is registered at {address}"),
+            must_stay_done_for: &|_| Duration::ZERO,
+        };
+        self.poll_until(&terms, |view, _| is_reached(view, id, address))?;
         Ok(Outcome {
             document: json!({ "node": id, "address": address }),
             text: format!("node {id} is at {address}"),

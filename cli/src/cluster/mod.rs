@@ -321,8 +321,12 @@ impl Tool<'_> {
             }
         };
 
-        let already_done = format!("node {id} was added");
-        let (view, growth) = self.poll_until(&already_done, timeout, stable_for, |view, _| {
+        let terms = PollTerms {
+            timeout,
+            timeout_error_prefix: format!("node {id} was added"),
+            must_stay_done_for: &stable_for,
+        };
+        let (view, growth) = self.poll_until(&terms, |view, _| {
             has_joined(view, id, address, &expected_incarnation, required_groups)
         })?;
 
@@ -378,13 +382,17 @@ impl Tool<'_> {
 
         self.transport.leader_move(&self.servers, group, id)?;
 
-        let already_done = format!("the transfer of group {group} to node {id} was requested");
-        self.poll_until(&already_done, TRANSFER_MAX, no_stable_time, |view, _| {
-            match view.groups[group as usize].leader {
-                Some(leader) if leader == id => Ok(()),
-                Some(leader) => Err(format!("node {leader} leads group {group}")),
-                None => Err(no_leader(&[group])),
-            }
+        let terms = PollTerms {
+            timeout: TRANSFER_MAX,
+            timeout_error_prefix: format!(
+                "the transfer of group {group} to node {id} was requested"
+            ),
+            must_stay_done_for: &|_| Duration::ZERO,
+        };
+        self.poll_until(&terms, |view, _| match view.groups[group as usize].leader {
+            Some(leader) if leader == id => Ok(()),
+            Some(leader) => Err(format!("node {leader} leads group {group}")),
+            None => Err(no_leader(&[group])),
         })?;
 
         Ok(Outcome {
@@ -396,16 +404,13 @@ impl Tool<'_> {
         })
     }
 
-    /// Polls the cluster until `is_done` has returned `Ok` in every poll for the duration that
-    /// `stable_for` returns. Returns the survey of the last poll.
+    /// Polls the cluster until `is_done` has returned `Ok` in every poll for as long as `terms`
+    /// requires. Returns the survey of the last poll.
     ///
     /// An `Err` from `is_done` describes the remaining work, and is printed whenever it changes.
-    /// `already_done`, such as "node 4 was added", begins the error after a timeout.
     fn poll_until(
         &mut self,
-        already_done: &str,
-        timeout: Duration,
-        stable_for: impl Fn(&View) -> Duration,
+        terms: &PollTerms<'_>,
         is_done: impl Fn(&View, &Growth) -> Result<(), String>,
     ) -> Result<(View, Growth), Failure> {
         let begun = Instant::now();
@@ -416,7 +421,7 @@ impl Tool<'_> {
             match self.survey_if_done(&is_done) {
                 Ok((view, growth)) => {
                     let since = *done_since.get_or_insert(polled_at);
-                    if polled_at - since >= stable_for(&view) {
+                    if polled_at - since >= (terms.must_stay_done_for)(&view) {
                         return Ok((view, growth));
                     }
                 }
@@ -429,19 +434,20 @@ impl Tool<'_> {
                 }
             }
 
-            if begun.elapsed() >= timeout {
+            if begun.elapsed() >= terms.timeout {
                 let pending =
                     if done_since.is_some() { "a final stability check" } else { &last_printed };
-                return Err(self.timeout_error(already_done, timeout, pending));
+                return Err(self.timeout_error(terms, pending));
             }
             std::thread::sleep(POLL_EVERY);
         }
     }
 
     /// Returns the error for a wait that has timed out.
-    fn timeout_error(&self, already_done: &str, timeout: Duration, pending: &str) -> Failure {
+    fn timeout_error(&self, terms: &PollTerms<'_>, pending: &str) -> Failure {
+        let PollTerms { timeout, timeout_error_prefix, .. } = terms;
         let text = format!(
-            "{already_done}, but the operation is not finished after {timeout:?}; pending: {pending}. Check `tercet cluster status`, and {} to continue",
+            "{timeout_error_prefix}, but the operation is not finished after {timeout:?}; pending: {pending}. Check `tercet cluster status`, and {} to continue",
             self.resume_advice
         );
         Failure::Other(exit::UNFINISHED, text)
@@ -461,10 +467,15 @@ impl Tool<'_> {
     }
 }
 
-/// The `stable_for` argument of [`Tool::poll_until`] for a change that is complete as soon as one
-/// poll shows it.
-fn no_stable_time(_: &View) -> Duration {
-    Duration::ZERO
+/// The conditions under which [`Tool::poll_until`] gives up or reports success.
+struct PollTerms<'a> {
+    timeout: Duration,
+    /// The start of the error after a timeout. It says what the command has already achieved, such
+    /// as "node 4 was added".
+    timeout_error_prefix: String,
+    /// Returns the time for which the change must look complete in every poll. With zero, a single
+    /// poll is enough.
+    must_stay_done_for: &'a dyn Fn(&View) -> Duration,
 }
 
 /// Succeeds if node `id` responds with the expected incarnation, all shards are healthy, and the

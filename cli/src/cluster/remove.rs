@@ -1,7 +1,9 @@
 //! Implements `tercet cluster remove-node`, and the hint that recommends this command when a dead
 //! node blocks a cluster change.
 
-use super::{Outcome, STABLE_FOR, Tool, Wait, check_member, check_meta_majority, no_leader, table};
+use super::{
+    Outcome, PollTerms, STABLE_FOR, Tool, Wait, check_member, check_meta_majority, no_leader, table,
+};
 use crate::output::{Failure, exit};
 use client::admin::Planned;
 use client::survey::{Group, Growth, MemberKind, Node, View, sorted};
@@ -49,16 +51,13 @@ impl Tool<'_> {
             return Ok(outcome(&ids, Stage::Draining));
         };
 
-        let already_done = match ids[..] {
+        let timeout_error_prefix = match ids[..] {
             [id] => format!("node {id} is drained"),
             _ => format!("nodes {} are drained", format_ranges(&ids)),
         };
-        self.poll_until(
-            &already_done,
-            timeout,
-            |_| STABLE_FOR,
-            |view, growth| have_no_replicas(&ids, view, growth),
-        )?;
+        let terms =
+            PollTerms { timeout, timeout_error_prefix, must_stay_done_for: &|_| STABLE_FOR };
+        self.poll_until(&terms, |view, growth| have_no_replicas(&ids, view, growth))?;
 
         // The nodes have no replicas left, so they can leave the cluster's membership.
         for id in &ids {

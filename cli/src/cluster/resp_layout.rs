@@ -1,11 +1,12 @@
 //! `tercet cluster resp-layout`: shows the layout of the Redis databases, or asks for a conversion
 //! and follows it.
 
-use super::{Outcome, Tool, check_meta_majority, no_stable_time};
+use super::{Outcome, PollTerms, Tool, check_meta_majority};
 use crate::args::growth::RespLayout as Command;
 use crate::output::{Failure, exit};
 use client::survey::{Growth, RespLayout, View};
 use serde_json::json;
+use std::time::Duration;
 use wire::cache::redis::KeyLayout;
 use wire::cluster::Change;
 use wire::text::Readable;
@@ -57,21 +58,25 @@ impl Tool<'_> {
         target: KeyLayout,
         version_min: u64,
     ) -> Result<RespLayout, Failure> {
-        let already_done = format!("the conversion to the {target} layout was requested");
+        let terms = PollTerms {
+            timeout: command.timeout,
+            timeout_error_prefix: format!("the conversion to the {target} layout was requested"),
+            must_stay_done_for: &|_| Duration::ZERO,
+        };
         let is_done = |_: &View, growth: &Growth| {
-            let pending = || Err(format!("converting the Redis databases to the {target} layout"));
-            let Some(report) = &growth.resp_layout else { return pending() };
+            let keep_waiting =
+                || Err(format!("converting the Redis databases to the {target} layout"));
+            let Some(report) = &growth.resp_layout else { return keep_waiting() };
 
             let knows_of_request = report.version >= version_min;
             if !knows_of_request {
-                return pending();
+                return keep_waiting();
             }
 
             let is_conversion_over = report.serving == Some(report.wanted);
-            if is_conversion_over || command.no_wait { Ok(()) } else { pending() }
+            if is_conversion_over || command.no_wait { Ok(()) } else { keep_waiting() }
         };
-        let (_, growth) =
-            self.poll_until(&already_done, command.timeout, no_stable_time, is_done)?;
+        let (_, growth) = self.poll_until(&terms, is_done)?;
 
         // After a refusal or a withdrawal, the layout that the cluster wants is not `target`.
         let report = growth.resp_layout.expect("the wait ends with a report");

@@ -2,7 +2,7 @@
 //! split.
 
 use super::table::shard_count;
-use super::{Outcome, STABLE_FOR, Tool, all_healthy, check_meta_majority, table};
+use super::{Outcome, PollTerms, STABLE_FOR, Tool, all_healthy, check_meta_majority, table};
 use crate::args::Common;
 use crate::args::growth::Split;
 use crate::output::{Failure, exit};
@@ -127,10 +127,13 @@ impl Tool<'_> {
         shards_before: u32,
         target: u32,
     ) -> Result<Progress, Failure> {
-        let already_done = format!("the split to {target} shards has begun");
-        let is_done = |view: &View, growth: &Growth| is_finished_or_paused(view, growth, target);
+        let terms = PollTerms {
+            timeout: command.timeout,
+            timeout_error_prefix: format!("the split to {target} shards has begun"),
+            must_stay_done_for: &|_| STABLE_FOR,
+        };
         let (view, growth) =
-            self.poll_until(&already_done, command.timeout, |_| STABLE_FOR, is_done)?;
+            self.poll_until(&terms, |view, growth| is_finished_or_paused(view, growth, target))?;
 
         // Old clients cannot follow a split, and get errors until they are restarted.
         let adds_shards = shards_before < target;

@@ -181,6 +181,7 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     let why_lost = release_and_check_loss(client, guard, outcome);
     let status = report_outcome(output, options, fence, outcome, why_lost.as_deref())?;
 
+    // After Ctrl-C, a shell leaves its script or loop only if this process dies of SIGINT.
     die_if_interrupted(outcome, status, &got_sigint);
     Ok(ExitCode::from(status))
 }

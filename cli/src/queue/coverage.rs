@@ -23,7 +23,7 @@ impl Covered {
     }
 
     /// True if the topic has subscriptions, and none is covered.
-    pub fn leaves_out_all(&self) -> bool {
+    pub fn misses_every_subscription(&self) -> bool {
         self.0.covered.is_empty() && !self.0.left_out.is_empty()
     }
 

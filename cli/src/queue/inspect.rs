@@ -213,10 +213,11 @@ fn print_stats(
     let mut text = add_depth_tables(&mut document, stats, subscriptions);
     text += &format!("{total_row}\n");
 
-    // The document has both sets of counters, and the text only those of all subscriptions.
-    let _unprinted =
-        add_counters(&mut document, CounterSet::DefaultSubscription, &summary, baseline);
+    // The default subscription's own counters are only in the document, so their text is dropped.
+    add_counters(&mut document, CounterSet::DefaultSubscription, &summary, baseline);
     text += &add_counters(&mut document, CounterSet::AllSubscriptions, &summary, baseline);
+
+    // Unlike the counters, the breakdowns that follow cover only the default subscription.
     if summary.subscriptions > 0 {
         text += "\n\nThe partitions above and the lines below are of the subscription default. See --subscription.";
     }
@@ -383,6 +384,7 @@ fn tail(topic: &Topic, last: usize, count: Option<usize>, output: &Output) -> Re
 }
 
 /// Prints a message's events and its present state, in each subscription that the command covers.
+/// A named subscription has its own copy of the message, with a different id.
 fn trace(scope: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> Result<(), Failure> {
     let covered = Covered::of(scope, queue)?;
     covered.note(output)?;

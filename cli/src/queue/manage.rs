@@ -110,9 +110,9 @@ fn set_delivery(
     // There is always at least one handle. The document has room for only the first one's policy.
     let document = covered.add_to(with_queue_name(name, format::policy(&policies[0])));
 
-    // If the command has addressed a subscription that does not exist, such as a deleted default
-    // one, then the existing subscriptions are unaffected.
-    let state = if covered.leaves_out_all() {
+    // A topic keeps its own policy after its default subscription is deleted. Changing that policy
+    // succeeds, but does not pause or resume any of the remaining subscriptions.
+    let state = if covered.misses_every_subscription() {
         "delivering as before"
     } else if paused {
         "paused"

@@ -125,11 +125,12 @@ impl Supervised {
                 }
             }
             // Stop waiting for the processes that outlive the command, unless they include a nested
-            // `tercet`. It may outlive the shell that started it, and needs the linger time for its
-            // own graceful stop.
+            // supervisor. The `tercet` process that started it may outlive its shell, and needs the
+            // linger time for its own graceful stop.
             Order::StopLingering => {
-                let has_nested_tool = all_descendants()?.into_iter().any(Process::is_supervisor);
-                if !has_nested_tool {
+                let has_nested_supervisor =
+                    all_descendants()?.into_iter().any(Process::is_supervisor);
+                if !has_nested_supervisor {
                     self.terms.linger = Some(Duration::ZERO);
                 }
             }

@@ -343,7 +343,7 @@ enum Expect {
 impl Expect {
     /// Converts HTTP preconditions to a condition that a shard can check. Returns `None` if there
     /// is no equivalent.
-    fn equivalent_to(preconditions: &Preconditions) -> Option<Expect> {
+    fn if_shard_can_check(preconditions: &Preconditions) -> Option<Expect> {
         match (&preconditions.if_match, &preconditions.if_none_match) {
             (None, None) => Some(Expect::Anything),
             (None, Some(Tags::Any)) => Some(Expect::Absent),
@@ -458,16 +458,18 @@ async fn put(ctx: RequestContext, params: Put, body: RawOr<NewValue>) -> Result<
         Preconditions::parse(params.if_match.as_deref(), params.if_none_match.as_deref())?;
     let lock_condition = Guard::parse(params.lock.as_deref(), params.fence)?;
 
-    let version = match Expect::equivalent_to(&preconditions) {
+    let version = match Expect::if_shard_can_check(&preconditions) {
         // The shard can check the preconditions itself.
         Some(expect) => {
             let cache = sessions::cache_for_write(&ctx, &params.key.0).await?;
             let request = params.prepare(&cache, value, lock_condition.as_ref(), expect);
             let shard_answer = request.await;
 
-            // A missing key fails `If-Match`. Checking the preconditions against a missing entry
-            // (`None`) produces that error, so the response is 412 instead of 404.
-            if shard_answer.as_ref().is_err_and(|error| error.code() == Some(Code::KeyUnknown)) {
+            // The shard reports a missing key as 404, but under `If-Match` the response must be
+            // 412. Checking the preconditions against no entry (`None`) returns that error.
+            let is_key_missing =
+                shard_answer.as_ref().is_err_and(|error| error.code() == Some(Code::KeyUnknown));
+            if is_key_missing {
                 preconditions.check(None)?;
             }
             shard_answer?
@@ -532,7 +534,7 @@ async fn delete(ctx: RequestContext, params: Delete, (): ()) -> Result<(), Probl
         }
     };
 
-    let deleted = match Expect::equivalent_to(&preconditions) {
+    let deleted = match Expect::if_shard_can_check(&preconditions) {
         Some(Expect::Anything) => {
             let cache = sessions::cache_for_write(&ctx, &params.key.0).await?;
             prepare(&cache).await?

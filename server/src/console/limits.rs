@@ -51,8 +51,10 @@ pub const ASK_WITHIN: Duration = Duration::from_millis(1500);
 pub const LIST_PAGES_MAX: usize = 512;
 /// The maximum number of cache keys that the console fetches for a list.
 pub const LIST_ROWS_MAX: usize = 1000;
-/// The maximum number of rows shown in a table. It also limits the shards shown in the replica map.
+/// The maximum number of rows shown in a table.
 pub const ROWS_MAX: usize = 100;
+/// The maximum number of shards shown in the replica map.
+pub const MAP_SHARDS_MAX: usize = ROWS_MAX;
 /// The maximum number of rows in the tables of the busiest locks and of broken deadlocks.
 pub const SECONDARY_ROWS_MAX: usize = 10;
 /// The maximum number of edges that are fetched for the wait-for graph.

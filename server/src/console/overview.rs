@@ -133,16 +133,18 @@ impl Poller {
         let distributions = Distributions::of(&local_status);
 
         // `view` has the nodes and their replicas, and `growth` has splits, zones and divergence.
-        let (view, growth, nodes) = self.probe(topology(&self.facts, &local_status)).await;
+        let (view, growth, details_by_node) =
+            self.probe(topology(&self.facts, &local_status)).await;
 
-        let counts = nodes.iter().map(|(node, details)| (*node, details.counts)).collect();
+        let counts =
+            details_by_node.iter().map(|(node, details)| (*node, details.counts)).collect();
         self.record_sample(
             Sample { at: polled_at, distributions, counts },
             local_status.engines.len(),
         );
         self.record_changes(polled_at, &view);
 
-        let health = Health::of(&view, &growth, &nodes);
+        let health = Health::of(&view, &growth, &details_by_node);
         let health_event = events::event("health", &health.to_string());
         let layout = local_status.layout(&self.facts);
 
@@ -155,7 +157,7 @@ impl Poller {
             growth,
             layout,
             cache_total_bytes,
-            nodes,
+            nodes: details_by_node,
             history: self.history.clone(),
             changes: self.changes.clone(),
             health,

@@ -203,7 +203,8 @@ async fn reload(guard: Arc<Guard>) {
 /// Starts the control plane's threads and tasks, and handles the data threads' messages until the
 /// node has resigned or failed. Then stops the data plane, and waits for the threads.
 async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
-    // Roll calls tell each peer without a link that this cluster expects it at its address.
+    // A roll call contacts the peers that this node has no link to, so that a peer whose data was
+    // wiped learns of its cluster.
     let tls = site.guard.tls().cloned();
     let mut roll_calls = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers, tls);
 

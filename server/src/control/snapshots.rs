@@ -113,7 +113,7 @@ impl Writer {
                 }
                 Job::Read(SnapshotRead::Piece(read)) => self.read_piece(engine, &dir, read),
                 Job::Read(SnapshotRead::Whole(group, index)) => {
-                    if let Err(why) = self.read_whole(engine, &dir, group, index) {
+                    if let Err(why) = self.send_whole_snapshot(engine, &dir, group, index) {
                         self.data_plane.fail(engine, Fatal::SnapshotRead(why));
                         return;
                     }
@@ -134,8 +134,9 @@ impl Writer {
         }
     }
 
-    /// Sends a snapshot to its engine in pieces, followed by an empty one.
-    fn read_whole(
+    /// Reads a snapshot from disk and sends all of it to its engine, piece by piece. An empty piece
+    /// marks the end. The error text is printed after "reading a snapshot failed: ".
+    fn send_whole_snapshot(
         &self,
         engine: u32,
         engine_dir: &Path,

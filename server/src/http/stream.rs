@@ -188,13 +188,13 @@ impl Tls {
             }
 
             // Identifying the client looks up its certificate's CA, so the limiter paces that too.
-            // The last step leaves the final identity.
-            let step = || {
+            // Each iteration overwrites the identity, which is final once the handshake completes.
+            let receive_and_identify = || {
                 let received = self.receive(&buffer[..count]);
                 self.client_identity = security.handshake(&self.session);
                 received
             };
-            let received = limiter.run(step).await;
+            let received = limiter.run(receive_and_identify).await;
 
             // Send even after an error, so that the client receives the TLS alert.
             let sent = poll_fn(|context| self.poll_send(tcp, context)).await;

@@ -115,7 +115,7 @@ pub struct Backup {
 }
 
 /// A restored group, with the log position of its snapshot.
-struct Restored {
+struct SavedGroup {
     group: GroupId,
     index: Index,
     term: Term,
@@ -139,7 +139,7 @@ struct GroupSaver<'a> {
     /// The current section, or `None` between sections.
     section: Option<OpenSection>,
     /// The new groups that are saved so far.
-    groups: Vec<Restored>,
+    groups: Vec<SavedGroup>,
     /// The state of the new meta shard, once that group is saved.
     meta_state: Vec<u8>,
 }
@@ -237,6 +237,7 @@ impl Backup {
         let manifest = Manifest {
             cluster: conversion.to,
             initial_members: vec![InitialMember { node, incarnation, address }],
+            // A manifest stores the member list as a snapshot of the meta shard's state.
             nodes: meta_state,
             ..template
         };
@@ -263,7 +264,7 @@ impl Backup {
         conversion: &Restoration,
         dirs: &EngineDirs,
         failed: &dyn Fn(io::Error) -> RestoreError,
-    ) -> Result<(Vec<Restored>, Vec<u8>), RestoreError> {
+    ) -> Result<(Vec<SavedGroup>, Vec<u8>), RestoreError> {
         let mut saver = GroupSaver {
             backup: self,
             conversion,
@@ -339,7 +340,8 @@ impl GroupSaver<'_> {
     /// becomes. There can be several if the new cluster has more shards than the backup.
     fn save_snapshots(&mut self) -> Result<(), RestoreError> {
         let GroupSaver { backup, conversion, dirs, write_failed, .. } = *self;
-        let OpenSection { header, unsaved, saved_pages } =
+        // A section has pages and then a snapshot. Only the snapshot is still unsaved.
+        let OpenSection { header, unsaved: snapshot, saved_pages } =
             self.section.take().expect("a section begins before it ends");
         let old_group = GroupId(header.group);
         let index = Index(header.index);
@@ -348,8 +350,6 @@ impl GroupSaver<'_> {
             return Err(backup.damaged("a group's snapshot has log index 0"));
         }
 
-        // A section has pages and then a snapshot, and the pages are already saved.
-        let snapshot = unsaved;
         // Shards may have been split in the old cluster, or by this restore.
         let has_split_shards = conversion.shards > backup.source.bootstrap_shards;
 
@@ -370,7 +370,7 @@ impl GroupSaver<'_> {
                     .map_err(write_failed)?;
             }
             dirs.save(new_group, index, term, restored.snapshot).map_err(write_failed)?;
-            self.groups.push(Restored { group: new_group, index, term });
+            self.groups.push(SavedGroup { group: new_group, index, term });
         }
         Ok(())
     }
@@ -441,12 +441,12 @@ fn create_wals(
     dir: &DataDir,
     engine_dirs: &EngineDirs,
     manifest: &Manifest,
-    groups: &[Restored],
+    groups: &[SavedGroup],
 ) -> io::Result<()> {
     for (engine, engine_dir) in (0..).zip(&engine_dirs.0) {
         let is_here =
-            |restored: &&Restored| engine_of_group(restored.group.0, manifest.engines) == engine;
-        let groups_here: Vec<&Restored> = groups.iter().filter(is_here).collect();
+            |restored: &&SavedGroup| engine_of_group(restored.group.0, manifest.engines) == engine;
+        let groups_here: Vec<&SavedGroup> = groups.iter().filter(is_here).collect();
         let mark = create_wal(engine_dir, manifest, manifest.incarnation, &groups_here)?;
         high_water::create(dir.path(), engine, mark)?;
     }
@@ -459,11 +459,11 @@ fn create_wal(
     engine_dir: &Path,
     manifest: &Manifest,
     incarnation: Incarnation,
-    groups: &[&Restored],
+    groups: &[&SavedGroup],
 ) -> io::Result<HighWaterMark> {
     let mut wal = create_empty_wal(engine_dir, manifest, groups)?;
     for restored in groups {
-        let Restored { group, index, term } = **restored;
+        let SavedGroup { group, index, term } = **restored;
         wal.append(Record::Replica { group, replica: Some(incarnation) });
         wal.append(Record::Vote { group, term, vote: None });
         wal.append(Record::Snapshot { group, index, term });
@@ -487,7 +487,7 @@ fn create_wal(
 fn create_empty_wal(
     engine_dir: &Path,
     manifest: &Manifest,
-    groups: &[&Restored],
+    groups: &[&SavedGroup],
 ) -> io::Result<Wal> {
     let Manifest { segment_bytes, writer, .. } = *manifest;
     segments::ensure_sparse(engine_dir, segment_bytes, writer)?;

@@ -79,6 +79,7 @@ async fn get_many(
 
     let freshness = match it.freshness {
         Some(Freshness::Asked(freshness)) => freshness,
+        // A read from the leader is just as fresh as one from a near cache.
         Some(Freshness::Near) | None => client::Freshness::Linearizable,
     };
 
@@ -95,12 +96,12 @@ async fn get_many(
     let reads: Vec<_> = indexes_by_tag.values().map(start_read).collect();
 
     // Put each entry at the index of its key in the request.
-    let mut lines: Vec<_> = keys.iter().map(|_| None).collect();
+    let mut entries: Vec<_> = keys.iter().map(|_| None).collect();
     let mut total_bytes = 0;
     for (indexes, read) in indexes_by_tag.values().zip(reads) {
         for (index, entry) in indexes.iter().zip(read.await?) {
             total_bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
-            lines[*index] = entry.map(|entry| Line::of(keys[*index].clone(), &entry, None));
+            entries[*index] = entry.map(|entry| Line::of(keys[*index].clone(), &entry, None));
         }
 
         if total_bytes > VALUE_BYTES_MAX {
@@ -109,7 +110,7 @@ async fn get_many(
             return Err(Problem::of(Code::TooLarge, why));
         }
     }
-    Ok(Entries { lines })
+    Ok(Entries { lines: entries })
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -431,8 +431,9 @@ async fn configure(
     }
 
     let policy = match topic.configure(move |policy| change.apply(policy)).await {
-        // `configure` converts a plain queue to a topic only if the policy changes. With the policy
-        // of a plain queue, the name may therefore not be a topic yet.
+        // The name may still be a plain queue, because the client writes nothing if `change` leaves
+        // the policy as it was. Create the topic explicitly. `change` is applied again only if
+        // another caller has created the topic meanwhile.
         Ok(policy) if policy == topic::Policy::PLAIN => {
             create_or_change_existing(&topic, policy, change).await?
         }

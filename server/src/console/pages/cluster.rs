@@ -1,7 +1,7 @@
 //! The cluster page: nodes, each shard's replicas and leader, and the changes since the console was
 //! opened.
 
-use crate::console::limits::ROWS_MAX;
+use crate::console::limits::MAP_SHARDS_MAX;
 use crate::console::overview::{self, Counted, Overview};
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Sheet, Table, Tile, Tone};
 use crate::console::show;
@@ -128,10 +128,10 @@ fn node_row(overview: &Overview, node: &Node) -> Vec<Cell> {
 fn map(overview: &Overview) -> Card {
     let mut groups: Vec<&Group> = overview.view.groups.iter().collect();
     let mut cut_note = None;
-    if groups.len() > ROWS_MAX {
+    if groups.len() > MAP_SHARDS_MAX {
         groups.sort_by_key(|group| Reverse(group.state()));
-        groups.truncate(ROWS_MAX);
-        cut_note = Some(format!("Only {ROWS_MAX} shards are shown, unhealthy ones first."));
+        groups.truncate(MAP_SHARDS_MAX);
+        cut_note = Some(format!("Only {MAP_SHARDS_MAX} shards are shown, unhealthy ones first."));
     }
 
     // Group 0 is the meta shard, and group `n + 1` is shard `n`.

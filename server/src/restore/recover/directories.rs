@@ -59,6 +59,13 @@ fn set_aside_engine(path: &Path) -> Option<u32> {
     (1..=DAMAGED_MAX).contains(&number.parse().ok()?).then_some(engine.parse().ok()?)
 }
 
+/// The condition in which an engine's directory was found.
+enum Condition {
+    Intact(Box<Engine>),
+    /// The text describes the damage.
+    Damaged(String),
+}
+
 impl Directory {
     /// Opens the directory as a node does. If it is damaged, opens what is left, and also returns a
     /// description of the damage.
@@ -79,16 +86,18 @@ impl Directory {
         let MappedWal { maps, damage: wal_damage } = self.map_wal(manifest.segment_bytes)?;
         let segments = Vec::from_iter(maps.iter().map(|(slot, map)| (*slot, &map[..])));
 
-        let intact_or_damage = match wal_damage {
-            Some(damage) => Err(damage),
-            None if self.is_set_aside => Err(String::from("a repair has set it aside")),
+        let condition = match wal_damage {
+            Some(damage) => Condition::Damaged(damage),
+            None if self.is_set_aside => {
+                Condition::Damaged(String::from("a repair has set it aside"))
+            }
             // Even with intact files, opening the engine can reveal damage.
-            None => self.open_intact(config.clone(), &segments)?,
+            None => self.open_if_intact(config.clone(), &segments)?,
         };
 
-        match intact_or_damage {
-            Ok(engine) => Ok((engine, None)),
-            Err(damage) => Ok((self.open_damaged(config, &segments)?, Some(damage))),
+        match condition {
+            Condition::Intact(engine) => Ok((*engine, None)),
+            Condition::Damaged(damage) => Ok((self.open_damaged(config, &segments)?, Some(damage))),
         }
     }
 
@@ -117,24 +126,26 @@ impl Directory {
         Ok(MappedWal { maps, damage })
     }
 
-    /// The inner error describes the damage that was found.
-    fn open_intact(
+    /// Opens the engine as a node does, unless that reveals damage.
+    fn open_if_intact(
         &self,
         config: EngineConfig,
         segments: &[(u32, &[u8])],
-    ) -> Result<Result<Engine, String>, RecoverError> {
+    ) -> Result<Condition, RecoverError> {
         let parent = self.path.parent().expect("an engine's directory has a parent");
         let marks = high_water::load(parent, self.engine).map_err(|why| self.failed(why))?;
         let mut snapshot = |group, at, each: &mut dyn FnMut(&[u8])| self.load(group, at, each);
         let disk = Disk { high_water_mark: marks.copies(), ..disk_of(segments, &mut snapshot) };
 
         match Engine::open(config, Time::ZERO, disk, &mut Effects::default()) {
-            Ok(engine) if engine.damaged().is_empty() => Ok(Ok(engine)),
+            Ok(engine) if engine.damaged().is_empty() => Ok(Condition::Intact(Box::new(engine))),
             Ok(engine) => {
                 let replicas = Vec::from_iter(engine.damaged().iter().map(ToString::to_string));
-                Ok(Err(replicas.join("; ")))
+                Ok(Condition::Damaged(replicas.join("; ")))
             }
-            Err(OpenError::Wal(error)) if error.is_damage() => Ok(Err(error.to_string())),
+            Err(OpenError::Wal(error)) if error.is_damage() => {
+                Ok(Condition::Damaged(error.to_string()))
+            }
             Err(error) => Err(RecoverError::Open { engine: self.engine, error }),
         }
     }
