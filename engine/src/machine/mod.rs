@@ -555,7 +555,11 @@ impl Machine {
     pub fn status(&self) -> MachineStatus {
         let [lock_holds, lock_waits] = self.registry.lock_durations();
         let (cache_hits, cache_misses) = self.cache.reads();
-        let nothing_added = [0; 3];
+
+        // The locks and the queues each fill in their own fields.
+        let with_locks = self.locks.status();
+        let with_locks_and_queues = self.queues.status(with_locks);
+
         MachineStatus {
             sessions: self.registry.live_count() as u64,
             lock_waiters: self.registry.lock_waiters(),
@@ -563,7 +567,7 @@ impl Machine {
             lock_waits,
             cache_entries: self.cache.len() as u64,
             cache_bytes: self.cache.bytes(),
-            limits: self.demands(nothing_added).map(|it| it.limit),
+            limits: self.resource_limits(),
             evictions: self.cache.evictions(),
             cache_hits,
             cache_misses,
@@ -571,7 +575,7 @@ impl Machine {
             write_backs: self.cache.write_backs(),
             entries_lost: self.cache.lost(),
             shadow: self.cache.shadows(),
-            ..self.queues.status(self.locks.status())
+            ..with_locks_and_queues
         }
     }
 }

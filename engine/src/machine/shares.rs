@@ -58,7 +58,7 @@ impl Machine {
         }
 
         if let Some(owner_id) = lease_to_create(command) {
-            add(Leases, self.lacks_owner(owner_id).into());
+            add(Leases, self.lacks_session_or_lease(owner_id).into());
         }
 
         match command.key() {
@@ -103,7 +103,7 @@ impl Machine {
         match op {
             // Only an `Open` that names a principal counts. Any other opens an anonymous session.
             Op::Session(SessionOp::Open { session, principal: Some(_), .. }) => {
-                let is_new_session = self.lacks_owner(*session);
+                let is_new_session = self.lacks_session_or_lease(*session);
                 add(Sessions, is_new_session.into());
                 add(RecentSessions, is_new_session.into());
             }
@@ -170,7 +170,7 @@ impl Machine {
         Call::is_in_wait_window(call.sequence) && !self.registry.frees_call(call)
     }
 
-    fn lacks_owner(&self, id: [u8; 16]) -> bool {
+    fn lacks_session_or_lease(&self, id: [u8; 16]) -> bool {
         self.registry.find_session(SessionId(id)).is_none()
     }
 

@@ -137,7 +137,7 @@ impl Setter {
     pub(super) const NOBODY: Setter = Setter(PrincipalId(u32::MAX));
 
     /// The setter to record when `next` changes a limit that `self` had set.
-    pub(super) fn followed_by(self, next: Setter, level: Level) -> Setter {
+    pub(super) fn after_change_by(self, next: Setter, level: Level) -> Setter {
         if level.rules().quota_owners && self.lets_raise(next.0) { next } else { Setter::OTHERS }
     }
 

@@ -31,8 +31,8 @@ impl Machine {
         }
     }
 
-    /// Expires the overdue state that a request depends on. Returns `None` if the request may
-    /// proceed.
+    /// Expires the overdue state that a request depends on, below `Level::BOUNDED_WORK`. Returns
+    /// `None` if the request may proceed.
     ///
     /// - For a lock request, it expires the lock's overdue grants.
     /// - For an ack or nack, it checks the session that holds the message. If that session is

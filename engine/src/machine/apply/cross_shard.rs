@@ -64,6 +64,7 @@ impl Machine {
         bytes: &[u8],
         context: &mut ApplyContext<'_>,
     ) -> ControlFlow<()> {
+        // Control messages were introduced together with topic incarnations.
         let has_controls = self.registry.rules().topic_incarnations;
         let control = if has_controls { Control::decode(bytes) } else { None };
         let Some(control) = control else {

@@ -216,7 +216,8 @@ impl Machine {
                     self.cache.adopt(&adoption);
                 }
             }
-            // The replica runs a state check, and the two split steps affect only a paused shard.
+            // These change nothing here. The replica runs a state check itself, and the two split
+            // steps affect only a paused shard.
             kind::STATE_CHECK | kind::SPLIT_TAKE | kind::SPLIT_RESUME => {}
             kind::SHARD_RANGE => self.learn_range(payload),
             kind::SHARD_SETTINGS => self.apply_shard_settings(payload),

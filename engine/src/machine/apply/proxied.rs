@@ -62,8 +62,9 @@ impl Machine {
             return Err(code);
         }
 
-        // An envelope without an owner encloses a write with an idempotency key.
         let key = envelope.key.unwrap_or(NO_KEY);
+
+        // An envelope without an owner encloses a write with an idempotency key.
         let Some(named) = &envelope.owner else {
             return self.write_once(call, key, command, context);
         };
@@ -119,7 +120,8 @@ impl Machine {
     }
 
     /// Acquires a lock for the `named` owner. The call may be a retry or a further poll of an
-    /// earlier acquire with the same idempotency key.
+    /// earlier acquire with the same idempotency key. An idempotency record under that key may
+    /// store the earlier attempt's grant or its cancellation.
     fn acquire_as(
         &mut self,
         call: SessionCall,
@@ -130,19 +132,20 @@ impl Machine {
     ) -> Result<Verdict, Code> {
         let owner = self.renew_owner(call, named, context)?;
 
-        // Refuse a late duplicate of a cancelled acquire. An acquire that needs a record is refused
-        // later, when that record is consulted.
-        let needs_record = self.needs_record(named, key, acquire);
-        if !needs_record && self.is_cancelled_duplicate(named, owner, key) {
+        // A late duplicate of a cancelled acquire must be refused. For an acquire that records its
+        // grant, `run_attempt` does that when it consults the record. Any other is checked here.
+        let records_grant = self.needs_record(named, key, acquire);
+        if !records_grant && self.is_cancelled_duplicate(named, owner, key) {
             return Err(Code::KeyUsed);
         }
 
-        // If a retry finds its earlier grant, the lock table repeats it without a record.
-        let consults_record = needs_record && !self.holds_its_single_lock(owner, acquire);
+        // If the transaction takes only this lock and holds it already, the grant can only be from
+        // an earlier attempt. The lock table repeats that grant, so the record is not consulted.
+        let consults_record = records_grant && !self.holds_its_single_lock(owner, acquire);
 
         let wait_ms = wait_ms_of(named, acquire);
         let acquire = LockAcquireFor { wait_ms, ..*acquire };
-        let proxy = Proxy::new(key, needs_record, named.keep_ms);
+        let proxy = Proxy::new(key, records_grant, named.keep_ms);
         let attempt = Attempt { call, owner, name: acquire.name, wait_ms, proxy, consults_record };
         self.run_attempt(attempt, context, |machine, context| {
             machine.request_lock(SessionCall { session: owner, ..call }, key, &acquire, context)
@@ -398,8 +401,9 @@ impl Machine {
             None => None,
         };
 
-        // Record the cancellation, so that a delayed duplicate of the acquire is refused. If the
-        // record table is full, skip this, so that a caller can always leave the wait queue.
+        // Record the cancellation, so that a delayed duplicate of the acquire is refused with
+        // `KeyUsed` too (`CANCELLED` only marks the record). If the record table is full, skip
+        // this, so that a caller can always leave the wait queue.
         let principal = self.registry.principal(owner);
         if kept_fence.is_none() && !self.registry.are_records_full() {
             self.registry.record(principal, key, &Outcome::refused(CANCELLED));
@@ -471,9 +475,11 @@ impl Machine {
     }
 
     /// Applies a write with an idempotency key in the legacy way: as the first call of a session
-    /// whose id is that key. Gateways use this form while the feature level is below 15. If such a
-    /// write is retried after the level was raised, it has no idempotency record, so the retry must
-    /// go through the same session to avoid being applied twice.
+    /// whose id is that key.
+    ///
+    /// Gateways use this form while the feature level is below 15. Only the session remembers such
+    /// a write. So a retry must go through that session even after the level was raised, or the
+    /// write would be applied twice.
     #[cold]
     fn write_in_key_session(
         &mut self,
@@ -492,6 +498,7 @@ impl Machine {
         });
 
         match applied {
+            // `Busy` must not be remembered as the call's result, so that a retry can succeed.
             Applied::Done(Outcome::Refused { code: Code::Busy, .. }) => Ok(Verdict::NotYet),
             // The session has ended or has forgotten its first call, so the outcome is unknown.
             Applied::Done(Outcome::Refused {

@@ -30,7 +30,7 @@ impl Machine {
             return Applied::Done(Outcome::refused(Code::Busy));
         }
 
-        // Only the commands that open and close a session are not numbered calls of a session.
+        // Every command is a numbered call of a session, except those that open and close one.
         let Some(call) = command.call else {
             return Applied::Done(self.open_or_close(&command.op, context));
         };

@@ -96,7 +96,8 @@ impl Cache {
     /// no namespace is adopting entries.
     ///
     /// The scan goes from newer versions to older ones. The namespace's `pooled_above` is the
-    /// version above which all of its entries have been moved.
+    /// version above which all of its entries have been moved. Applying the `Adoption` lowers it to
+    /// the version that the scan has reached.
     pub(in crate::machine) fn choose_adopted(&mut self, payload: &mut Vec<u8>) -> bool {
         let Some((_, namespace)) = self.namespaces.iter().find(|(_, it)| it.adopts) else {
             return false;
@@ -113,8 +114,9 @@ impl Cache {
                 .encode(payload);
         }
 
-        // If the proposal is lost, the next scan must restart, or it would skip the entries just
-        // found. It can tell by `pooled_above`, which an applied proposal lowers.
+        // Save the position for the next call. If the proposal is lost, continuing from there would
+        // skip the entries just found. So the cursor also stores the value that `pooled_above` has
+        // once the proposal is applied, and `scan_common_pool` restarts if it finds another value.
         let expected_pooled_above = if proposes { reached_version } else { namespace.pooled_above };
         self.adoption = next.map(|slot| AdoptionCursor {
             pool,
@@ -136,8 +138,7 @@ impl Cache {
             _ => order.last(),
         };
 
-        // An `ADOPT` entry lists cache entries as an `EVICT` entry lists its victims, so it uses
-        // the same encoding and the same size limit.
+        // The list has the same encoding and the same size limit as a list of eviction victims.
         let mut found = Vec::new();
         for _ in 0..SCANNED_MAX {
             let Some(slot) = next else { break };

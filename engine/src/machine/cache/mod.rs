@@ -83,7 +83,7 @@ pub const ENTRY_OVERHEAD_BYTES: u64 = 96;
 const NUMBER_BYTES_MAX: usize = 20;
 
 /// The `kept_bytes` of a write that replaces the whole value.
-const KEEP_NOTHING: usize = 0;
+const KEEP_NO_OLD_BYTES: usize = 0;
 
 /// The `ttl_ms` of a write that gets its namespace's default TTL, if there is one.
 const DEFAULT_TTL: u32 = 0;
@@ -412,6 +412,8 @@ impl Cache {
         self.count_read(key, |reads| &reads.hits);
         let pool = &self.pools[usize::from(entry.pool)];
         pool.note_read(entry);
+
+        // The shadow cache simulates the eviction policy that the pool does not use.
         pool.replacement.update_shadow(|shadow| shadow.on_read(&probe, Some(entry.cost())));
 
         View::Entry { version: entry.version, value: entry.value() }
@@ -452,7 +454,8 @@ impl Cache {
             CacheOp::Own(it) => self.own(registry, it),
             CacheOp::Update(it) => self.update(registry, it),
             CacheOp::WriteBack(write_back) => {
-                // The near cache has already accepted the value, so a shortage must not lose it.
+                // While a node is short of memory or disk space, `shortage` makes the shard refuse
+                // growth. The near cache has already accepted this value, so suspend that refusal.
                 let shortage = core::mem::take(&mut registry.shortage);
                 let outcome = self.write_back(registry, write_back);
                 registry.shortage = shortage;
@@ -520,7 +523,7 @@ impl Cache {
 
         let deadline = self.deadline_of(key, ttl_ms, registry.expiry_clock());
         let version =
-            self.write(registry, Lookup { key, probe, found }, KEEP_NOTHING, value, deadline);
+            self.write(registry, Lookup { key, probe, found }, KEEP_NO_OLD_BYTES, value, deadline);
         Outcome::Done { token: version }
     }
 
@@ -552,7 +555,8 @@ impl Cache {
         };
         self.compact_order_if_sparse(pool);
 
-        // Report the write to the simulation of the other eviction policy, and to watchers.
+        // Report the write to watchers, and to the shadow cache, which simulates the eviction
+        // policy that the pool does not use.
         self.pools[pool].replacement.update_shadow(|shadow| shadow.on_written(&probe, cost));
         if registry.rules().cache_watches {
             self.changes.note(version, ChangeKind::Written, key);
@@ -696,7 +700,13 @@ impl Cache {
             Some(slot) => self.entries[slot].deadline,
             None => self.deadline_of(key, ttl_ms, registry.expiry_clock()),
         };
-        self.write(registry, Lookup { key, probe, found }, KEEP_NOTHING, text.as_bytes(), deadline);
+        self.write(
+            registry,
+            Lookup { key, probe, found },
+            KEEP_NO_OLD_BYTES,
+            text.as_bytes(),
+            deadline,
+        );
         Outcome::Done { token: sum.cast_unsigned() }
     }
 

@@ -252,17 +252,21 @@ impl Cache {
         let PoolChoice { pool, pooled_above } =
             self.choose_pool(registry, old_row.as_ref(), needs_own_pool);
 
-        // Entries with versions up to `pooled_above` are still in the common pool. Adoption moves
-        // them to `pool` later.
+        // Only entries with versions above `pooled_above` are in `pool`. Older ones are still in
+        // the common pool, from which adoption moves them later. Feature levels without
+        // `eviction_control` have no adoption, and leave them there.
         let adopts = registry.rules().eviction_control && pooled_above > 0;
 
         // A namespace with the default policy and no pool needs no row.
         if policy != Policy::DEFAULT || pool != COMMON {
             let inherited = old_row.map(|old| old.into_inherited(policy)).unwrap_or_default();
+
+            // The principal that set a budget may raise it, unless another has changed it too.
+            let setter = inherited.setter.after_change_by(setter, registry.level());
             self.add_namespace(Namespace {
                 name: name.into(),
                 policy,
-                setter: inherited.setter.followed_by(setter, registry.level()),
+                setter,
                 on_full,
                 since: registry.clock(),
                 pool,
@@ -398,7 +402,8 @@ impl Cache {
             return Ok(());
         }
 
-        // Otherwise, a budget cannot be removed from a pool that has one.
+        // The new policy has no budget. A namespace with its own pool may get such a policy only if
+        // it had no budget before either, because its pool was forced.
         if old_row.is_some_and(Namespace::has_own_pool) {
             let removes_budget = old_budget > 0;
             return require(!removes_budget);

@@ -144,13 +144,13 @@ impl Cache {
         list: List<'_>,
     ) -> Verdict {
         if list.ops.len() + list.conditions.len() > APPLY_BYTES_MAX {
-            return Verdict::Now(Outcome::refused(Code::BadMessage));
+            return Verdict::refused(Code::BadMessage);
         }
         let Some(ops) = decode_list(list.ops) else {
-            return Verdict::Now(Outcome::refused(Code::BadMessage));
+            return Verdict::refused(Code::BadMessage);
         };
         let Some(conditions) = IfValue::read_all(list.conditions, ops.len()) else {
-            return Verdict::Now(Outcome::refused(Code::BadMessage));
+            return Verdict::refused(Code::BadMessage);
         };
 
         // Every key must be usable now, belong to this shard, and not be owned by a near cache.
@@ -158,7 +158,7 @@ impl Cache {
             return Verdict::refused(code);
         }
         if !has_every_key(range, ops.iter().map(|it| it.key)) {
-            return Verdict::Now(Outcome::refused(Code::BatchApart));
+            return Verdict::refused(Code::BatchApart);
         }
         if ops.iter().any(|it| self.owner_of(it.key).is_some()) {
             return Verdict::NotYet;

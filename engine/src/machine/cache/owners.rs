@@ -28,7 +28,7 @@
 //! Goodman: Using cache memory to reduce processor-memory traffic, 1983: the first write goes
 //! through. Gray, Cheriton: Leases, 1989.
 
-use super::{Cache, ChangeKind, DEFAULT_TTL, KEEP_NOTHING, Lookup, Precondition};
+use super::{Cache, ChangeKind, DEFAULT_TTL, KEEP_NO_OLD_BYTES, Lookup, Precondition};
 use crate::ids::SessionId;
 use crate::limits::OWNED_ENTRIES_MAX;
 use crate::machine::Outcome;
@@ -143,8 +143,8 @@ impl Cache {
         }
     }
 
-    /// Writes an entry that expires at `expires_at`. If that is `None`, behaves like a put without
-    /// a TTL.
+    /// Writes an entry that expires at `expires_at`. If that is `None`, the entry gets its
+    /// namespace's default TTL, if there is one.
     fn put_until(
         &mut self,
         registry: &mut SessionRegistry,
@@ -170,8 +170,13 @@ impl Cache {
             return Outcome::refused(Code::StateFull);
         }
 
-        let version =
-            self.write(registry, Lookup { key, probe, found }, KEEP_NOTHING, value, expires_at);
+        let version = self.write(
+            registry,
+            Lookup { key, probe, found },
+            KEEP_NO_OLD_BYTES,
+            value,
+            expires_at,
+        );
         Outcome::Done { token: version }
     }
 

@@ -573,7 +573,8 @@ impl Cache {
         }
     }
 
-    /// Chooses entries to evict from each cache pool that is nearly full.
+    /// Chooses entries to evict from each cache pool that is nearly full. `is_copied` is true for a
+    /// key that a near cache has a copy of, which counts in favour of keeping the entry.
     pub(in crate::machine) fn choose(
         &mut self,
         is_copied: impl Fn(&[u8]) -> bool,

@@ -31,14 +31,18 @@ impl Cache {
         key: &[u8],
         at: Elapsed,
     ) -> CacheState {
-        let now = registry.expiry_time(at);
+        // A TTL runs on the expiry clock, which also counts the cluster's downtime.
+        let expiry_now = registry.expiry_time(at);
         let entry = self.entries.find(key).map(|slot| &self.entries[slot]);
-        let entry = entry.filter(|entry| entry.deadline > now);
+        let entry = entry.filter(|entry| entry.deadline > expiry_now);
+
+        // An ownership lease runs on the shard's clock, as `at` does. Even an overdue lease keeps
+        // other clients out until its timer has fired, so it is still shown.
         let owner = self.owners.find(key).map(|slot| &self.owners[slot]);
 
         CacheState {
             version: entry.map_or(0, |entry| entry.version),
-            left_ms: entry.map_or(0, |entry| left_ms(entry.deadline, now)),
+            left_ms: entry.map_or(0, |entry| left_ms(entry.deadline, expiry_now)),
             // An owned entry reports at least 1 ms, because 0 means that it has no owner.
             owned_ms: owner.map_or(0, |owner| left_ms(owner.deadline, at).max(1)),
             agent: owner.map_or(0, |owner| near_cache_number(owner.near_cache.0)),
@@ -88,7 +92,8 @@ impl Cache {
         list: &CacheList<'_>,
         at: ReadAt,
     ) -> View<'static> {
-        // While a committed hold is being applied, the list would miss acknowledged keys.
+        // A hold stages writes, and applies them over several log entries after its commit was
+        // acknowledged. Until it has finished, the list would miss some of those keys.
         if self.holds.is_applying() {
             return View::Refused(Code::Busy);
         }

@@ -356,7 +356,7 @@ impl Locks {
         Ok(())
     }
 
-    /// Reads a lock's permits, value and minimum hold.
+    /// Reads a lock's permits, its value, and the time until which a minimum hold keeps it closed.
     fn read_extras(
         &mut self,
         registry: &mut SessionRegistry,

@@ -49,6 +49,8 @@ impl Locks {
             self.remove_grant(registry, grant, EndReason::Released);
         }
 
+        // A lock is closed while the minimum hold time of an ended grant is still running. Opening
+        // it disarms that time's timer, which must not outlive the row.
         if self.is_closed(lock) {
             self.force_open(registry, lock);
         }

@@ -52,8 +52,10 @@ impl Locks {
             return Outcome::refused(Code::NotWaiting);
         };
 
-        // Unlike `drop_grant`, `remove_grant` does not close the lock for a minimum hold time.
+        // Ending the grant counts towards the log entry's work budget.
         context.step();
+
+        // Unlike `drop_grant`, `remove_grant` does not close the lock for a minimum hold time.
         self.remove_grant(registry, slot, EndReason::HandedOver);
         assert!(self.locks[lock].grants.is_empty(), "it was held by nobody else");
         self.serve(registry, lock, waiter, owner, claim, context);

@@ -529,7 +529,7 @@ impl Locks {
     }
 
     /// Applies a re-entrant acquire: raises the count of the grant in `slot`. A provisional grant
-    /// becomes claimed.
+    /// (one made between two polls, which no caller has received yet) becomes claimed.
     fn grant_again(&mut self, registry: &mut SessionRegistry, slot: u32, claim: Claim) -> Outcome {
         if let Err(refused) = self.check_reentry(registry, slot, &claim) {
             return refused;
@@ -544,8 +544,8 @@ impl Locks {
         grant.count += 1;
         grant.hold_until(held_until(claim.hold_min_ms, now));
 
-        // The deadline of a provisional grant (one made between two polls) was only the time limit
-        // for claiming it, so the requested lease replaces it. Otherwise the longer lease applies.
+        // The deadline of a provisional grant was only the time limit for claiming it, so the
+        // requested lease replaces it. Otherwise the longer lease applies.
         let old_deadline = grant.deadline;
         let requested = lease_deadline(claim.lease_ms, now);
         let deadline = if was_provisional { requested } else { requested.max(old_deadline) };
@@ -779,10 +779,15 @@ impl Locks {
         context: &mut ApplyContext<'_>,
     ) {
         for waiter in registry.waits_of_owner(owner) {
-            // Consider only this owner's acquires of this lock.
             let row = registry.waiter(waiter);
             let WaitRequest::Lock { claim, .. } = row.wait.request else { continue };
-            if row.resource != Resource::Lock(lock) || !owner_of(row).is(owner) {
+            if row.resource != Resource::Lock(lock) {
+                continue;
+            }
+
+            // If the owner is a plain session, the list also contains the waits of that session's
+            // transactions, each of which is a separate owner.
+            if !owner_of(row).is(owner) {
                 continue;
             }
 

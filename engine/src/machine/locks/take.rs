@@ -51,8 +51,9 @@ impl Locks {
         // The revocation counts towards the entry's work budget.
         context.step();
 
-        // Forget the minimum hold time first, or dropping the grant would close the lock.
-        if ends_minimum_hold(registry) {
+        // Dropping a grant within its minimum hold time closes the lock to new grants for the rest
+        // of that time, so forget the time first. At older feature levels, the lock does close.
+        if level_allows_ending_hold(registry) {
             self.save_lock_for_snapshot(registry, lock);
             self.grants[slot].forget_hold();
         }
@@ -72,7 +73,7 @@ impl Locks {
         context: &mut ApplyContext<'_>,
     ) -> Outcome {
         let closed = self.closed_by(lock).filter(|fence| take.fence == 0 || take.fence == *fence);
-        let Some(fence) = closed.filter(|_| ends_minimum_hold(registry)) else {
+        let Some(fence) = closed.filter(|_| level_allows_ending_hold(registry)) else {
             return Outcome::refused(Code::NotHolder);
         };
         assert!(self.locks[lock].grants.is_empty(), "a closed lock is not held");
@@ -93,7 +94,7 @@ impl Locks {
     }
 }
 
-/// True if revoking a grant also ends its minimum hold time.
-fn ends_minimum_hold(registry: &SessionRegistry) -> bool {
+/// True if, at the shard's feature level, revoking a grant also ends its minimum hold time.
+fn level_allows_ending_hold(registry: &SessionRegistry) -> bool {
     registry.rules().minimum_holds
 }

@@ -163,8 +163,8 @@ impl Meta {
         // No shard has been split yet.
         let layout = Layout::new(self.shards, 0)?;
 
-        // Start with the placement that lower levels compute, so that no replica moves. There is
-        // one group for each shard, and one for the meta shard.
+        // Start with the placement that is computed while none is recorded, so that no replica
+        // moves. There is one group for each shard, and one for the meta shard.
         let placement =
             placement::place(self.groups(), &members, settings.replicas as usize, self.level);
         assert_eq!(placement.len(), self.shards as usize + 1, "every group is placed");
@@ -231,12 +231,13 @@ impl Meta {
     pub(super) fn write_growth(&self, out: &mut Vec<u8>) {
         self.settings.encode(out);
         let Some(Growth { layout, target, pause_at, profiles, placement }) = &self.growth else {
-            // A layout base of 0 marks that nothing follows.
+            // A layout begins with its base shard count, so a 0 there marks that nothing follows.
             out.put_u32(0);
             return;
         };
 
         assert!(layout.count() <= *target, "the layout is not past its target");
+        // There is one group for each of the `target` data shards, and one for the meta shard.
         assert_eq!(placement.len(), *target as usize + 1, "the target encodes the group count");
 
         write_split(*layout, out);
@@ -262,6 +263,7 @@ impl Meta {
             }
         }
 
+        // The format has this field only from the feature level that introduced lending.
         if self.level.rules().lending {
             out.put_u32(*pause_at);
         }

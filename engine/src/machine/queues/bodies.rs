@@ -182,8 +182,10 @@ impl BodyPage {
             return Err(Corrupt::Checksum);
         }
 
-        let mut from = Reader::new(&summed[MAGIC.len() + LENGTH_BYTES..]);
+        // `file_bytes` has checked that the file begins with one of two magics of equal length.
+        // That of version 1 is `MAGIC_UNVERSIONED`, and such a file has no version field.
         let has_version = summed.starts_with(MAGIC);
+        let mut from = Reader::new(&summed[MAGIC.len() + LENGTH_BYTES..]);
         if has_version {
             match from.u32()? {
                 VERSION => {}

@@ -332,8 +332,12 @@ impl Queues {
             Some(quota.ok_or(Code::PolicyUnfit)?)
         };
 
-        let next_setter =
-            |before: Setter| before.followed_by(registry.setter(request.call), registry.level());
+        // A quota records the principal that set it, who may then raise it without being an
+        // administrator. Nobody has that right once a second principal has changed the quota, or
+        // if it is set at a feature level that records no setters.
+        let next_setter = |before: Setter| {
+            before.after_change_by(registry.setter(request.call), registry.level())
+        };
         match (self.find_quota(request.namespace), requested) {
             // The namespace has a quota, at index `at`.
             (Ok(at), Some(quota)) => {

@@ -23,6 +23,9 @@ use crate::machine::sessions::{QueueId, QueueTimer, SessionRegistry, Timer};
 use crate::time::{Duration, Elapsed};
 use wire::queues::{Draft, Event, Unique};
 
+/// The `paused_until` of a group that is not paused.
+const NOT_PAUSED: Elapsed = Elapsed::MAX;
+
 /// The row of a message group that has messages or is paused.
 pub(super) struct MessageGroup {
     /// The table key: the queue's slot and the group's name, encoded as a [`LabelKey`].
@@ -62,7 +65,7 @@ pub(super) struct GroupState {
     /// (`OnFailure::Bury`) dead-letters a whole group because one of its messages was
     /// dead-lettered.
     pub(super) dead_letter_through: u64,
-    /// The time until which the group's deliveries are paused, or [`Elapsed::MAX`] if they are not.
+    /// The time until which the group's deliveries are paused, or [`NOT_PAUSED`] if they are not.
     /// A timer ends the pause.
     pub(super) paused_until: Elapsed,
 }
@@ -70,7 +73,7 @@ pub(super) struct GroupState {
 impl GroupState {
     #[inline]
     fn is_paused(&self) -> bool {
-        self.paused_until != Elapsed::MAX
+        self.paused_until != NOT_PAUSED
     }
 }
 
@@ -109,8 +112,8 @@ impl Queues {
         name: &[u8],
     ) -> u32 {
         self.find_group(queue, name).unwrap_or_else(|| {
-            // The number is the highest so far. As a turn, it puts the group last in the
-            // round-robin order.
+            // The group's number is also its first turn. It is the highest number so far, which
+            // puts the group last in the round-robin order.
             let number = registry.issue_number();
             let in_flight_max = self.queues[queue].policy().group_flights;
             let group_state = GroupState {
@@ -123,7 +126,7 @@ impl Queues {
                 is_detached: false,
                 last_pushed_id: 0,
                 dead_letter_through: 0,
-                paused_until: Elapsed::MAX,
+                paused_until: NOT_PAUSED,
             };
             self.make_group(registry, queue, name, group_state)
         })
@@ -238,13 +241,15 @@ impl Queues {
     /// Counts a delivery towards its group's round-robin turn. After as many deliveries as its
     /// weight, a group moves to the back of the order. The ungrouped messages of each priority act
     /// as one group of weight 1.
+    ///
+    /// Groups are ordered by their turn numbers, so a newly issued number moves one to the back.
     pub(super) fn take_turn(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         let queue = message.queue;
         let group = message.handle.group;
         assert!(self.queues[queue].groups > 0, "without groups there are no turns");
 
-        // A newly issued number is the highest turn so far, and so the last in the order.
-        if group == NIL {
+        let is_ungrouped = group == NIL;
+        if is_ungrouped {
             self.save_queue(queue);
             let turns = &mut self.queues.row_mut(queue).ungrouped_turns;
             turns.insert(message.handle.priority(), registry.issue_number());

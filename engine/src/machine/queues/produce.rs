@@ -151,6 +151,7 @@ impl Queues {
 
         let queue = found.unwrap_or_else(|| self.find_or_create_queue(send.name, SubQueue::Live));
         let receipts = self.collect_receipts(|queues, receipts| {
+            // Validation has decoded every draft, so `flatten` drops no error.
             for draft in Draft::each(send.drafts).flatten() {
                 let (send_status, id) = queues.send_one(registry, queue, &draft, batch_key);
                 receipts.push(Receipt { id, number: send_status.number().into() });
@@ -163,8 +164,10 @@ impl Queues {
     }
 
     /// Checks that a send is well-formed, correctly routed and within capacity. Returns the number
-    /// of its messages. Adds all of them to `pushed`, which totals a whole batch of writes, even
-    /// those that will not be queued.
+    /// of its messages.
+    ///
+    /// `pushed` is the running total of a batch of writes. Every message of the send is added to
+    /// it, even one that will not be queued.
     fn validate_send(
         &self,
         registry: &SessionRegistry,
@@ -174,7 +177,7 @@ impl Queues {
         pushed: &mut Pushed,
     ) -> Result<usize, Refusal> {
         let earlier_writes = *pushed;
-        let count = validate_drafts(send, pushed)?;
+        let count = validate_and_add_drafts(send, pushed)?;
 
         self.validate_policy_version(queue, send.version)?;
 
@@ -308,8 +311,8 @@ impl Queues {
         draft: &Draft<'_>,
         batch_key: Option<&BatchKey<'_>>,
     ) -> (SendStatus, u64) {
-        // A message with neither a group nor a deduplication id needs none of these checks.
-        if draft.key().is_empty() {
+        // Each of the checks below is about the message's group or its deduplication id.
+        if !has_group_or_dedup_id(draft) {
             return (SendStatus::Queued, NO_MESSAGE);
         }
 
@@ -322,7 +325,8 @@ impl Queues {
         }
 
         // Last, a unique message may conflict with an undelivered one of its group. In a topic with
-        // subscriptions, it is refused or coalesced only if it conflicts in all that select it.
+        // subscriptions, that counts only if every subscription that selects the message has such a
+        // conflict.
         let is_unique_in_subscriptions =
             draft.unique != Unique::No && self.queues[queue].subscribers.is_some();
         let conflict = match is_unique_in_subscriptions {
@@ -410,10 +414,11 @@ impl Queues {
                     self.remove(registry, &self.message(queue, existing_id));
                 }
 
-                // Record the deduplication id, and whether the policy assigns the key to another
-                // partition.
-                if !draft.key().is_empty() {
+                if has_group_or_dedup_id(draft) {
                     self.remember_dedup_id(registry, queue, draft.dedup, new_id);
+
+                    // If the policy now assigns the routing key to another partition, this one
+                    // must report that it still has such keys.
                     self.note_key_if_unmigrated(registry, queue, routing_key(draft, batch_key));
                 }
                 new_id
@@ -421,7 +426,8 @@ impl Queues {
             // A retry of a coalesced message must be recognized as a duplicate.
             SendStatus::Coalesced if remembers_coalesced(registry, draft) => {
                 self.remember_dedup_id(registry, queue, draft.dedup, existing_id);
-                // Only a message with a group is coalesced, and `batch_key` never routes those.
+                // A coalesced message has a group. Its routing key is therefore that group, which
+                // `draft.key()` returns, and never `batch_key`.
                 self.note_key_if_unmigrated(registry, queue, draft.key());
                 existing_id
             }
@@ -507,7 +513,7 @@ impl MessageExtras {
 /// Checks that a send has at least one message, and that each is well-formed. Adds them to
 /// `pushed`, whose total may not exceed [`SEND_MESSAGES_MAX`], and returns their number.
 #[inline(always)]
-fn validate_drafts(send: &QueueSend<'_>, pushed: &mut Pushed) -> Result<usize, Refusal> {
+fn validate_and_add_drafts(send: &QueueSend<'_>, pushed: &mut Pushed) -> Result<usize, Refusal> {
     let mut count = 0;
     for draft in Draft::each(send.drafts) {
         let draft = draft.map_err(|_| Code::BadMessage)?;
@@ -523,6 +529,12 @@ fn validate_drafts(send: &QueueSend<'_>, pushed: &mut Pushed) -> Result<usize, R
         return Err(Code::BadMessage.into());
     }
     Ok(count)
+}
+
+/// True if a message has a group or a deduplication id. Only such a message has a routing key.
+#[inline(always)]
+fn has_group_or_dedup_id(draft: &Draft<'_>) -> bool {
+    !draft.key().is_empty()
 }
 
 /// Returns the routing key, which determines a message's partition.

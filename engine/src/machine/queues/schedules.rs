@@ -218,9 +218,10 @@ impl Queues {
         let was_pushed = should_push && self.push_scheduled(registry, row.queue, &schedule);
 
         // A schedule's first entry only sets the time of its first tick, and skips nothing.
+        let is_first_entry = tick.tick_ms == TICK_NOT_COMPUTED;
         if was_pushed {
             schedule.pushed += 1;
-        } else if tick.tick_ms != TICK_NOT_COMPUTED {
+        } else if !is_first_entry {
             schedule.skipped += 1;
         }
 

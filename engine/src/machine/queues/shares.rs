@@ -17,7 +17,15 @@ use wire::queues::subscription::Address;
 use wire::queues::{PolicyAction, SubQueue, SubscriptionAction};
 
 /// The permissions with which a tenant can increase a queue's usage.
-const FILLING: Verbs = Verbs::of(&[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage]);
+const VERBS_THAT_ADD_USAGE: Verbs =
+    Verbs::of(&[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage]);
+
+impl Queue {
+    /// True for each of a partition's three sub-queues, and false for a plain queue.
+    fn is_in_partition(&self) -> bool {
+        self.sub_queues.is_some()
+    }
+}
 
 impl Queues {
     pub(in crate::machine) fn fill_of(&self, table: SharedTable) -> Fill {
@@ -43,7 +51,7 @@ impl Queues {
         rights: &Rights,
         tally: Tally,
     ) -> Tally {
-        let is_own = |name: &[u8]| rights.allows(FILLING, name);
+        let is_own = |name: &[u8]| rights.allows(VERBS_THAT_ADD_USAGE, name);
         let sum_own_queues = |usage: fn(&Queue) -> u64| {
             tally.step(self.queues.slots(), |slot| {
                 let row = self.queues.get(QueueId(slot))?;
@@ -52,8 +60,9 @@ impl Queues {
         };
 
         match table {
-            // Only plain queues count here, and not the sub-queues that make up a partition.
-            SharedTable::Queues => sum_own_queues(|it| u64::from(it.sub_queues.is_none())),
+            // A partition consists of three rows, its sub-queues. None of them counts as a queue,
+            // and only the live one counts as the partition.
+            SharedTable::Queues => sum_own_queues(|it| u64::from(!it.is_in_partition())),
             SharedTable::Partitions => sum_own_queues(|it| u64::from(it.partition.is_some())),
             SharedTable::QueueMemory => sum_own_queues(|it| it.memory),
             SharedTable::QueueDisk => sum_own_queues(|it| it.counts.bytes),
@@ -155,8 +164,10 @@ impl Queues {
         let partitions_before = topic.map_or(0, |it| it.policy.partitions);
         let topic_exists = partitions_before > 0;
 
-        // A row in `TopicChanges` is needed only if partitions other than 0 must vote.
+        // A row in `TopicChanges` tracks a vote. The partitions that a change adds or deletes must
+        // agree to it, except partition 0, which conducts the vote. Other changes need no vote.
         match request.how {
+            // `Adopt` only waits for the coordinator's policy to reach another partition.
             PolicyAction::Adopt => {}
             PolicyAction::Open if topic_exists => {}
             PolicyAction::Delete => {
@@ -172,7 +183,8 @@ impl Queues {
                 let subscriptions = found.map_or(0, |it| self.queues[it].subscriptions().len());
                 add(SharedTable::Partitions, added * (1 + subscriptions as u64));
 
-                let needs_vote = partitions_after > partitions_before.max(1);
+                let first_voter = partitions_before.max(1);
+                let needs_vote = partitions_after > first_voter;
                 add(SharedTable::TopicChanges, needs_vote.into());
             }
         }

@@ -107,6 +107,7 @@ impl Queues {
             }
         }
 
+        // Only a topic partition has sub-queues.
         if let Some([live, ..]) = row.sub_queues {
             self.trace(registry, live, message, event, new_id);
         }

@@ -197,7 +197,8 @@ impl SessionRegistry {
         };
         self.timers.arm(deadline, number, timer);
 
-        // A lease counts only as a lease, even after it has ended.
+        // Leases share the session table, and have their own counter. An ended lease is not counted
+        // as an ended session.
         if lease.is_some() {
             self.sessions.leases += 1;
         } else if state == SessionState::Ended {
@@ -338,7 +339,7 @@ pub(super) fn put_session(
     out.put_u64(session.number);
     out.put_u32(session.ttl_ms);
     if level.rules().bounded_work {
-        // The state is in the lowest bit, and the kind of lease in the next two.
+        // The state is in the lowest bit. The discriminants of `Lease` (2 and 4) use the next two.
         out.put_u8(session.state as u8 | session.lease.map_or(0, |lease| lease as u8));
     }
 

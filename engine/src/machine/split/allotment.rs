@@ -51,6 +51,11 @@ impl Machine {
         self.allotment.term > 0
     }
 
+    /// The shard's current limit for each resource, in bytes.
+    pub(in crate::machine) fn resource_limits(&self) -> PerResource<u64> {
+        self.demands([0; 3]).map(|it| it.limit)
+    }
+
     /// The shard's demand for each resource, if `more` bytes that cannot be evicted were added.
     pub fn demands(&self, more: PerResource<u64>) -> PerResource<Demand> {
         let [cache, rows, bodies] = more;

@@ -131,12 +131,13 @@ impl Machine {
             *cursor = SplitCursor { modulus, phase, ..SplitCursor::default() };
         }
 
-        let is_clean = self.find_foreign(cursor, payload);
-        assert!(!is_clean || payload.is_empty(), "a pass that names a row is not clean");
-        if !payload.is_empty() {
+        let has_finished_clean_pass = self.find_foreign(cursor, payload);
+        let has_rows_to_drop = !payload.is_empty();
+        if has_rows_to_drop {
+            assert!(!has_finished_clean_pass, "a pass that names a row is not clean");
             return Some(kind::SPLIT_DROP);
         }
-        if !is_clean {
+        if !has_finished_clean_pass {
             return None;
         }
 
@@ -224,8 +225,12 @@ impl Machine {
     fn drop_rows(&mut self, phase: Phase, payload: &[u8]) {
         let from = &mut Reader::new(payload);
         let wakes = &mut Vec::new();
-        let context =
-            &mut ApplyContext { now: self.clock(), steps: STEPS_PER_TICK_MAX, steps_taken: 0, wakes };
+        let context = &mut ApplyContext {
+            now: self.clock(),
+            steps: STEPS_PER_TICK_MAX,
+            steps_taken: 0,
+            wakes,
+        };
 
         while context.steps > 0 {
             let Ok(table_index) = from.u8() else { break };

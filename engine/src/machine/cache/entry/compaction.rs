@@ -188,7 +188,9 @@ impl Blocks {
         // Inspecting an entry costs one CPU cache line.
         let mut work = BLOCK_ALIGN as u64;
 
-        let size_index = self[slot].size();
+        // A chunk is an array of equally sized blocks, one for each entry. So any of its entries
+        // gives the chunk's size class.
+        let size_index = self[slot].block_size_index();
         if is_entering_chunk && sweep.moves(Class::of_block(size_index)) {
             work += self.sweep_chunk(sweep, chunk_index, size_index);
         }

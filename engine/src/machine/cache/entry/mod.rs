@@ -99,7 +99,7 @@ impl CacheEntry {
 
     /// The index of the block size in [`INLINE_CAPACITIES`].
     #[inline]
-    fn size(&self) -> usize {
+    fn block_size_index(&self) -> usize {
         self.inline.len() / BLOCK_ALIGN
     }
 
@@ -385,6 +385,12 @@ impl Blocks {
         }
     }
 
+    /// Reallocates a packed chunk with all its blocks, so that the free ones can be used.
+    fn unpack_chunk(&mut self, chunk_index: usize, size_index: usize) {
+        let packs = false;
+        self.move_chunk(chunk_index, size_index, packs);
+    }
+
     /// Reallocates a chunk: with only the blocks in use if `packs` is true, and otherwise with all
     /// its blocks.
     fn move_chunk(&mut self, number: usize, size: usize, packs: bool) {
@@ -404,11 +410,11 @@ impl Blocks {
     /// Provides a chunk with a free block of the size at `size_index` in [`INLINE_CAPACITIES`], and
     /// returns the chunk's index. It is called when no chunk has such a block.
     fn open_chunk(&mut self, size_index: usize) -> usize {
-        // A packed chunk has lost its free blocks to compaction. Prefer giving them back over
-        // adding a chunk, so that slot numbers stay bounded.
+        // Compaction packs a chunk by reallocating it without its free blocks. Unpacking one makes
+        // those blocks available again. Prefer that to adding a chunk, so that slot numbers stay
+        // bounded.
         if let Some(&chunk_index) = self.packed[size_index].first() {
-            let packs = false;
-            self.move_chunk(chunk_index, size_index, packs);
+            self.unpack_chunk(chunk_index, size_index);
             return chunk_index;
         }
 
@@ -437,7 +443,7 @@ impl Blocks {
     /// Frees an entry's block, and its chunk if that becomes empty.
     pub(super) fn remove(&mut self, slot: u32) {
         let entry = &mut self[slot];
-        let size_index = entry.size();
+        let size_index = entry.block_size_index();
         if let Some(spilled) = entry.spilled.take() {
             self.idle.on_freed(Class::of_spilled(spilled.len()));
         }

@@ -109,6 +109,8 @@ impl Holds {
             }
             _ => return Err(Corrupt::Malformed),
         }
+
+        // Each list is a row of its own, so no row is read in several parts.
         Ok(Part::Last)
     }
 

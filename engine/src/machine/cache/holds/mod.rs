@@ -222,7 +222,7 @@ impl Cache {
         }
 
         // Check for room now, together with all that is staged already, so that a commit cannot
-        // fail.
+        // fail. `find_room` also adds the size of these writes to `growth`.
         let drafts = Vec::from_iter(ops.iter().map(|it| self.draft_blind_write(registry, it)));
         let mut growth = Growth::beside_staged(self.holds.growth());
         let room = self.find_room(registry, &drafts, Some(&mut growth));
@@ -237,10 +237,12 @@ impl Cache {
         reply_with(drafts.iter().map(|it| it.found.is_some().into()))
     }
 
-    /// Ends the holds that have timed out, and applies the next writes of those that are committed.
+    /// Applies the next staged writes of the committed holds, and then removes the holds that are
+    /// finished or have timed out.
     #[inline(never)]
     pub(in crate::machine) fn advance_holds(&mut self, registry: &mut SessionRegistry) {
-        // Apply a bounded number of lists, oldest hold first. Later ticks apply the rest.
+        // A hold stages its writes in lists. Apply a bounded number of lists, oldest hold first.
+        // Later ticks apply the rest.
         let mut applied_bytes = 0;
         for _ in 0..STAGED_LISTS_PER_ENTRY_MAX {
             let mut committed = self.holds.all.iter_mut().filter(|it| it.head.is_committed);

@@ -28,15 +28,16 @@ pub(in crate::machine) struct QueueRows {
 }
 
 impl QueueRows {
-    /// Passes a snapshot row to `each` in normalized form. If the row encodes a run of messages,
-    /// passes each message separately.
+    /// Passes a snapshot row to `each` in a normal form that is equal on all replicas, so that it
+    /// can be hashed. If the row encodes a run of messages, passes each message separately.
     pub(in crate::machine) fn normalize(
         &mut self,
         table: QueueTable,
         row: &[u8],
         each: &mut impl FnMut(&[u8]),
     ) {
-        // In the rows of the later tables, a hash of the queue's row replaces its position.
+        // The later tables refer to a queue by its position, which differs between replicas. Keep a
+        // hash of each queue's row, to replace that position.
         if table == QueueTable::Queues {
             self.queue_hashes.push(xxh64(row, 0));
         }

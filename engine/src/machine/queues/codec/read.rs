@@ -222,7 +222,8 @@ impl Queues {
             None
         };
 
-        // A message without a `MessageRow` ends here, and one without extras after its state.
+        // The last two parts are optional. The delivery count and the state follow only if the
+        // message has a `MessageRow`, and the extras follow only if that has any.
         let delivery_state =
             if from.left() > 0 { Some((from.u32()?, read_state(registry, from)?)) } else { None };
         let extras = if from.left() > 0 { Some(read_extras(from)?) } else { None };

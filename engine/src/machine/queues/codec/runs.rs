@@ -97,7 +97,7 @@ impl Queues {
     ) -> Result<Part, Corrupt> {
         let mut run = RunReader::new();
         let mut group = NIL;
-        for messages_before in 0..RUN_MESSAGES_MAX as u32 {
+        for index in 0..RUN_MESSAGES_MAX as u32 {
             // A message is in the previous message's group, unless it names another.
             let (handle, new_group) = run.next(from)?;
             if let Some(name) = new_group {
@@ -110,7 +110,8 @@ impl Queues {
             self.link(registry, &message);
 
             if from.left() == 0 {
-                return Ok(Part::LastWith(messages_before));
+                let messages_after_first = index;
+                return Ok(Part::LastWith(messages_after_first));
             }
         }
 

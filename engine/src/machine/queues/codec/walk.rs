@@ -12,8 +12,8 @@ use crate::machine::codec::{
 use crate::machine::collections::slice::{Slice, SliceProgress};
 use crate::machine::collections::table;
 use crate::machine::collections::table::Table;
-use crate::machine::queues::Queues;
 use crate::machine::queues::messages::QueueMessage;
+use crate::machine::queues::{Queue, Queues};
 use crate::machine::sessions::{QueueId, SessionRegistry};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -201,7 +201,9 @@ impl Queues {
         }
     }
 
-    /// Writes one queue's messages from `start` up to, but excluding, the id `end`.
+    /// Writes one queue's messages from `start` up to, but excluding, the id `end`. None of them
+    /// has changed since the snapshot began, so they are read from the queue itself.
+    ///
     /// Returns the id at which to continue if `slice` is used up, or `None` if all are written.
     fn put_unchanged(
         &self,
@@ -212,17 +214,18 @@ impl Queues {
         out: &mut Vec<u8>,
     ) -> Option<u64> {
         let queue = start.queue;
-        let Some(row) = self.queues.get(queue) else {
+        let Some(Queue { backlog, .. }) = self.queues.get(queue) else {
             // The slot is empty, so no message remains to be written.
             return None;
         };
-        let handles = row.backlog.from(start.id).take_while(|it| it.id < end);
+        let handles = backlog.from(start.id).take_while(|it| it.id < end);
         let mut unchanged = handles.map(|it| self.message_of(queue, it)).peekable();
 
         let has_runs = self.walk.level.rules().backlog_budgets;
         let mut messages_written = 0_usize;
         while let Some(first) = unchanged.next() {
-            // Consecutive messages without a `MessageRow` share a snapshot row, called a run.
+            // Consecutive messages that consist only of a handle share a snapshot row, called a
+            // run.
             let content_at = begin_row(out);
             let (count, last_id) = if has_runs && first.message_row.is_none() {
                 let others =
@@ -237,12 +240,11 @@ impl Queues {
             // A slot is local to this replica, so the row must name its queue by position.
             self.walk.positions.slot_to_position(&mut out[content_at..]);
 
-            // The work budget charges one row for every `MESSAGES_PER_ROW` messages, however they
-            // are divided into snapshot rows.
-            let row_bytes = LENGTH_BYTES + (out.len() - content_at);
-            let rows = rows_to_charge(messages_written, count);
+            // The work is charged by the number of messages, whether or not they formed a run.
+            let bytes_written = LENGTH_BYTES + (out.len() - content_at);
+            let work = rows_to_charge(messages_written, count);
             messages_written += count;
-            let has_budget = slice.spend(rows, row_bytes);
+            let has_budget = slice.spend(work, bytes_written);
             if !has_budget {
                 return Some(last_id + 1);
             }

@@ -57,9 +57,9 @@ impl Queues {
         Some(out)
     }
 
-    /// Writes a message in the format of a feature level. The row ends early if the message has no
-    /// `MessageRow` or no extras. It names its queue by slot, which the caller must replace by the
-    /// queue's position.
+    /// Writes a message's snapshot row in the format of a feature level. The output ends early if
+    /// the message has no `MessageRow` or no extras. It names the queue by its slot, which the
+    /// caller must replace by the queue's position among the snapshot's queues.
     pub(in crate::machine::queues) fn put_message(
         &self,
         out: &mut Vec<u8>,

@@ -95,7 +95,9 @@ impl Queues {
 
         let found = self.find_cached(name, options.side).ok();
 
-        // A new call must not overtake those that are waiting.
+        // A new call must not overtake those that are waiting. The exception is that an ordinary
+        // call may overtake overflow consumers, which are served only while enough messages are
+        // ready.
         let can_deliver_now =
             |row: &Queue| !row.has_waiter_ahead_of(options) && self.can_deliver_to(row, options);
         if let Some(queue) = found
@@ -103,8 +105,8 @@ impl Queues {
         {
             let outcome = self.deliver(registry, queue, session, request, context);
 
-            // This call may have passed waiting overflow consumers, which are served only while
-            // enough messages are ready. That may have changed, so update the job that serves them.
+            // The delivery may have left too few messages for the overflow consumers that it
+            // overtook, so update the job that serves them.
             if self.queues[queue].has_waiters() {
                 self.update_serving_job(registry, queue);
             }

@@ -194,10 +194,14 @@ impl<'a> Control<'a> {
             _ => return None,
         };
 
-        // The message must be about a partition other than 0, whose name is valid.
-        let has_valid_name = name::is_valid(topic)
-            && partition_index > 0
-            && partition_index < partitions_max_for_name(topic);
+        // One end of every message is the coordinator (partition 0), and the index names the other.
+        if partition_index == 0 {
+            return None;
+        }
+
+        // A partition's name is the topic's name plus the index, and must fit the length limit.
+        let has_valid_name =
+            name::is_valid(topic) && partition_index < partitions_max_for_name(topic);
         (has_valid_name && from.is_empty()).then_some(Control { topic, partition_index, verb })
     }
 }

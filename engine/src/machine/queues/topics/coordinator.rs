@@ -97,8 +97,8 @@ impl Queues {
     /// that is still in use.
     ///
     /// # Errors
-    /// [`Code::Busy`] while new partitions are being reserved. If a new partition refuses the
-    /// reservation, its error code is returned.
+    /// [`Code::Busy`] while the new partitions vote on the change. If one of them refuses, its
+    /// error code is returned.
     pub(in crate::machine::queues) fn configure_topic(
         &mut self,
         registry: &mut SessionRegistry,
@@ -121,7 +121,7 @@ impl Queues {
             self.validate_room_for_partition()?;
         }
 
-        // New partitions must agree before the policy includes them. Partition 0 is this one, and
+        // New partitions must vote before the policy includes them. Partition 0 is this one, and
         // does not vote.
         let added = existing_partitions.unwrap_or(1)..policy.partitions;
         if !added.is_empty() {
@@ -274,12 +274,12 @@ impl Queues {
         }
     }
 
-    /// Handles a partition's question whether it still belongs to `topic`. `orphan` is `None` if
-    /// the partition is empty.
+    /// Handles a partition's question whether it still belongs to `topic`. If the partition is not
+    /// empty, `orphan` describes it, in case the topic has lost it.
     ///
     /// If the partition is outside the topic and is not empty, the topic is recreated or grown to
-    /// include it. A topic change takes two calls: one starts the vote, and a later one commits.
-    /// Normally a client's retry is the later call. Here it is the partition's next inquiry.
+    /// include it. The added partitions must first vote on that change. So one inquiry starts the
+    /// vote, and a later one commits the change.
     ///
     /// Returns `Release` if the partition stays outside the topic and no change is pending.
     /// Otherwise there is no reply.

@@ -179,8 +179,8 @@ impl Queues {
             return Err(Code::SubscriptionUnfit);
         }
 
-        // Only the coordinator (partition 0) changes a topic. A request to another partition just
-        // waits for the effect of that change.
+        // Only the coordinator (partition 0) changes a topic. The other partitions receive `Adopt`
+        // or `Delete`, which just wait for the effect of that change.
         match request.how {
             PolicyAction::Adopt => self.await_policy(request),
             PolicyAction::Delete if request.partition > 0 => self.await_deletion(request),

@@ -33,20 +33,20 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) -> Option<Control<'a>> {
         let Control { topic, partition_index, verb } = message;
-        let name = &message.partition();
+        let partition_name = &message.partition();
 
         let reply = match verb {
             Verb::Reserve { attempt } => {
-                let refusal = self.reserve(name, partition_index).err();
+                let refusal = self.reserve(partition_name, partition_index).err();
                 Some(Verb::Vote { attempt, refusal })
             }
             Verb::Seal { attempt } => {
-                let refusal = self.seal(name, partition_index).err();
+                let refusal = self.seal(partition_name, partition_index).err();
                 Some(Verb::Vote { attempt, refusal })
             }
             Verb::Adopt { incarnation, version, policy, subscriptions } => {
                 let id = PolicyId { incarnation, version, partition_index };
-                self.adopt(registry, name, id, policy, subscriptions, context);
+                self.adopt(registry, partition_name, id, policy, subscriptions, context);
                 None
             }
             // `Fetch` and `Changes` are ignored if they are about another topic of the same name.
@@ -60,13 +60,13 @@ impl Queues {
             Verb::Changes { incarnation, page } => {
                 let is_current =
                     |queue: &QueueId| self.partition(*queue).incarnation == incarnation;
-                let queue = self.participant(name, partition_index).filter(is_current)?;
+                let queue = self.participant(partition_name, partition_index).filter(is_current)?;
                 // There is a reply only if the next page must be fetched now.
                 let after = self.apply_changes(registry, queue, page, context)?;
                 Some(Verb::Fetch { incarnation, after })
             }
             Verb::Release => {
-                self.release(registry, name, partition_index, context);
+                self.release(registry, partition_name, partition_index, context);
                 None
             }
             Verb::Vote { attempt, refusal } => {
@@ -74,7 +74,9 @@ impl Queues {
                 None
             }
             Verb::Inquire { incarnation, is_empty, policy } => {
-                // The topic is recreated or grown only for an orphan that is not empty.
+                // The partition asks whether it still belongs to the topic. If it does not, and it
+                // is not empty, it is an orphan: the coordinator recreates or grows the topic to
+                // include it. An empty partition is just released.
                 let orphan = (!is_empty).then_some(Orphan { incarnation, policy });
                 self.on_inquiry(registry, topic, partition_index, orphan, context)
             }

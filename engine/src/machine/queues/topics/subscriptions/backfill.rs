@@ -118,6 +118,14 @@ impl Backfill {
     }
 }
 
+/// The filter's results for the copies that one `BACKFILL` entry covers.
+struct FilteredCopies {
+    /// One encoded `FilterResult` for each copy.
+    rows: Vec<u8>,
+    /// The id of the first copy that is left for the next entry, or [`ALL_FILTERED`].
+    next_id: u64,
+}
+
 impl Queues {
     /// Reserves the ids for copies of a topic partition's messages. Returns `None` if it has none.
     pub(super) fn reserve_backfill(
@@ -205,8 +213,8 @@ impl Queues {
     /// Adds a copy of a message to a subscription, without a group. It keeps the tag, the TTL and
     /// any delay of its send.
     fn copy(&mut self, registry: &mut SessionRegistry, original: &QueueMessage, queue: QueueId) {
-        // The id was reserved earlier, so a snapshot in progress would mistake the copy for a
-        // message that existed when the snapshot began.
+        // A snapshot includes the messages up to the highest id at its start. The copy's id was
+        // reserved earlier, so a snapshot in progress would include the copy by mistake.
         let id = self.take_reserved_id(queue);
         self.omit_from_snapshot(queue, id);
 
@@ -314,18 +322,18 @@ impl Queues {
         backfill: Backfill,
         sealed: &impl Fn(BodyAt) -> Option<Body<'a>>,
     ) -> Result<Vec<u8>, u64> {
-        let (rows, next) = self.filter_next_copies(queue, backfill, sealed)?;
+        let FilteredCopies { rows, next_id } = self.filter_next_copies(queue, backfill, sealed)?;
 
         let mut out = (&self.queues[queue].name[..]).to_bytes();
         self.partition(queue).number.write(&mut out);
         backfill.cursor.write(&mut out);
-        next.write(&mut out);
+        next_id.write(&mut out);
         out.extend(rows);
         Ok(out)
     }
 
-    /// Applies a subscription's filter to its next copies. Returns their encoded rows, and the id
-    /// at which the following entry continues, or [`ALL_FILTERED`] if no copy remains.
+    /// Applies a subscription's filter to as many of its next copies as fit in one `BACKFILL` log
+    /// entry.
     ///
     /// The filter tests headers, which are in the bodies. `sealed` returns a body from a sealed
     /// page, if that page is in memory.
@@ -337,24 +345,28 @@ impl Queues {
         queue: QueueId,
         backfill: Backfill,
         sealed: &impl Fn(BodyAt) -> Option<Body<'a>>,
-    ) -> Result<(Vec<u8>, u64), u64> {
+    ) -> Result<FilteredCopies, u64> {
         let backlog = &self.queues[queue].backlog;
         let copies = backlog.from(backfill.cursor).take_while(|it| it.id <= backfill.copy_id_max);
 
         let mut rows = Vec::new();
         for (rows_written, copy) in copies.enumerate() {
             let Some(body) = self.body_to_filter(copy, sealed) else {
-                // The entry ends before this copy. If it would be empty, ask for the page instead.
-                return if rows.is_empty() { Err(copy.body.page()) } else { Ok((rows, copy.id)) };
+                // The body is not in memory. Stop before this copy, unless it is the first.
+                if rows.is_empty() {
+                    let page_to_load = copy.body.page();
+                    return Err(page_to_load);
+                }
+                return Ok(FilteredCopies { rows, next_id: copy.id });
             };
             if rows_written == ENTRY_COPIES_MAX {
-                return Ok((rows, copy.id));
+                return Ok(FilteredCopies { rows, next_id: copy.id });
             }
 
             let is_selected = Headers::new(body.headers).satisfy(&self.subscriber(queue).filter);
             FilterResult { id: copy.id, is_selected, group: body.group }.write(&mut rows);
         }
-        Ok((rows, ALL_FILTERED))
+        Ok(FilteredCopies { rows, next_id: ALL_FILTERED })
     }
 
     /// Returns a body with a copy's headers and group, or `None` if its page is not in memory.

@@ -67,7 +67,8 @@ impl Queues {
         Ok(())
     }
 
-    /// Loads the fields that [`put_subscriber`] wrote, and attaches the subscription to its topic.
+    /// Loads the fields that [`put_subscriber`] wrote. Unless the subscription has ended, attaches
+    /// it to its topic.
     pub(in crate::machine::queues) fn read_subscriber(
         &mut self,
         queue: QueueId,
@@ -79,6 +80,7 @@ impl Queues {
         subscriber.from_retained = from.row()?;
         subscriber.drops_oldest = from.row()?;
         subscriber.is_temporary = from.row()?;
+        // The field is empty if no session owns the subscription.
         subscriber.owner = from.bytes()?.try_into().ok();
         subscriber.filter = from.bytes()?.into();
         subscriber.work_due = from.time()?;

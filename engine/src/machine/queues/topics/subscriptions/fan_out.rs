@@ -67,8 +67,9 @@ impl Queues {
     /// Checks that every subscription has room for those of `drafts` that it selects, and that the
     /// topic stays within its share of the shard's disk and memory.
     ///
-    /// If the send is part of a batch of writes, `earlier_writes` sums the messages of the writes
-    /// before it. They are charged to every subscription, whatever its filter.
+    /// A send in a batch of writes comes here twice: when the batch is validated, and again when it
+    /// is applied. During validation, `earlier_writes` sums the messages of the writes before the
+    /// send. They are charged to every subscription, whatever its filter.
     ///
     /// `total` is the sum of `earlier_writes` and `drafts`. This function fills in its `copies`.
     #[inline(never)]
@@ -82,7 +83,7 @@ impl Queues {
         let row = &self.queues[topic];
         total.copies = total.count * row.subscriptions().len();
 
-        // A batch of writes was validated as a whole before its first write.
+        // The batch is now being applied, so it has passed these checks already.
         if self.is_in_write_batch {
             return Ok(());
         }
@@ -375,8 +376,8 @@ impl Queues {
             self.queues.rows_mut()[topic].totals.pushed += 1;
         }
 
-        // The topic's own partition comes first. It selects every message if the topic has a
-        // default subscription, and otherwise none.
+        // The first queue is `topic` itself, which serves as the default subscription. It selects
+        // every message if the topic has a default subscription, and otherwise none.
         for nth in 0..=self.queues[topic].subscriptions().len() {
             let queue = self.nth_subscription(topic, nth);
             if !self.queues[queue].selects(&headers) {

@@ -44,12 +44,14 @@ impl Queues {
             return self.await_change(address, request.version);
         }
 
-        // Every other action goes to partition 0, and must wait until the coordinator manages the
-        // topic's policy.
-        let settings = Subscription::only(request.subscription).ok();
-        let settings = settings.filter(|it| it.is_valid() && address.partition == 0);
+        // Every other action must go to the coordinator, which is partition 0.
+        if address.partition != 0 {
+            return Err(Code::SubscriptionUnfit);
+        }
+        let settings = Subscription::only(request.subscription).ok().filter(|it| it.is_valid());
         let settings = settings.ok_or(Code::SubscriptionUnfit)?;
 
+        // The action must wait until the coordinator manages the topic's policy.
         let (topic, coordinator) = self.coordinator(address.topic).ok_or(Code::TopicUnknown)?;
         if !coordinator.is_managed {
             return Err(Code::Busy);
@@ -92,7 +94,7 @@ impl Queues {
         }
 
         self.end_subscription(registry, queue);
-        Ok(self.version_and_announce_change(registry, change.topic))
+        Ok(self.publish_change(registry, change.topic))
     }
 
     /// Updates the subscription whose partition 0 is `queue`. Returns its new version.
@@ -105,8 +107,9 @@ impl Queues {
     ) -> Result<u64, Code> {
         let Change { topic, name, settings, owner, replaced_version } = change;
 
-        // Only its own session may update a temporary subscription, and no update changes whether a
-        // subscription is temporary.
+        // The owner is the session of a temporary subscription, and `None` for a durable one. So
+        // this refuses both an update by another session and one that switches between the two
+        // kinds.
         if self.subscriber(queue).owner != owner {
             return Err(Code::SubscriptionOwned);
         }
@@ -115,7 +118,7 @@ impl Queues {
         }
 
         let position = self.subscriber(queue).position;
-        let version = self.version_and_announce_change(registry, topic);
+        let version = self.publish_change(registry, topic);
         let incarnation = self.partition(queue).incarnation;
         let definition = Definition { position, incarnation, version, name, settings };
         self.update_subscription(registry, queue, &definition, context);
@@ -139,7 +142,7 @@ impl Queues {
         let position = self.validate_creation(topic, queue_name, owner)?;
 
         // A subscription's incarnation is the version at which it was created.
-        let version = self.version_and_announce_change(registry, topic);
+        let version = self.publish_change(registry, topic);
         let definition = Definition { position, incarnation: version, version, name, settings };
         self.create_subscription(registry, topic, &definition, owner, context);
         Ok(version)
@@ -209,16 +212,12 @@ impl Queues {
         }
 
         self.subscribers_mut(topic).has_default = exists;
-        Ok(self.version_and_announce_change(registry, topic))
+        Ok(self.publish_change(registry, topic))
     }
 
     /// Gives a change of the coordinator's subscriptions a version, and announces it to the other
     /// partitions.
-    fn version_and_announce_change(
-        &mut self,
-        registry: &mut SessionRegistry,
-        topic: QueueId,
-    ) -> u64 {
+    fn publish_change(&mut self, registry: &mut SessionRegistry, topic: QueueId) -> u64 {
         let version = registry.issue_number();
         let subscribers = self.subscribers_mut(topic);
         subscribers.version = version;
@@ -255,7 +254,7 @@ impl Queues {
         {
             let topic = self.subscriber(queue).topic;
             self.end_subscription(registry, queue);
-            self.version_and_announce_change(registry, topic);
+            self.publish_change(registry, topic);
         }
     }
 
@@ -280,6 +279,6 @@ impl Queues {
         for queue in self.queues[topic].subscriptions().to_vec() {
             self.partition_mut(queue).version = registry.issue_number();
         }
-        self.version_and_announce_change(registry, topic);
+        self.publish_change(registry, topic);
     }
 }

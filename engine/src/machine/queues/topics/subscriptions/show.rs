@@ -68,8 +68,8 @@ impl Queues {
         state.map_or_else(Vec::new, |it| it.to_bytes())
     }
 
-    /// Encodes one page of the states of the subscriptions' partitions whose names have a prefix.
-    /// Returns the cursor for the next page, and the rows.
+    /// Lists one page of subscription partitions whose names start with a prefix. Returns the
+    /// cursor for the next page, and the encoded state of each partition.
     pub(in crate::machine) fn list_subscriptions(
         &self,
         registry: &SessionRegistry,
