@@ -136,7 +136,9 @@ impl Manager {
         Ok(Topic(Local::new(self.0.get()?.subscription(name))))
     }
 
-    /// `filter` has a header, a value and whether that is a prefix, for each condition.
+    /// Creates or updates the subscription `name`. Each condition in `filter` is a tuple
+    /// `(header, value, is_prefix)`: the header must equal the value, or start with it if
+    /// `is_prefix` is true.
     fn subscribe(
         &self,
         name: &str,

@@ -361,7 +361,8 @@ impl<E: Into<Failure>> From<E> for ReadError {
 }
 
 impl Backup<'_> {
-    /// Copies a Raft group's snapshot from its leader to the output, with retries.
+    /// Copies a Raft group's snapshot from its leader to the output, with retries. Returns
+    /// `StartOver` if data has moved between shards, so that the whole backup must be repeated.
     fn copy_group(&mut self, group: u32) -> Result<NextStep, Failure> {
         let subject = format!("back up group {group}");
         let begun = Instant::now();
@@ -372,7 +373,8 @@ impl Backup<'_> {
             let last_error = match self.try_copy_group(group, &subject, &mut progress_at) {
                 Ok(()) => return Ok(NextStep::NextGroup),
                 Err(ReadError::DataMoved(shards)) => {
-                    // Without a writer, the next section replaces the output, with a new header.
+                    // Drop the writer, so that the next section replaces the output and writes a
+                    // new header.
                     self.head.shards = shards;
                     self.writer = None;
                     return Ok(NextStep::StartOver);

@@ -75,7 +75,7 @@ pub struct Filler {
     fill: Box<Fill>,
     stale_ttl: Option<Duration>,
     /// True if an earlier filler stored a stale copy of the value.
-    has_stale: bool,
+    has_earlier_stale_copy: bool,
     /// The fill lock, unless another caller computes the value under it at the same time.
     guard: Option<LockGuard>,
 }
@@ -149,7 +149,7 @@ impl Filler {
         let Fill { cache, key, note: stale_copy_key, .. } = &*self.fill;
 
         // Remove an earlier filler's stale copy if this filler does not replace it.
-        if self.has_stale && self.stale_ttl.is_none() {
+        if self.has_earlier_stale_copy && self.stale_ttl.is_none() {
             cache.delete(stale_copy_key).under(guard).await?;
         }
 
@@ -160,6 +160,7 @@ impl Filler {
         let version = put.await?;
 
         if let Some(ttl) = self.stale_ttl {
+            // The copy is a separate cache entry, so it must carry the value's version itself.
             let stale_copy = [&u64_bytes(version)[..], value].concat();
             // Ignore a failure to store the stale copy, because the value itself is written.
             // Without the copy, later callers just wait for the next filler, as they do if the copy
@@ -311,8 +312,13 @@ impl Fill {
         Ok(match self.read().await? {
             Some(known @ (Filled::Line(_) | Filled::Absent)) => known,
             stale => {
-                let has_stale = stale.is_some();
-                Filled::Missing(Filler { fill: Box::new(self), stale_ttl: None, has_stale, guard })
+                let has_earlier_stale_copy = stale.is_some();
+                Filled::Missing(Filler {
+                    fill: Box::new(self),
+                    stale_ttl: None,
+                    has_earlier_stale_copy,
+                    guard,
+                })
             }
         })
     }

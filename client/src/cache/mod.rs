@@ -131,12 +131,13 @@ impl Cache {
             put_key(&mut other_keys, key.as_ref());
         }
 
-        // `at_least` is the watermark that a replica must have reached to serve this read.
+        // Decide who may serve this read: only the leader, or any replica that has reached the
+        // watermark `at_least`.
         let layout = self.handle.layout();
         let sent_at = Moment::now();
         let shard = Watermarks::key(layout, first_key);
         let at_least = self.handle.watermarks().at_least(sent_at, shard, freshness);
-        let goes_to_leader = at_least == 0;
+        let goes_to_leader = at_least == Watermarks::LEADER_ONLY;
         let op = Op::new(CacheRead { at_least, key: first_key, more: &other_keys });
 
         self.handle.call(op, Duration::ZERO, None, move |handle, outcome| {

@@ -85,6 +85,8 @@ impl Near {
     pub(super) async fn acquire_permit(self: &Arc<Near>, key: &[u8]) -> Result<WritePermit, Error> {
         self.check_process()?;
 
+        // Create the permit before the wait. If the wait fails or is cancelled, dropping the permit
+        // removes this writer from the key's queue.
         let key = Arc::<[u8]>::from(key);
         let (ticket, is_first) = self.ownership().enqueue(&key);
         let permit = WritePermit { near: Arc::clone(self), key, ticket };
@@ -129,7 +131,7 @@ impl Near {
         };
         self.wait_for_replies(is_answered).await;
 
-        self.admit(key, Intent { access: Access::Get, is_unbufferable: false }).await
+        self.await_access(key, Intent { access: Access::Get, is_unbufferable: false }).await
     }
 
     /// Waits until a call may access `key`. If this near cache is giving up its ownership of the
@@ -140,18 +142,18 @@ impl Near {
     /// Returns the entry if this near cache still owns the key and the call is not a put, and
     /// otherwise `None`. Fails with the code `NotOwner` if buffered writes to the key may have been
     /// lost.
-    pub(super) async fn admit(
+    pub(super) async fn await_access(
         self: &Arc<Near>,
         key: &[u8],
         intent: Intent,
     ) -> Result<Option<Entry>, Error> {
-        if let Poll::Ready(admitted) = self.poll_admit(&mut self.ownership(), key, intent) {
+        if let Poll::Ready(admitted) = self.poll_access(&mut self.ownership(), key, intent) {
             return admitted;
         }
 
         self.send_due_write_backs();
         let admitted = self.wait(Moment::now() + self.shared.config.deadline, |state, waker| {
-            match self.poll_admit(state, key, intent) {
+            match self.poll_access(state, key, intent) {
                 Poll::Ready(admitted) => Some(admitted),
                 Poll::Pending => state.add_waiter(waker),
             }
@@ -162,11 +164,11 @@ impl Near {
             .unwrap_or_else(|| Err(self.closed_or_deadline_error(intent.access, key, last)))
     }
 
-    /// Checks whether a call may access `key` now; see [`Near::admit`]. Returns `Pending` if it
-    /// must wait for the key's write-back, and an error if buffered writes to the key may have been
-    /// lost. An admitted call gets the entry only if this near cache owns the key and the call is
-    /// not a put.
-    fn poll_admit(
+    /// Checks whether a call may access `key` now; see [`Near::await_access`]. Returns `Pending` if
+    /// it must wait for the key's write-back, and an error if buffered writes to the key may have
+    /// been lost. An admitted call gets the entry only if this near cache owns the key and the call
+    /// is not a put.
+    fn poll_access(
         &self,
         state: &mut Ownership,
         key: &[u8],
@@ -204,7 +206,11 @@ impl Near {
     fn owned_entry(&self, now: Moment, state: &Ownership, key: &[u8]) -> Option<Entry> {
         let (version, value) = state.owned.get(now, key)?;
         let is_clean = state.owned.state(key) == State::Exclusive;
-        self.table.counters.count(if is_clean { Counter::Exclusive } else { Counter::Modified });
+        self.table.counters.count(if is_clean {
+            Counter::ExclusiveHit
+        } else {
+            Counter::ModifiedHit
+        });
         Some(Entry { version, value: value.clone() })
     }
 
@@ -229,8 +235,8 @@ impl Near {
             state.owned.write(now, key, value)
         };
 
-        // The cluster delays a write to an owned key until the key is released, so send a release
-        // that is due without waiting for the timer.
+        // The cluster delays a write to an owned key until a write-back releases the key. So if a
+        // write-back is due, send it without waiting for the timer.
         let is_write_back_due =
             outcome == WriteOutcome::Through && state.owned.wake_at_for(key) <= now;
         drop(state);

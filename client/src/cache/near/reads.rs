@@ -194,8 +194,9 @@ impl Near {
         }
     }
 
-    /// Decides how to serve a read that missed. The read's first attempt sets `first_miss`, which
-    /// separates the fetches that began before the read from the later ones.
+    /// Decides how to serve a read that missed. The read's first attempt sets `first_miss`. The
+    /// read may use only the result of a fetch that began after that, because an earlier fetch
+    /// could return a value that was overwritten before the read began.
     fn plan(self: &Arc<Near>, now: Moment, key: &[u8], first_miss: &mut Option<Miss>) -> Plan {
         self.with_entries(|entries, layout| {
             let miss = *first_miss.get_or_insert_with(|| entries.begin_miss());
@@ -213,7 +214,7 @@ impl Near {
             }
 
             // Bypass the near cache if it is closed, or if caching costs more than its hits save.
-            let count_hits = || self.table.counters.sum(Counter::Shared);
+            let count_hits = || self.table.counters.sum(Counter::SharedHit);
             let should_cache = entries.admits_key(key, count_hits);
             if !should_cache {
                 return Plan::Uncached;

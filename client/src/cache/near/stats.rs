@@ -31,9 +31,9 @@ pub struct NearStats {
 /// The counter for one field of [`NearStats`].
 #[derive(Clone, Copy)]
 pub(crate) enum Counter {
-    Shared,
-    Exclusive,
-    Modified,
+    SharedHit,
+    ExclusiveHit,
+    ModifiedHit,
     Miss,
     InMemory,
     Claim,
@@ -66,9 +66,9 @@ impl Counters {
     pub fn stats(&self) -> NearStats {
         let sum = |what| self.sum(what);
         NearStats {
-            hits_shared: sum(Counter::Shared),
-            hits_exclusive: sum(Counter::Exclusive),
-            hits_modified: sum(Counter::Modified),
+            hits_shared: sum(Counter::SharedHit),
+            hits_exclusive: sum(Counter::ExclusiveHit),
+            hits_modified: sum(Counter::ModifiedHit),
             misses: sum(Counter::Miss),
             writes_in_memory: sum(Counter::InMemory),
             claims: sum(Counter::Claim),

@@ -202,7 +202,7 @@ impl ListNode {
 fn read(cached: &CachedEntry<Bytes>, version_min: u64, counters: &Counters) -> Option<Entry> {
     let (version, value) =
         cached.read(Moment::now).filter(|(version, _)| *version >= version_min)?;
-    counters.count(Counter::Shared);
+    counters.count(Counter::SharedHit);
     Some(Entry { version, value: value.clone() })
 }
 

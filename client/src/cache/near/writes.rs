@@ -160,7 +160,7 @@ impl NearCache {
         let ttl_ms = checked_ttl_ms(self.ttl).map_err(|what| invalid("put", key, what))?;
         let permit = Arc::new(self.near.acquire_permit(key).await?);
         let write = Write { ttl_ms, ..Write::new(permit, Some(value.into()), Access::Put) };
-        self.near.admit(key, write.intent()).await?;
+        self.near.await_access(key, write.intent()).await?;
         self.write(write, caller).await
     }
 
@@ -179,13 +179,12 @@ impl NearCache {
         let intent = Intent { access: Access::Update, is_unbufferable: ttl_ms > 0 };
 
         loop {
-            // Prefer a local copy: an owned entry, or a cached one, which may record that the key
-            // is missing.
-            let owned = self.near.admit(key, intent).await?;
-            let before = if let Some(owned) = owned {
-                Some(owned)
-            } else if let Some(cached) = self.near.table.lookup(key) {
-                cached
+            // Read the current entry, which is `None` if the key is missing. Prefer a local copy.
+            let owned_entry = self.near.await_access(key, intent).await?;
+            let before = if owned_entry.is_some() {
+                owned_entry
+            } else if let Some(cached_entry_or_absence) = self.near.table.lookup(key) {
+                cached_entry_or_absence
             } else {
                 // Do not cache this read: the write that follows would invalidate the entry at
                 // once.
@@ -206,7 +205,7 @@ impl NearCache {
 
     async fn delete_as(&self, key: &[u8], caller: Caller) -> Result<bool, Error> {
         let write = Write::new(Arc::new(self.near.acquire_permit(key).await?), None, Access::Put);
-        self.near.admit(key, write.intent()).await?;
+        self.near.await_access(key, write.intent()).await?;
         self.near.table.counters.count(Counter::Through);
         match self.send(write, caller).await {
             Err(Error::Refused { code: Code::KeyUnknown, .. }) => Ok(false),
@@ -305,6 +304,7 @@ impl Write {
             }
         }
 
+        // A write with a TTL never claims ownership, so `CacheOwn` needs no TTL.
         let op = match self.claims_ownership {
             true => Op::new(CacheOwn { call, agent, version, expect, key, value }),
             false => Op::new(CachePut { call, version, ttl_ms, expect, key, value }),

@@ -511,7 +511,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         let cost = cost_of(&key, &value);
         let shard_allows_caching = keep_ms > 0;
         if is_uncacheable || !shard_allows_caching || cost > self.bytes_max {
-            // A shard that allowed caching now believes that the key is cached here.
+            // A shard that allowed caching now tracks the key needlessly. Count such keys, because
+            // too many of them make this near cache start a new epoch, which clears them.
             self.shard(shard).discarded += usize::from(shard_allows_caching);
             return;
         }

@@ -407,7 +407,9 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         entry.state = next_state;
 
         match action {
-            Action::Nothing | Action::Keep | Action::Claim => {}
+            Action::Nothing => {}
+            // The caller buffers the value, or sends the claim.
+            Action::Keep | Action::Claim => {}
             // Queue a write-back. A lease that it renews counts from now.
             Action::Send(kind) => {
                 entry.sent_at = now;

@@ -43,6 +43,9 @@ impl Watermarks {
         range.modulus + range.shard
     }
 
+    /// The result of [`Watermarks::at_least`] for a read that no replica may serve.
+    pub(crate) const LEADER_ONLY: u64 = 0;
+
     /// Returns the watermark that a replica must have reached, or 0 if the leader must answer.
     pub fn at_least(&self, now: Moment, shard: u32, freshness: Freshness) -> u64 {
         match (freshness, self.0.get(&shard)) {
@@ -54,7 +57,7 @@ impl Watermarks {
             {
                 *watermark
             }
-            _ => 0,
+            _ => Watermarks::LEADER_ONLY,
         }
     }
 

@@ -171,6 +171,7 @@ impl Acquisition {
                 let left_ms = self.wait_ms.saturating_sub(elapsed_ms);
                 (callers_key.unwrap_or(self.random), left_ms.max(1))
             }
+            // The lock was granted so late that much of its lease may have passed, so renew that.
             Stage::Renew(_) => return OwnerRenew { call, owner }.into(),
         };
 

@@ -241,7 +241,17 @@ impl<A: ShardRequest> Call<A> {
 
     /// Returns whether the wait was capped by `cap_wait`, and should continue when it times out.
     pub fn has_wait_left(&self) -> bool {
-        self.wait_left_ms > 0 && self.freed_early == FreedEarly::No
+        self.wait_left_ms > 0 && !self.has_given_up_sequence()
+    }
+
+    /// True if the call has a slot in a session's window, and so is sent with that session's id.
+    pub(in crate::core) fn is_in_session(&self) -> bool {
+        self.slot.is_some()
+    }
+
+    /// True if the call gave up its sequence number before it was answered; see [`FreedEarly`].
+    pub(in crate::core) fn has_given_up_sequence(&self) -> bool {
+        self.freed_early != FreedEarly::No
     }
 
     /// Returns whether the call may already have been applied.
@@ -454,7 +464,8 @@ impl<A: ShardRequest> Core<A> {
 
             // A resumed session has no lease until a heartbeat is confirmed, so a new call makes
             // sure that the core wakes up for that heartbeat.
-            if call.slot.is_none() && matches!(in_shard.opening, Opening::Resumed { .. }) {
+            let is_new_call = call.slot.is_none();
+            if is_new_call && matches!(in_shard.opening, Opening::Resumed { .. }) {
                 self.sessions_due_at = self.sessions_due_at.min(in_shard.heartbeat_at);
                 self.due_at = self.due_at.min(in_shard.heartbeat_at);
             }
@@ -539,9 +550,10 @@ impl<A: ShardRequest> Core<A> {
             return self.fail(now, id, Failure::Closed);
         }
 
-        // A waiting call may have given up its sequence number, and must not be resent with it.
+        // A call that freed its sequence number early, while it waited, must not be resent with it.
         match call.freed_early {
             FreedEarly::No => {}
+            // Without a resend, the client cannot learn whether the last attempt was applied.
             FreedEarly::Cancelled => {
                 return self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
             }
@@ -679,7 +691,7 @@ impl<A: ShardRequest> Core<A> {
             return self.cancel_long_wait(now, id);
         }
 
-        if call.freed_early != FreedEarly::No || !matches!(call.stage, Stage::InFlight(..)) {
+        if call.has_given_up_sequence() || !matches!(call.stage, Stage::InFlight(..)) {
             return;
         }
         call.freed_early = FreedEarly::Cancelled;

@@ -90,8 +90,9 @@ impl<A: ShardRequest> Core<A> {
         }
 
         // Give up the wait for the first topology, if no seed is left that could supply it.
+        let has_failed = |seed: &Arc<str>| self.backoffs.contains_key(seed);
         if let Some(Startup { begun, .. }) = self.startup
-            && self.settings.addresses.iter().all(|seed| self.backoffs.contains_key(seed))
+            && self.settings.addresses.iter().all(has_failed)
             && !self.has_open_link()
         {
             self.startup = None;
@@ -99,8 +100,8 @@ impl<A: ShardRequest> Core<A> {
             self.event(Event::Unreached { tried });
         }
 
-        // Fail the calls that this address blocks. Exempt those with neither a caller nor a
-        // deadline: they release a lock or a message, and are retried until their session ends.
+        // Fail the calls that this address blocks, if they have a caller or a deadline. The others
+        // release a lock or a message, and are retried until their session ends.
         let can_end = |call: &Call<A>| call.caller == Caller::Waits || call.deadline != Moment::MAX;
         for id in self.calls_that(can_end) {
             let denial = self.calls.get(id.0).and_then(|call| self.denial_of(now, call));
@@ -119,7 +120,10 @@ impl<A: ShardRequest> Core<A> {
         now: Moment,
         call: &Call<A>,
     ) -> Option<(Arc<str>, NodeError<'static>)> {
-        if call.link().is_some_and(|link| self.links.get(link.0).is_some_and(|link| link.is_up)) {
+        // A call is not blocked while it has an open connection to use: its own, one to its shard's
+        // leader, or, if the leader is unknown, any on which to ask for the topology.
+        let own_link = call.link().and_then(|id| self.links.get(id.0));
+        if own_link.is_some_and(|link| link.is_up) {
             return None;
         }
 

@@ -434,7 +434,8 @@ impl<A: ShardRequest> Core<A> {
             }
         }
 
-        // Report after all renewals, because a shard's reported lease depends on its children's.
+        // Report after all renewals, because the lease reported for a shard is capped by the leases
+        // in the shards that were split from it.
         for shard in renewed {
             self.report_lease(key, shard);
         }

@@ -415,11 +415,13 @@ impl<A: ShardRequest> Core<A> {
         self.check_lone_node(&address, welcome.node);
         self.on_engine_count(address, welcome);
 
-        // Send everything that was waiting for this connection. The layout request must be first.
-        // During the seed check, `end_seed_check` sends it later.
+        // Request layout updates first, so that the node reports a split before any reply that
+        // depends on it. During the seed check, `end_seed_check` sends this request later.
         if self.seeds.is_none() {
             self.request_layout_updates(now, id);
         }
+
+        // Send everything that was waiting for this connection.
         self.send_queued(now, id);
         if self.fetch.is_from(id) {
             self.send_fetch(now, id);

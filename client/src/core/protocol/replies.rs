@@ -190,7 +190,7 @@ impl<A: ShardRequest> Core<A> {
             return None;
         };
 
-        let Call { session: key, shard, caller, slot, freed_early, .. } = *call;
+        let Call { session, shard, caller, slot, freed_early, .. } = *call;
 
         // The reply does not say when a grant was made, so assume the earliest possible time: the
         // call's first send. Using `now` would overestimate the grant's remaining time if the reply
@@ -201,7 +201,7 @@ impl<A: ShardRequest> Core<A> {
 
         // Only a call with a sequence number has a window slot, and reports its session's lease.
         let session_lease = match slot {
-            Some(slot) => self.free_slot_and_read_lease(now, key, shard, slot, freed_early),
+            Some(slot) => self.free_slot_and_read_lease(now, session, shard, slot, freed_early),
             None => None,
         };
 
@@ -215,15 +215,16 @@ impl<A: ShardRequest> Core<A> {
                 if let Some(release) = request.undo(&reply)
                     && let Some(session_lease) = session_lease
                 {
-                    self.give_back(now, key, release, session_lease);
+                    self.give_back(now, session, release, session_lease);
                 }
                 None
             }
         }
     }
 
-    /// Frees the window slot of an answered call, unless it was freed early, and returns the
-    /// session's lease in `shard`. Returns `None` if the slot's session has ended.
+    /// Frees the window slot of an answered call, unless the call gave it up while it waited.
+    /// Returns the session's lease in `shard`, which limits how long any lock or message that the
+    /// reply grants is valid. Returns `None` if the slot's session has ended.
     #[inline]
     fn free_slot_and_read_lease(
         &mut self,
@@ -327,8 +328,8 @@ impl<A: ShardRequest> Core<A> {
             Code::LevelTooLow if call.request.awaits_level() && waited < LEVEL_RISES_WITHIN => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
-            // If the shard has denied the preceding `SessionOpen`, that denial is the real cause.
-            Code::SessionUnknown if call.slot.is_some() => match self.denied_opening(id) {
+            Code::SessionUnknown if call.is_in_session() => match self.denied_opening(id) {
+                // The shard has denied the preceding `SessionOpen`, which is the real cause.
                 Some(node_error) => return self.on_call_denied(now, id, address, node_error),
                 None => self.on_session_unknown(now, id, why()),
             },
@@ -352,8 +353,9 @@ impl<A: ShardRequest> Core<A> {
             Code::LockTimeout | Code::QueueEmpty if call.has_wait_left() => {
                 self.continue_wait(now, id, why())
             }
-            // The call has given up its sequence number, so `retry` ends it or starts it over.
-            Code::SequenceStale if call.freed_early != FreedEarly::No => {
+            // The call itself made its number stale. `retry` starts it over with a new number, or
+            // ends it if it was cancelled or abandoned.
+            Code::SequenceStale if call.has_given_up_sequence() => {
                 self.retry(now, id, Duration::ZERO, why());
             }
             // Another gateway has used later sequence numbers in the shared session.

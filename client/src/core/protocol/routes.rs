@@ -355,14 +355,14 @@ impl<A: ShardRequest> Core<A> {
         let is_other_cluster = self
             .map
             .as_ref()
-            .is_some_and(|old| old.cluster != map.cluster || !self.is_related(layout));
+            .is_some_and(|old| old.cluster != map.cluster || !self.could_be_own_layout(layout));
         if is_other_cluster {
             return self.disconnect(now, link, ConnectionError::OtherCluster);
         }
         self.adopt_layout(now, layout);
 
-        // The reply may be older than the layout and the engine counts that the core knows, so
-        // bring it up to date.
+        // The core also learns of splits and engine counts from other messages, so add any that
+        // the reply lacks.
         splits::extend(&mut map, self.layout);
         for &EngineCount { node, engines } in self.engine_counts.values() {
             set_engines(&mut map, node, engines);
@@ -393,7 +393,7 @@ impl<A: ShardRequest> Core<A> {
         if self.map.is_some() {
             // Apply any splits that the core has not seen yet.
             self.grow(now, layout);
-        } else if self.is_related(layout) {
+        } else if self.could_be_own_layout(layout) {
             // This is the first topology, and a node may already have announced a later layout.
             self.layout = self.layout.max(layout);
         } else {

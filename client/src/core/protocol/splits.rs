@@ -104,7 +104,7 @@ impl<A: ShardRequest> Core<A> {
             // There is no topology yet. Remember the newest layout, because the first topology may
             // come from a node that knows of fewer splits.
             self.layout = self.layout.max(layout);
-        } else if self.is_related(layout) {
+        } else if self.could_be_own_layout(layout) {
             self.grow(now, layout);
         } else {
             self.disconnect(now, link, ConnectionError::OtherCluster);
@@ -116,7 +116,7 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// True if `layout` could be an earlier or a later layout of this cluster.
-    pub(in crate::core) fn is_related(&self, layout: Layout) -> bool {
+    pub(in crate::core) fn could_be_own_layout(&self, layout: Layout) -> bool {
         self.layout.leads_to(layout) || layout.leads_to(self.layout)
     }
 

@@ -95,7 +95,8 @@ impl Topic {
                 match poll_fn(|context| lanes.poll_or_error(context, demand)).await {
                     // Retry a transient error while the wait lasts.
                     Err(error) if topic.is_transient(&error) && Moment::now() < demand.until => {}
-                    // A partition that failed may have messages, so report its error instead.
+                    // An empty batch can hide a partition's error, which `poll_or_error` returns
+                    // only in place of waiting. That partition may have messages, so report it.
                     Ok(batch) if batch.is_empty() => {
                         return lanes.last_error.take().map_or(Ok(batch), Err);
                     }

@@ -243,7 +243,8 @@ impl Topic {
                 pages.extend(topic.tallies(partition, report, first_page).await?);
             }
 
-            // A `Tally::NONE` row only marks the restart of a report; see `tallies`.
+            // Skip `Tally::NONE`, the row with which a new leader starts its report over. `tallies`
+            // has already discarded the pages before it.
             let mut breakdowns = BTreeMap::<K, Breakdown>::new();
             for page in &pages {
                 for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {

@@ -313,7 +313,8 @@ impl Lanes {
     }
 
     /// Advances a lane by one state if a reply or a timer allows it. Returns whether the state
-    /// changed.
+    /// changed. `is_same_receive` is false if the application has begun a new receive since the
+    /// lane was last polled.
     fn advance(
         &mut self,
         now: Moment,
@@ -321,6 +322,8 @@ impl Lanes {
         is_same_receive: bool,
         context: &mut Context<'_>,
     ) -> Result<bool, Error> {
+        // A probe in flight keeps a receive from returning empty, so failing lanes that kept
+        // probing past its deadline could block it forever.
         if self.must_postpone_probe(partition) {
             return Ok(false);
         }
@@ -361,8 +364,11 @@ impl Lanes {
     /// messages without waiting, a *long poll* waits for one, and a *take* fetches messages that
     /// are known to be ready.
     ///
-    /// `is_same_receive` is
-    /// false if the application has begun a new receive since the lane was last polled.
+    /// An empty partition replies with `QueueEmpty`. So if a probe or a long poll succeeds without
+    /// messages, a message is ready but was withheld, and a take must fetch it.
+    ///
+    /// `is_same_receive` is false if the application has begun a new receive since the lane was
+    /// last polled.
     fn on_reply(
         &mut self,
         now: Moment,
@@ -377,7 +383,7 @@ impl Lanes {
             }
             // `confirm_empty` cancelled this long poll to get a current answer from a probe.
             (ReceiveKind::Cancelled(_), _) => self.send_receive(partition, ReceiveKind::Probe),
-            // A success without messages signals that a message is ready.
+            // A message is ready, but was withheld.
             (ReceiveKind::Probe, Ok(_)) => self.lanes[partition] = Lane::MustFetch,
             (ReceiveKind::LongPoll { .. }, Ok(_)) => self.on_long_poll_signalled(now, partition),
             // A take found nothing, or the partition is empty.

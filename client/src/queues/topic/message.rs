@@ -234,7 +234,8 @@ impl Received {
             let topic = &messages[indexes[0]].topic;
             let delivery = |index: &usize| (messages[*index].id, messages[*index].delivery);
             let deliveries: Vec<_> = indexes.iter().map(delivery).collect();
-            (indexes.to_vec(), topic.ack_in_partition(&deliveries, verdict, Ok))
+            let keep_all_results = Ok;
+            (indexes.to_vec(), topic.ack_in_partition(&deliveries, verdict, keep_all_results))
         });
         let calls: Vec<_> = calls.collect();
 

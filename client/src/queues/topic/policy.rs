@@ -197,7 +197,8 @@ impl Topic {
             for _ in 0..POLICY_CHANGES_MAX {
                 let before = topic.read_or_create_policy().await?;
 
-                // If the topic was not created, only a plain queue that is in use may become one.
+                // A handle from `without_creating` has not created the topic above. It may only
+                // convert a plain queue that is in use.
                 if !before.is_topic() && topic.is_unused().await? {
                     return Err(topic.refused("configure topic", 0, Code::TopicUnknown));
                 }

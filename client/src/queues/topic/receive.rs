@@ -86,10 +86,15 @@ impl Topic {
 
         self.handle.call(op, wait, None, move |_, outcome| {
             let answer = outcome?;
+            // Like a lock, the messages are granted to the session, which holds them under its
+            // lease.
             let grant = answer.grant.as_ref().expect("a grant has a session lease");
             let received_at = grant.received_at;
             let session_lease = Arc::clone(&grant.session_lease);
             let decoded = NewMessage::all_of(&Page::of(answer), partition)?;
+
+            // Messages that the application has not taken by this time are given back, because too
+            // little of their visibility timeout is left.
             let fresh_until = received_at + fresh_for(&decoded, visibility, is_prefetch);
 
             let messages = decoded.into_iter().map(|message| Received {

@@ -250,27 +250,29 @@ impl Sending {
     }
 
     /// Sends one request to each partition of `round`, all at once. Returns the next round: the
-    /// messages that were redirected or are still unsent. Adds partitions with an outdated policy
-    /// to `outdated_partitions`.
+    /// messages that were redirected or are still unsent.
+    ///
+    /// A partition with an outdated policy is added to `outdated_partitions` instead. `run` repairs
+    /// its policy after the last round, and then sends its messages again.
     async fn send_round(
         &mut self,
         round: Round,
         known: &KnownPolicy,
         outdated_partitions: &mut Vec<u32>,
     ) -> Round {
-        // A partition's request has as many of its messages as the limit allows.
-        let request_messages_max = self.request_messages_max;
+        // A partition's request has as many of its messages as the limit allows. Copy the limit,
+        // because a reply below may lower it.
+        let limit_at_send = self.request_messages_max;
         let send = |(partition, indexes): (&u32, &Vec<_>)| {
-            self.call(*partition, &indexes[..indexes.len().min(request_messages_max)], known)
+            self.call(*partition, &indexes[..indexes.len().min(limit_at_send)], known)
         };
         let calls: Vec<_> = round.iter().map(send).collect();
 
         let mut next_round = Round::new();
         for ((partition, mut indexes), call) in round.into_iter().zip(calls) {
-            let count = indexes.len().min(request_messages_max);
+            let count = indexes.len().min(limit_at_send);
             let receipts = call.await.and_then(|page| page.exactly::<Receipt>(count));
             match receipts {
-                // The messages stay without a result, so `run` sends them again after the repair.
                 Err(error) if error.code() == Some(Code::TopicBehind) => {
                     outdated_partitions.push(partition);
                 }
@@ -333,6 +335,9 @@ impl Sending {
 
     /// Records a partition's `receipts` for the messages at `indexes`. A redirected message is
     /// routed into `next_round`, and any other message gets its result.
+    ///
+    /// The messages of `send_all_once` are routed together, by a shared *batch key*. If the
+    /// receipts show that the batch was sent before, this abandons that key.
     fn record_receipts(
         &mut self,
         partition: u32,
@@ -341,9 +346,8 @@ impl Sending {
         known: &KnownPolicy,
         next_round: &mut Round,
     ) {
-        // If this send repeats an earlier one, stop using the batch key. The original may date from
-        // below feature level 15, which routes each message by its own key, and only the partition
-        // that has a message can detect its duplicate.
+        // Only the partition that has a message can detect its duplicate, so a repeat must follow
+        // the earlier send. Below feature level 15, that send routed each message by its own key.
         let is_repeat = self.was_batch_sent_before(indexes, receipts);
         let abandoned_key = if is_repeat { self.batch.take() } else { None };
 
@@ -354,7 +358,8 @@ impl Sending {
             }
 
             let message = &self.messages[index];
-            let next = if abandoned_key.as_ref().is_some_and(|key| key.routes(message)) {
+            let used_abandoned_key = abandoned_key.as_ref().is_some_and(|key| key.routes(message));
+            let next = if used_abandoned_key {
                 // The message starts over with its own key.
                 Some(partition::first(message.draft().key(), &known.policy))
             } else {

@@ -99,7 +99,12 @@ impl ShardRequest for CallRequest {
 
     /// Returns the request that gives back the lock or the messages that `reply` granted, if any.
     fn undo(&self, reply: &Reply<'_>) -> Option<CallRequest> {
-        if !self.op.facts().grants || is_conversion_with_same_token(&self.op, reply) {
+        if !self.op.facts().grants {
+            return None;
+        }
+
+        // The caller's `LockGuard` still has the fencing token, and will release the lock itself.
+        if is_conversion_with_same_token(&self.op, reply) {
             return None;
         }
 
@@ -147,8 +152,7 @@ impl ShardRequest for CallRequest {
     }
 }
 
-/// True for a lock conversion that has kept its fencing token. It needs no undoing, because the
-/// caller's `LockGuard` still has that token, and will release the lock.
+/// True for a lock conversion that has kept its fencing token.
 fn is_conversion_with_same_token(op: &Op, reply: &Reply<'_>) -> bool {
     match (op.request(), reply) {
         (

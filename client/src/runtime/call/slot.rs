@@ -86,7 +86,7 @@ impl Completion {
     /// Adds the request's buffer, so that the caller's thread drops it and reuses it for its next
     /// request.
     #[inline]
-    pub fn returning(mut self, buffer: Buffer) -> Completion {
+    pub fn with_spare_buffer(mut self, buffer: Buffer) -> Completion {
         self.content.buffer = Some(buffer);
         self
     }

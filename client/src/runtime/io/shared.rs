@@ -330,7 +330,8 @@ impl Shared {
             return Step::Exit;
         }
 
-        // All output is written, so callers may submit their calls directly again.
+        // While batching, callers queue their calls for this thread. Once all output is written,
+        // they may submit them directly again.
         if inner.connections.unsent() == 0 {
             inner.stop_batching();
         }
@@ -339,9 +340,8 @@ impl Shared {
             inner.tick(now);
         }
 
-        // Sleep only if no work is left. While `is_batching` is set, callers queue their calls for
-        // this thread, so that counts as work too. It can still be set with nothing unsent, if a
-        // timer has just closed the connection that had bytes waiting.
+        // Sleep only if no work is left, and batching has stopped. Test both, because `tick` may
+        // have just closed the connection whose unsent bytes kept batching on.
         let mut todo = inner.take_todo(now);
         let is_idle = todo.is_empty() && inner.connections.unsent() == 0 && !inner.is_batching;
         if is_idle {

@@ -9,8 +9,8 @@ use super::submissions::{NewCall, Submissions, Target};
 use super::task::{Context, Task, Tasks};
 use crate::core::{
     CallId, Caller, ConnectionError, Core, Event, Feed, Finished, LinkId, Numbering,
-    Outcome as CoreOutcome, Phase, SessionId, SessionKey, SessionLease, Settings, ShardRequest,
-    Submission, SubscriptionId,
+    Outcome as CoreOutcome, Phase, Reply, SessionId, SessionKey, SessionLease, Settings,
+    ShardRequest, Submission, SubscriptionId,
 };
 use crate::limits::DIRECT_WRITES_MAX;
 use crate::runtime::call::session::{SessionState, SharedLease};
@@ -478,7 +478,8 @@ impl Inner {
             Event::Untold { subscription, tried } => {
                 self.notify(subscription, FeedEvent::Outage(Error::unreached(&tried)));
             }
-            // Only the main session holds locks and messages, so the others' leases are ignored.
+            // Only the main session holds locks and messages. So ignore the renewal and the end of
+            // the near caches' write-back session, and of a gateway's sessions for waiting calls.
             Event::Renewed { session: BUFFER_SESSION, .. }
             | Event::Ended { session: BUFFER_SESSION, .. } => {}
             Event::Renewed { session, .. } | Event::Ended { session, .. }
@@ -526,11 +527,8 @@ impl Inner {
         let outcome = match finished.outcome {
             CoreOutcome::Done { reply, standing: lease, granted_at } => {
                 let grant = match lease {
-                    // Prepare the release now, in case no caller collects the answer.
                     Some(lease) if op.facts().grants => {
-                        let undo = finished.ask.undo(&reply).map(|undo| (undo.op, lease));
-                        let session_lease = self.shared_lease(&lease);
-                        Some(Box::new(Grant { session_lease, granted_at, received_at: now, undo }))
+                        Some(self.new_grant(now, &finished.ask, &reply, lease, granted_at))
                     }
                     _ => None,
                 };
@@ -540,7 +538,26 @@ impl Inner {
             CoreOutcome::Failed(failure) => Err(Error::failed(op, failure)),
         };
 
-        self.todo.completions.push(Completion::new(slot, outcome).returning(finished.ask.op.body));
+        // The caller's thread reuses the request's buffer for its next request.
+        let buffer = finished.ask.op.body;
+        self.todo.completions.push(Completion::new(slot, outcome).with_spare_buffer(buffer));
+    }
+
+    /// Returns the terms of the lock or the messages that `reply` grants. `lease` is the session's
+    /// lease when the reply arrived.
+    #[inline]
+    fn new_grant(
+        &mut self,
+        now: Moment,
+        request: &CallRequest,
+        reply: &Reply<'_>,
+        lease: SessionLease,
+        granted_at: Moment,
+    ) -> Box<Grant> {
+        // Prepare the release now, in case no caller collects the answer.
+        let undo = request.undo(reply).map(|release| (release.op, lease));
+        let session_lease = self.shared_lease(&lease);
+        Box::new(Grant { session_lease, granted_at, received_at: now, undo })
     }
 
     /// Returns a handle to the session's lease in a shard. All lock guards and received messages

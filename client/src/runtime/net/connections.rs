@@ -400,6 +400,7 @@ impl Connections {
         for link in self.links_that(waits) {
             match &found {
                 Ok(targets) => {
+                    // `connect` pops its next target from the end of the list.
                     let targets = self.in_reverse_connect_order(targets);
                     let error_if_no_targets = handshake::NO_ADDRESS.into();
                     self.connect(now, link, targets, error_if_no_targets);

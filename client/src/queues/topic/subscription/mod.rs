@@ -39,6 +39,13 @@ enum Intent {
     ChangePolicy,
 }
 
+/// The queue whose policy supplies the partition count.
+#[derive(Clone, Copy)]
+enum CountFrom {
+    Subscription,
+    Topic,
+}
+
 impl Topic {
     /// Creates a subscription, which gets its own copy of every later message, and returns its
     /// handle. If the subscription exists, it gets the settings that `options` names and keeps the
@@ -57,20 +64,26 @@ impl Topic {
         Operation::new(async move {
             subscription.validate_subscription()?;
             options.validate().map_err(|why| subscription.invalid(CHANGE, why))?;
+
+            // A temporary subscription is owned by the session that declares it.
             if options.is_temporary && subscription.handle.is_proxied() {
                 return Err(subscription.invalid(CHANGE, "a gateway's session cannot own one"));
             }
 
             // Read the topic's partition count, and the settings that the subscription inherits.
+            let needs_topic_policy = options.inherits;
             let partitions = match topic.read_or_create_policy().await {
                 Ok(known) => {
                     options.take_inherited(&known.policy);
                     known.policy.partitions
                 }
-                // The rights on an existing subscription are enough to declare it again, unless it
-                // must inherit the topic's policy, which this client may not read.
-                Err(denied) if denied.code() == Some(Code::NotAllowed) && !options.inherits => {
-                    subscription.read_policy().await.map_err(|_| denied)?.policy.partitions
+                // The client has no permission for the topic, but needs only the partition count.
+                // If the subscription already exists, it has the same count.
+                Err(denied) if denied.code() == Some(Code::NotAllowed) && !needs_topic_policy => {
+                    match subscription.read_policy().await {
+                        Ok(known) => known.policy.partitions,
+                        Err(_) => return Err(denied),
+                    }
                 }
                 Err(error) => return Err(error),
             };
@@ -136,7 +149,8 @@ impl Topic {
         })
     }
 
-    /// Applies `options` to the subscription, and waits until all partitions have the change.
+    /// Applies `options` to the subscription that this handle refers to, and waits until all
+    /// partitions have the change.
     async fn set_subscription(
         self,
         options: SubscriptionOptions,
@@ -176,8 +190,7 @@ impl Topic {
 
             // Wait for the other partitions. Read their count from the subscription, because the
             // client may have no right to read the topic.
-            let count_source = &self;
-            return self.await_change(version, count_source).await;
+            return self.await_change(version, CountFrom::Subscription).await;
         }
         Err(self.refused(CHANGE, 0, Code::TopicChanged))
     }
@@ -248,7 +261,7 @@ impl Topic {
             deleted = delete(&Subscription::TEMPORARY).await.or(deleted);
         }
 
-        self.await_change(deleted?, &self.whole_topic()).await?;
+        self.await_change(deleted?, CountFrom::Topic).await?;
         if self.named_subscription().is_none() {
             self.purge(Selection::of(SubQueue::Live)).await?;
             self.purge(Selection::of(SubQueue::Dead)).await?;
@@ -268,11 +281,15 @@ impl Topic {
     }
 
     /// Waits until every partition has applied the change with this version. The partitions are
-    /// counted after the change, through the handle `count_source`, because only those added later
-    /// fetch the subscriptions before they accept messages.
-    async fn await_change(&self, version: u64, count_source: &Topic) -> Result<(), Error> {
+    /// counted after the change, because only those added later fetch the subscriptions before they
+    /// accept messages.
+    async fn await_change(&self, version: u64, count_from: CountFrom) -> Result<(), Error> {
         let wait = async {
-            let partitions = count_source.read_policy().await?.policy.partitions;
+            let known = match count_from {
+                CountFrom::Subscription => self.read_policy().await?,
+                CountFrom::Topic => self.whole_topic().read_policy().await?,
+            };
+            let partitions = known.policy.partitions;
             let how = SubscriptionAction::Await;
             let wait = |it| self.change_subscription(it, how, version, &Subscription::DEFAULT);
             all((1..partitions).map(wait)).await.map(drop)

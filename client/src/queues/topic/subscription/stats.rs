@@ -141,12 +141,13 @@ async fn list(mut pages: Pages, partitions_max: usize) -> Result<Vec<Subscriptio
         let page = page.await?;
 
         for row in page.rows::<SubscriptionState<'_>>()? {
-            // The row of a default subscription has the name of its topic's partition, which does
-            // not parse as a subscription's address.
             let QueueState { name, partition, .. } = row.state;
-            let topic = partition::topic(name, partition);
-            let default = Address { topic, subscription: DEFAULT, partition };
-            sums.add(row, Address::parse(name).unwrap_or(default));
+            let address = Address::parse(name).unwrap_or_else(|| {
+                // The row of a default subscription has just the name of its topic's partition.
+                let topic = partition::topic(name, partition);
+                Address { topic, subscription: DEFAULT, partition }
+            });
+            sums.add(row, address);
             partitions += 1;
         }
         continues = pages.advance(shard, page.cursor);
