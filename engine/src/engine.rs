@@ -298,8 +298,11 @@ impl Engine {
         Engine::open_from(config, now, disk, None, effects)
     }
 
-    /// Like [`Engine::open`]. With `salvage`, it loads those files instead, and reads past any
-    /// damage in the WAL.
+    /// Opens an engine from its WAL and the snapshots that the WAL refers to.
+    ///
+    /// `salvage` is given only to recover a damaged engine, and describes the intact files beside
+    /// its WAL. The engine then loads the snapshots that `salvage` lists in place of the WAL's own,
+    /// and reads past any damage in the WAL.
     fn open_from(
         config: EngineConfig,
         now: Time,
@@ -573,7 +576,11 @@ impl Engine {
         let for_shards = self.shards.wake_at();
         let for_peers = self.broadcast_at.min(self.shared.peers.wake_at());
         let for_clients = self.notifications.wake_at();
-        for_shards.min(for_peers).min(for_clients).min(self.drive_split_at).min(self.plan_budgets_at)
+        for_shards
+            .min(for_peers)
+            .min(for_clients)
+            .min(self.drive_split_at)
+            .min(self.plan_budgets_at)
     }
 
     /// Ends the iteration of the shard at `at`, and records its leader and its commit index.

@@ -62,6 +62,8 @@ impl Engine {
 
         // Until the engine's first wall clock reading, the time counts as the Unix epoch.
         let unix_ms = self.shared.unix_ms(now).unwrap_or(0);
+
+        // A session's owner may exceed its connection limits, so that it can still renew its locks.
         let session_owner = self.shards.iter().find_map(|shard| match shard.state() {
             State::Data(machine) => machine.principal_of(session),
             _ => None,
@@ -102,7 +104,7 @@ impl Engine {
             }
             // The gateway names a principal that this engine's copy of the access policy does not
             // have yet, so ask it to retry.
-            (_, Credential::Delegated(id)) if *id > policy.last_id => {
+            (Rejection::Credential(_), Credential::Delegated(id)) if *id > policy.last_id => {
                 responder.error(hello, Code::Unavailable, Hint::retry(NEW_PRINCIPAL_RETRY_MS));
             }
             (Rejection::Credential(code), _) => {

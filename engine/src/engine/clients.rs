@@ -325,7 +325,7 @@ impl Engine {
 
     /// Returns true if there is output buffer space for a reply of `bytes` bytes. Otherwise replies
     /// `Busy` and returns false.
-    pub(super) fn check_reply_room(
+    pub(super) fn admit_reply_or_refuse(
         &mut self,
         caller: Caller,
         bytes: usize,
@@ -407,9 +407,10 @@ impl Engine {
             }
             is_own_somewhere = true;
 
-            // A client that does not follow splits renews nothing in a split's new shard, where
-            // a session that existed during the split may therefore expire. So do not tell such a
-            // client that the session is alive, and do not renew it here either.
+            // A session that was open when this shard split exists in both resulting shards. A
+            // client that does not follow splits never renews it in the new shard, where it may
+            // expire. Such a client must not believe that this session is alive, so the old shard
+            // neither renews nor confirms it.
             if !self.may_confirm_session(conn, at, session) {
                 continue;
             }
@@ -436,7 +437,7 @@ impl Engine {
     /// queued requests.
     fn on_status(&mut self, caller: Caller, effects: &mut Effects) {
         let reply_bytes = self.shared.layout.count() as usize * SHARD_ROW_BYTES;
-        let has_room = self.check_reply_room(caller, reply_bytes, effects);
+        let has_room = self.admit_reply_or_refuse(caller, reply_bytes, effects);
         if !has_room {
             return;
         }
@@ -609,7 +610,7 @@ impl Engine {
         BackupRead { backup, group, offset }: BackupRead,
         effects: &mut Effects,
     ) {
-        let has_room = self.check_reply_room(caller, SNAPSHOT_PIECE_BYTES_MAX, effects);
+        let has_room = self.admit_reply_or_refuse(caller, SNAPSHOT_PIECE_BYTES_MAX, effects);
         if !has_room {
             return;
         }
@@ -629,7 +630,7 @@ impl Engine {
     fn on_topology(&mut self, caller: Caller, effects: &mut Effects) {
         let layout = self.shared.layout;
         let has_room =
-            self.check_reply_room(caller, layout.count() as usize * SHARD_ROW_BYTES, effects);
+            self.admit_reply_or_refuse(caller, layout.count() as usize * SHARD_ROW_BYTES, effects);
         if !has_room {
             return;
         }

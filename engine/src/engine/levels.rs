@@ -48,7 +48,8 @@ impl Engine {
                 continue;
             }
 
-            // Come back soon, until the group has reached the target.
+            // This function is part of the periodic work, whose timer is `broadcast_at`. Run it
+            // again soon, until the group has reached the target.
             self.broadcast_at = self.broadcast_at.min(now + RAISE_RETRY);
 
             // Raise the meta group's level only once its whole log is applied, because an unapplied

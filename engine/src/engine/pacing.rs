@@ -302,8 +302,8 @@ impl Engine {
         self.pacing.written_at = now;
         self.pacing.written_bytes = write.length;
 
-        // Each measurement of the node's footprint allows its WALs to write a number of bytes.
-        // Ask for a new measurement once this engine has written more than its equal share of them.
+        // The node's spare disk space, as last measured, limits what its WALs may write before the
+        // next measurement. Ask for one once this engine has exceeded its equal share of the limit.
         let rooms = &mut self.shared.rooms;
         rooms.logged_bytes += write.length as u64;
         let exceeds_share =

@@ -84,7 +84,7 @@ impl Engine {
         let name = tenant.name.clone();
         let policy = self.meta.policy().excerpt(principal).to_bytes();
 
-        let has_room = self.check_reply_room(caller, policy.len(), effects);
+        let has_room = self.admit_reply_or_refuse(caller, policy.len(), effects);
         if !has_room {
             return;
         }

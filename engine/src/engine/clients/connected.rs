@@ -41,8 +41,9 @@ impl Engine {
             cursor = listed.next().map_or(CURSOR_FINISHED, |it| it.index);
         }
 
-        let has_room = self.check_reply_room(caller, rows.len(), effects);
+        let has_room = self.admit_reply_or_refuse(caller, rows.len(), effects);
         if has_room {
+            // Despite its name, `QueueRows` is only a cursor and encoded rows, so it serves here.
             let reply = QueueRows { cursor, rows: &rows };
             self.shared.responder(effects).reply(caller, QueueRows::KIND, |b| reply.encode(b));
         }

@@ -45,7 +45,7 @@ impl Findings {
     /// The cost of a split. It copies one shard at a time, so a node needs room for a copy of its
     /// largest shard.
     pub(super) fn split_cost(&self, meta: &Meta) -> Cost {
-        let mut cost = self.warn_of_missing_replies(meta);
+        let mut cost = self.empty_cost_with_survey_warning(meta);
         for (node, shards) in shards_by_node(meta) {
             let Some(free) = self.nodes.get(&node) else { continue };
             let Some(largest) = self.of(&shards).max_by_key(|it| it.memory_bytes) else { continue };
@@ -64,7 +64,7 @@ impl Findings {
     }
 
     /// An empty cost, with a warning if a node or shard did not answer.
-    fn warn_of_missing_replies(&self, meta: &Meta) -> Cost {
+    fn empty_cost_with_survey_warning(&self, meta: &Meta) -> Cost {
         Cost {
             warnings: Vec::from_iter(self.check_complete(meta).err().map(|it| it.text)),
             ..Cost::default()
@@ -101,7 +101,7 @@ impl Findings {
 impl Engine {
     /// The cost of going from the placement and settings of `before` to those of `after`.
     pub(super) fn change_cost(&self, findings: &Findings, before: &Meta, after: &Meta) -> Cost {
-        let mut cost = findings.warn_of_missing_replies(after);
+        let mut cost = findings.empty_cost_with_survey_warning(after);
 
         // Warn of the queues and namespaces that only this change would fill.
         let full_before = self.full_names(findings, before);

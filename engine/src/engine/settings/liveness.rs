@@ -79,6 +79,7 @@ impl Engine {
         }
         let blocked = Blocked { group: GroupId(report.group), voters, down };
 
+        // `redirected` finds another target only if the present one is among the `down` nodes.
         let has_other_target =
             self.led_meta().is_some_and(|meta| meta.redirected(&blocked).is_some());
         if has_other_target {

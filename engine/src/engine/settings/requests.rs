@@ -82,7 +82,7 @@ impl Engine {
         let mut state = Vec::new();
         self.cluster_state().encode(&mut state);
 
-        let has_room = self.check_reply_room(caller, state.len(), effects);
+        let has_room = self.admit_reply_or_refuse(caller, state.len(), effects);
         if has_room {
             let reply = ClusterState { state: &state };
             self.shared.responder(effects).reply(caller, ClusterState::KIND, |b| reply.encode(b));
@@ -184,7 +184,8 @@ impl Engine {
     /// Answers, proposes or refuses a request according to its review.
     ///
     /// To compute a change's cost, a review may need a *survey* of the nodes' free resources and
-    /// the shards' sizes. A finished review ends the survey, so that the next gets fresh findings.
+    /// the shards' sizes. A finished review ends the survey, here or in `propose_or_refuse`, so
+    /// that the next review gets fresh findings. A preview for a joining node is the exception.
     fn act_on_review(
         &mut self,
         now: Time,
@@ -202,8 +203,8 @@ impl Engine {
             (Err(Objection::Refused(refusal)), _) => {
                 self.propose_or_refuse(now, frame, request, Some(refusal), effects);
             }
-            // A preview for a joining node only borrows the survey of `survey_room_for_node`, which
-            // may still be waiting for it. So that survey goes on.
+            // The leader's own check that a joining node has room for its replicas uses the same
+            // survey, and may not have read the findings yet. So leave the survey running.
             (Ok(cost), AdminRequest::ClusterPreview(preview)) if preview.joining != NO_NODE => {
                 self.answer_preview(frame.caller, &cost, effects);
             }
@@ -247,7 +248,7 @@ impl Engine {
         let mut bytes = Vec::new();
         cost.encode(&mut bytes);
 
-        let has_room = self.check_reply_room(caller, bytes.len(), effects);
+        let has_room = self.admit_reply_or_refuse(caller, bytes.len(), effects);
         if has_room {
             let reply = ClusterCost { cost: &bytes };
             self.shared.responder(effects).reply(caller, ClusterCost::KIND, |b| reply.encode(b));

@@ -49,7 +49,8 @@ impl Engine {
         if uses_most_memory {
             self.shared.wal.shrink_buffers();
         }
-        if self.shared.rooms.must_reclaim(now) {
+        let split_awaits_memory = self.shared.rooms.must_reclaim(now);
+        if split_awaits_memory {
             self.reclaim_memory(now);
         }
 

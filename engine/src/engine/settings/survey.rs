@@ -263,7 +263,8 @@ impl Engine {
     }
 
     /// Answers a survey for a shard, if this engine leads it. The answer has the shard's size, and
-    /// for each resource the queue or namespace that a lower limit would fill first (its holder).
+    /// names the *holder* of each limited resource. That is the queue or namespace that would be
+    /// the first to become full if the limit were lowered.
     fn report_usage(&mut self, now: Time, shard: u32, ask: UsageAsk, effects: &mut Effects) {
         let Some(at) = self.led_position_of(GroupId::of_shard(shard)) else { return };
 

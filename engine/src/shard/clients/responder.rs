@@ -109,6 +109,8 @@ impl<'a> Responder<'a> {
         let out = self.outbox.to(to.conn.index);
         let start = out.len();
         wire::frame(out, &Header::new(kind, to.request), body);
+
+        // The call would do nothing for a request that is neither audited nor metered.
         if to.has(CallerFlags::OBSERVED) {
             self.conns.audit_and_meter(to, refusal, out.len() - start);
         }

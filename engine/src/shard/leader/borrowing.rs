@@ -108,6 +108,7 @@ impl Pressure {
         proposal: &Proposal<'_>,
         command: &Command<'_>,
     ) -> bool {
+        // A write that adds nothing, such as the retry of an applied call, needs no more memory.
         if let Some(node) = self.critical_node
             && command.carries_data()
             && !machine.adds_nothing(command)

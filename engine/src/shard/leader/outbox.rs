@@ -4,7 +4,7 @@
 //! # How it works
 //!
 //! 1. The sending shard's leader sends the oldest messages of its outbox ([`Mail`]) to the
-//!    receiving shard's leader. It sends them again every [`SEND_AGAIN`] until they are
+//!    receiving shard's leader. It sends them again every [`RESEND_INTERVAL`] until they are
 //!    acknowledged.
 //! 2. The receiving leader proposes them as an entry of its own log. Once that entry is applied, it
 //!    acknowledges the highest message sequence number that it has accepted ([`MailTaken`]).
@@ -43,10 +43,10 @@ use wire::peer::{Mail, MailTaken};
 use wire::queues::Row;
 
 /// The interval at which unacknowledged messages are sent again.
-const SEND_AGAIN: Duration = Duration::from_millis(100);
+const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before a retry, after a send or a proposal found no room in the current loop
 /// iteration.
-const SEND_LATER: Duration = Duration::from_millis(5);
+const NO_ROOM_RETRY: Duration = Duration::from_millis(5);
 
 /// The leader's progress in sending and accepting cross-shard messages. The messages are in the
 /// state machine.
@@ -130,7 +130,7 @@ impl Outbox {
             cx.propose_own(step, kind::TOPICS, &u32_bytes(step.shared.bootstrap_shards));
         // After a proposal, wake at once so that the next loop iteration flushes it. If the
         // proposal failed, retry shortly.
-        Some(if self.topics_proposed.is_some() { step.now } else { step.now + SEND_LATER })
+        Some(if self.topics_proposed.is_some() { step.now } else { step.now + NO_ROOM_RETRY })
     }
 
     #[cold]
@@ -182,19 +182,20 @@ impl Outbox {
 
         for (to, first) in due {
             let mut messages = Vec::new();
-            for mail in cx.replica.state.outbox_for(to).take(OUTBOX_BATCH_MAX) {
-                let length = u32::try_from(mail.len()).expect("a cross-shard message is short");
+            for message in cx.replica.state.outbox_for(to).take(OUTBOX_BATCH_MAX) {
+                let length = u32::try_from(message.len()).expect("a cross-shard message is short");
                 messages.put_u32(length);
-                messages.put(mail);
+                messages.put(message);
                 if messages.len() >= OUTBOX_BATCH_BYTES_MAX {
                     break;
                 }
             }
             assert!(!messages.is_empty(), "the outbox has a message for this shard");
 
-            let mail = Mail { from: cx.replica.group.0, first, mails: &messages };
-            let fits = step.shared.envelopes.put(to, Mail::KIND, |b| mail.encode(b));
-            let resend_at = step.now + if fits { SEND_AGAIN } else { SEND_LATER };
+            // A batch that finds no room is recorded too, so that its retry has a timer.
+            let batch = Mail { from: cx.replica.group.0, first, mails: &messages };
+            let was_sent = step.shared.envelopes.put(to, Mail::KIND, |b| batch.encode(b));
+            let resend_at = step.now + if was_sent { RESEND_INTERVAL } else { NO_ROOM_RETRY };
             self.sent.insert(to, SentBatch { first, resend_at });
         }
     }

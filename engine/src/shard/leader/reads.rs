@@ -42,11 +42,12 @@ impl Leader {
             return replica.refuse_for_level(step, caller, level);
         }
         if principal != PrincipalId::ANONYMOUS
-            && self.services.is_foreign(&read.footprint(), principal)
+            && self.services.names_foreign_near_cache(&read.footprint(), principal)
         {
             return step.responder().deny_foreign(caller);
         }
 
+        // The acknowledgements in a near cache's poll take effect at once. Only the reply waits.
         self.services.on_read(&mut self.base.with(replica), step, read, principal);
         self.base.reads.hold(caller, encoded, read, barrier, deadline);
     }
@@ -80,15 +81,16 @@ impl Leader {
         // This predicate compares a read's barrier with the replica's progress as of now.
         let is_barrier_passed = replica.barrier_test();
 
-        // Until an outage is counted, the state may show keys that expired during it. So only reads
-        // that have timed out are answered meanwhile.
-        let is_outage_counted = !self.base.outage.is_pending();
+        // Until a new leader has advanced the expiry clock by the time for which the shard was
+        // down, the state may show expired keys. So only timed-out reads are answered meanwhile.
+        let is_expiry_clock_current = !self.base.outage.is_pending();
+
+        let mut scan_count = 0;
 
         // A read of an expired item joins the queue again, so visit only the reads that wait now.
-        let mut scan_count = 0;
         for removed_count in 0..self.base.reads.len() {
             let Some((read, _)) = self.base.reads.first() else { break };
-            let is_ready = is_outage_counted && is_barrier_passed(read.barrier);
+            let is_ready = is_expiry_clock_current && is_barrier_passed(read.barrier);
             let is_timed_out = step.now >= read.deadline;
             if !is_ready && !is_timed_out {
                 break;
@@ -163,7 +165,7 @@ impl Leader {
             self.watches.begin(step, caller, encoded, deadline);
 
             // If the watch is on a lock's grant, that grant may have begun to upgrade before now.
-            return self.watches.note_earlier_upgrade(&replica.state, &encoded.read());
+            return self.watches.track_pending_upgrade(&replica.state, &encoded.read());
         }
 
         // The read waits for an expiry to be applied, or for room for its reply. Both need a copy
@@ -225,8 +227,8 @@ impl Leader {
         }
     }
 
-    /// Evaluates a deferred read again, from the current state. Returns false if its reply must
-    /// stay deferred.
+    /// Evaluates a read again, from the current state. The read was deferred because there was no
+    /// room for its large reply. Returns false if it must stay deferred.
     fn serve_deferred_read(
         &mut self,
         replica: &mut Replica,
@@ -237,12 +239,14 @@ impl Leader {
     ) -> bool {
         // The state may have changed, so check the read again. A refusal is sent as the reply.
         let read = &encoded.read();
-        let is_refused = self.services.refuse_if_hidden(replica, step, caller, read);
+        let is_refused = self.services.refuse_premature_miss(replica, step, caller, read);
         if is_refused {
             return true;
         }
 
-        match serve(&replica.state, replica.read_at(step.now), step, caller, None, read, deadline) {
+        let at = replica.read_at(step.now);
+        let prefetched_probe = None;
+        match serve(&replica.state, at, step, caller, prefetched_probe, read, deadline) {
             Served::Handled => {}
             Served::Deferred => return false,
             Served::ExpiryPending => self.await_expiry(replica, step, caller, encoded, deadline),

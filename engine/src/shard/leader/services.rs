@@ -64,7 +64,11 @@ impl Services {
 
     /// Returns whether an operation refers to a near cache that belongs to another principal.
     #[inline]
-    pub fn is_foreign(&self, footprint: &Footprint<'_>, principal: PrincipalId) -> bool {
+    pub fn names_foreign_near_cache(
+        &self,
+        footprint: &Footprint<'_>,
+        principal: PrincipalId,
+    ) -> bool {
         footprint.near_cache.is_some_and(|id| self.near_caches.is_foreign(SessionId(id), principal))
     }
 
@@ -175,7 +179,7 @@ impl Services {
     }
 
     /// Refuses a read that would report a key as missing while a near cache may still serve it.
-    pub fn refuse_if_hidden(
+    pub fn refuse_premature_miss(
         &mut self,
         replica: &Replica,
         step: &mut Step<'_>,
@@ -224,9 +228,10 @@ impl Services {
                 self.answer_with(cx, step, caller, wanted);
                 Served::Handled
             }
-            Read::Fill { fill, keeps_absence: is_lookup } => {
+            Read::Fill { fill, keeps_absence } => {
                 // Only a `CacheLookup` sets `keeps_absence`. If its key is being written, it may be
                 // parked and answered after the write, so that its result can be cached.
+                let is_lookup = keeps_absence;
                 let was_parked = is_lookup
                     && self.near_caches.try_park(replica, step.now, caller, deadline, &fill);
                 if was_parked {
@@ -264,7 +269,7 @@ impl Services {
             // No near cache can serve any key.
             false
         } else {
-            self.refuse_if_hidden(replica, step, caller, read)
+            self.refuse_premature_miss(replica, step, caller, read)
         }
     }
 

@@ -182,7 +182,7 @@ impl Watches {
     /// If a new watch is on a grant that is already waiting for an upgrade to exclusive, adds that
     /// grant to `upgrading`. `on_entry` cannot do so, because the upgrade request was applied
     /// before the watch existed.
-    pub fn note_earlier_upgrade(&mut self, state: &State, read: &Read<'_>) {
+    pub fn track_pending_upgrade(&mut self, state: &State, read: &Read<'_>) {
         if let Read::LockNotice(LockWatch { name, fence, .. }) = *read
             && state.machine().upgrading_fence(name) == Some(fence)
             && self.is_watched((self.secret.hash(name), fence))

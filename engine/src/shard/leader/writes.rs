@@ -133,7 +133,10 @@ impl Leader {
         command: &Command<'_>,
     ) -> Result<(), Refusal> {
         self.principals.check(replica, proposal, command)?;
-        if self.services.is_foreign(&command.op.footprint(), proposal.sender.principal) {
+        if self
+            .services
+            .names_foreign_near_cache(&command.op.footprint(), proposal.sender.principal)
+        {
             return Err(Refusal::Foreign);
         }
 
@@ -239,8 +242,9 @@ impl Leader {
                 cx.hold_back(step, Awaited::Transfer, proposal);
                 continue;
             }
-            let is_taken = self.services.intercepts_again(cx, step, proposal, command, awaited);
-            if is_taken {
+            let is_intercepted =
+                self.services.intercepts_again(cx, step, proposal, command, awaited);
+            if is_intercepted {
                 continue;
             }
 
@@ -288,7 +292,8 @@ impl Leader {
         step.shared.wakes = wakes;
     }
 
-    /// Replies to the next caller of the entry at `index`.
+    /// Replies to the next caller of the entry at `index`. An entry may pack several calls, whose
+    /// results arrive here in order.
     #[inline(always)]
     fn on_applied(
         &mut self,
@@ -298,6 +303,8 @@ impl Leader {
         applied: Applied,
     ) {
         let Some((caller, call)) = self.base.calls.take(index) else { return };
+
+        // A `Caller` contains its request's timing state, so the timing hooks return a new one.
         let caller = step.shared.conns.timings.on_applied(step.now, caller, (replica.group, index));
 
         match applied {
@@ -417,8 +424,8 @@ fn refuse_as_full(replica: &Replica, step: &mut Step<'_>, caller: Caller, code: 
 /// Refuses to widen a subscription's filter for a caller who may not create subscriptions. Returns
 /// true if it did.
 ///
-/// The request names the version that it replaces, and has no effect on another. So a check against
-/// that version holds whatever the log has by the time that the request is applied.
+/// The subscription may change between this check and the time when the request is applied. That is
+/// safe: the request names the version that it replaces, and does nothing if the version differs.
 #[cold]
 fn refuses_wider_filter(
     replica: &Replica,

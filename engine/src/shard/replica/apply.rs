@@ -62,7 +62,8 @@ impl Replica {
         let applied = self.state.apply(index, time, kinds.read(kind), entry.payload, wakes);
         each(None, Completion { index, applied, wakes: wakes.len() });
 
-        // The child of a split takes no part in the checks that it copies from its parent's log.
+        // A state check entry has the replicas hash their states for comparison. A shard that a
+        // split is still forming copies its parent's log, and skips the parent's checks.
         if kind == kind::STATE_CHECK && !self.is_forming() {
             self.begin_check(step);
         }
@@ -84,7 +85,9 @@ fn collect_calls<'a>(
     while last_collected < commit && calls.len() < CALLS_ENOUGH {
         let entry = committed_entry(log, last_collected.next());
         let EntryHeader { index, time, kind, .. } = entry.header;
-        // A later time could end a delivery before its reply is written.
+
+        // The replies are written only after all collected calls are applied. A call with a later
+        // time could end an earlier call's message delivery before that call's reply is written.
         if calls.last().is_some_and(|last| last.time != time) {
             break;
         }

@@ -132,7 +132,7 @@ impl Balance {
 
     /// Resets the timers after a change of role.
     pub fn begin(&mut self, now: Time) {
-        self.clear();
+        self.reset_observations();
         self.led_since = now;
     }
 
@@ -195,7 +195,8 @@ impl Balance {
         })
     }
 
-    fn clear(&mut self) {
+    /// Forgets how long the preferred leader has kept up, and how long the disk has stalled.
+    fn reset_observations(&mut self) {
         self.kept_up = None;
         self.durable = Index::ZERO;
         self.stalled_since = Time::ZERO;
@@ -227,18 +228,19 @@ impl Balance {
         {
             to
         } else {
-            self.preferred_if_kept_up(now, node, raft, has_room)?
+            self.target_to_restore_preferred(now, node, raft, has_room)?
         };
         assert!(to != node, "nobody hands over to itself");
         assert!(!suspected.contains(&to), "the target is not suspected to be down");
 
+        self.reset_observations();
+
         // Each transfer lengthens the delay before leadership next goes to the preferred leader.
-        self.clear();
         self.transfers += 1;
         Some(to)
     }
 
-    fn preferred_if_kept_up(
+    fn target_to_restore_preferred(
         &mut self,
         now: Time,
         node: NodeId,

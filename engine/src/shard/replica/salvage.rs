@@ -111,7 +111,8 @@ impl Replica {
         self.apply_regardless_of_commit(index);
         let members = self.known_members_or_self();
 
-        // Move the pages that the entries have just sealed to the page store, `self.pages`.
+        // The snapshot refers to sealed pages of message bodies, and those in memory may have no
+        // file yet. So return them too, including the ones that the entries have just sealed.
         self.take_page_updates();
         let sealed = self.encode_pages_in_memory();
 

@@ -468,7 +468,8 @@ impl Deadlocks {
             return;
         }
 
-        // A new leader proposes nothing until it has counted any outage.
+        // A new leader proposes nothing until it has advanced the expiry clock by the time for
+        // which the shard was down.
         if cx.base.outage.is_pending() {
             return;
         }

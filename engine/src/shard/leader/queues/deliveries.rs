@@ -131,6 +131,8 @@ impl Deliveries {
         let mut rows = core::mem::take(&mut step.shared.scratch);
         rows.clear();
 
+        // Encode the messages, and collect the sealed pages that contain their bodies, whether or
+        // not those pages are in memory.
         let mut pages = Vec::new();
         let encoded = write_messages(cx.replica, step.now, wanted, &mut rows, &mut pages);
         assert!(pages.len() <= ANSWER_PAGES_MAX, "an answer has few pages");

@@ -98,7 +98,8 @@ impl Inquiry {
             inquiry.ask_members(replica, step);
         }
 
-        // `remove_lost` sets this again if its scan is to continue.
+        // The next loop iteration has no work, unless `remove_lost` below sets this flag to
+        // continue its search for the page's messages.
         inquiry.has_more = false;
 
         // Once no member can read the page, remove its messages, with one entry in flight at a

@@ -296,7 +296,7 @@ impl Replica {
 
     /// Keeps a fetched page in memory, and requests that the pages up to this one be written.
     fn store_fetched_page(&mut self, page: u64, bodies: BodyPage) {
-        self.pages.keep_in_memory(page, bodies, super::NEVER_NEEDED);
+        self.pages.keep_in_memory(page, bodies, super::NOT_USED_YET);
         self.pages.save_below(page + 1);
 
         // Write the page even if it already has a file. It was fetched because that file is

@@ -70,7 +70,7 @@ const SAVES_TURN_MAX: usize = 2;
 /// The maximum number of pages checked for deletion per loop iteration.
 const REVIEWS_TURN_MAX: usize = 256;
 /// The time of last use of a page in memory that no reply has needed yet.
-const NEVER_NEEDED: Time = Time::ZERO;
+const NOT_USED_YET: Time = Time::ZERO;
 
 /// A replica's sealed pages.
 #[derive(Default)]
@@ -117,7 +117,7 @@ pub(in crate::shard) struct PageStore {
 /// A page in memory.
 struct Resident {
     bodies: BodyPage,
-    /// The time of the page's last use, or [`NEVER_NEEDED`] if it has not been used.
+    /// The time of the page's last use, or [`NOT_USED_YET`] if it has not been used.
     needed_at: Time,
 }
 
@@ -146,7 +146,7 @@ impl PageStore {
             match event {
                 PageEvent::Sealed(page, bodies) => {
                     self.recycle(bodies.memory());
-                    self.keep_in_memory(page, bodies, NEVER_NEEDED);
+                    self.keep_in_memory(page, bodies, NOT_USED_YET);
                     // Mark the page as unsaved even if it has a file from before a restart. That
                     // file has not been verified, so replace it with this copy, which was rebuilt
                     // from the WAL.
@@ -165,7 +165,7 @@ impl PageStore {
             return;
         }
 
-        let unused = self.resident.iter().filter(|(_, it)| it.needed_at == NEVER_NEEDED);
+        let unused = self.resident.iter().filter(|(_, it)| it.needed_at == NOT_USED_YET);
         if let Some(page) = unused.map(|(page, _)| *page).rfind(|it| !self.unsaved.contains(it)) {
             self.evict(page);
         }
@@ -462,12 +462,13 @@ impl Replica {
         self.pages.is_backlogged(budget)
     }
 
-    /// Saves, evicts, scrubs and fetches pages. The `pinned` ones stay in memory, because replies
-    /// wait for them.
+    /// Does one loop iteration's work on the pages of message bodies: deletes or rewrites those
+    /// whose bodies are no longer used, and then saves, evicts, scrubs and fetches pages. The
+    /// `pinned` ones stay in memory, because replies wait for them.
     pub(in crate::shard) fn maintain_pages(&mut self, step: &mut Step<'_>, pinned: &[u64]) {
         assert!(pinned.is_sorted(), "each page is pinned once, in order");
         let budget = step.shared.queue_share.pages_bytes;
-        self.review_pages(step);
+        self.reclaim_page_space(step);
 
         for _ in 0..SAVES_TURN_MAX {
             let Some(page) = self.pages.next_to_save(budget) else { break };
@@ -483,11 +484,11 @@ impl Replica {
         self.record_if_saved(step);
         self.advance_backup_pages(step);
 
-        // Note whether work remains for the next loop iteration. Shrunk pages below `kept_below` do
-        // not count, because `review_pages` leaves them unchanged for a backup.
-        let has_pages_to_review = self.pages.shrunk.range(self.kept_below()..).next().is_some();
+        // Note whether work remains for the next loop iteration. `shrunk` lists the pages that may
+        // have space to reclaim, but a backup needs those below `kept_below` unchanged.
+        let has_space_to_reclaim = self.pages.shrunk.range(self.kept_below()..).next().is_some();
         let pages = &mut self.pages;
-        pages.has_more = has_pages_to_review || pages.next_to_save(budget).is_some();
+        pages.has_more = has_space_to_reclaim || pages.next_to_save(budget).is_some();
 
         // An empty store without file operations is unused, and is no longer maintained.
         let is_empty =
@@ -510,7 +511,7 @@ impl Replica {
 
     /// Checks a limited number of the pages that may have shrunk. Deletes those that are unused,
     /// and schedules a rewrite of the files that are mostly unused. Then starts the due rewrites.
-    fn review_pages(&mut self, step: &mut Step<'_>) {
+    fn reclaim_page_space(&mut self, step: &mut Step<'_>) {
         // A backup needs the pages below this number unchanged, so they stay queued.
         let kept_below = self.kept_below();
         let bodies = self.state.machine().bodies();
@@ -589,7 +590,7 @@ impl Replica {
         let work = self.pages.busy.remove(&page).expect("the page was being read");
         assert!(!matches!(work, FileWork::Save(_)), "the page was being read");
 
-        // `review_pages` skips a page whose file is busy, so queue the page again.
+        // `reclaim_page_space` skips a page whose file is busy, so queue the page again.
         self.pages.shrunk.insert(page);
 
         let Some(file) = file else { return self.replace_unusable_file(step, page) };

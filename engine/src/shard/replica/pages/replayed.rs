@@ -1,6 +1,6 @@
 //! Keeps the pages that a restart rebuilds from the WAL within their memory budget.
 
-use super::{NEVER_NEEDED, PageStore};
+use super::{NOT_USED_YET, PageStore};
 use crate::ids::GroupId;
 use crate::level::Level;
 use crate::machine::{BodyPage, PageEvent};
@@ -55,7 +55,8 @@ impl ReplayedPages {
                         store.files.insert(page, file_size);
                     } else {
                         // The page fits, or there are no page files, or the write failed.
-                        store.keep_in_memory(page, bodies, NEVER_NEEDED);
+                        let last_used_at = NOT_USED_YET;
+                        store.keep_in_memory(page, bodies, last_used_at);
                     }
                 }
                 // None of the page's bodies is in use any more.

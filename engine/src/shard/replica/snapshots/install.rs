@@ -188,7 +188,7 @@ impl Replica {
 
         assert!(self.snapshots.saving.is_none(), "one snapshot is saved at a time");
 
-        // The installation is reported already, although `record` replaces the state only later.
+        // Report the installation now. The state itself is replaced later, in `record_if_saved`.
         step.effects.notes.push(Note::SnapshotInstalled { group, index, bytes: total_bytes });
 
         // Start to fetch and save the pages that the new state refers to.

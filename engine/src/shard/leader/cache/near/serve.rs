@@ -135,8 +135,12 @@ impl NearCaches {
     }
 
     /// Starts to invalidate the cached keys of a write, and stages the write until that is done.
-    /// Refuses the write as busy if a near cache owns one of its keys, or if a new leader cannot
-    /// tell yet whether it must wait. Returns false if the write may be proposed now.
+    /// Returns false if the write may be proposed now.
+    ///
+    /// Refuses the write as busy in two cases:
+    ///
+    /// - A near cache owns one of its keys. The owner is asked to give up the key.
+    /// - A new leader cannot tell yet whether the write must wait for an earlier leader's leases.
     #[cold]
     fn await_invalidation(
         &mut self,
@@ -145,8 +149,8 @@ impl NearCaches {
         proposal: &Proposal<'_>,
         command: &Command<'_>,
     ) -> bool {
-        let is_owned = self.recalls_owners(cx.replica, command);
-        if is_owned || self.must_await_inherited_entries(cx.replica, command) {
+        let has_recalled = self.recall_owned_keys(cx.replica, command);
+        if has_recalled || self.must_await_inherited_entries(cx.replica, command) {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(1));
             return true;
         }
@@ -155,9 +159,12 @@ impl NearCaches {
         // so its other keys are checked again when that one completes.
         let mut awaited = None;
         for key in command.keys_written() {
-            if !self.is_exempt_from_earlier_leases(cx.replica, step.now, key) {
-                awaited = self.directory.invalidate(step.now, key).or(awaited);
+            // A new leader must assume that near caches with an earlier leader's lease have any
+            // key, unless the key's namespace has forbidden near caching for long enough.
+            if self.is_exempt_from_earlier_leases(cx.replica, step.now, key) {
+                continue;
             }
+            awaited = self.directory.invalidate(step.now, key).or(awaited);
         }
 
         let Some(awaited) = awaited else { return false };
@@ -167,7 +174,7 @@ impl NearCaches {
 
     /// Asks near caches to give up ownership of the keys that a request writes. Returns true if the
     /// state machine would refuse the request because one of those keys is owned.
-    fn recalls_owners(&mut self, replica: &Replica, command: &Command<'_>) -> bool {
+    fn recall_owned_keys(&mut self, replica: &Replica, command: &Command<'_>) -> bool {
         let machine = replica.state.machine();
         if !machine.has_owned_entries() {
             return false;
@@ -175,7 +182,7 @@ impl NearCaches {
 
         let claimant = match &command.op {
             // A write-back is an owner's own write, so it goes ahead. The key is recalled only if
-            // its ownership must end anyway.
+            // it expires soon, or its namespace has left write-back mode.
             Op::Cache(CacheOp::WriteBack(write)) => {
                 if let Some(owner) = machine.overstaying_owner(write.key) {
                     self.directory.recall(owner, write.key);
@@ -435,8 +442,8 @@ impl NearCaches {
         let pending_poll = PendingPoll { caller, answer_at: step.now + millis(poll.wait_ms) };
         let replaced = near_cache.pending_poll.replace(pending_poll);
 
-        // Answer the poll at once if there are invalidations or recalls to send, or if the near
-        // cache held an earlier leader's lease and must be told of the leader change.
+        // Queue the poll for an immediate answer if there are invalidations or recalls to send, or
+        // if the near cache held an earlier leader's lease and must be told of the leader change.
         let has_keys_to_send =
             !near_cache.invalidations.is_empty() || !near_cache.recalls.is_empty();
         let is_due = has_keys_to_send || self.directory.lease_holders.must_notify(id);
@@ -590,10 +597,12 @@ impl NearCaches {
             return serve_uncached(step);
         }
 
-        // Only a missing entry has no expiry time. If its absence may not be cached, skip the
-        // lookup below, which the ordinary path would repeat.
+        // An entry without a TTL expires at `Elapsed::MAX`, so `None` means that there is no entry.
         let entry_expiry = replica.state.machine().entry_deadline(fill.key);
-        if entry_expiry.is_none() && !keeps_absence {
+        let is_missing = entry_expiry.is_none();
+
+        // A miss that may not be cached takes the ordinary path at once, to save a second read.
+        if is_missing && !keeps_absence {
             return serve_uncached(step);
         }
 

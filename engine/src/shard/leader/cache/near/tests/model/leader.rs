@@ -226,7 +226,7 @@ impl Leader {
         })
     }
 
-    /// Models `NearCaches::await_invalidation` and `NearCaches::recalls_owners`.
+    /// Models `NearCaches::await_invalidation` and `NearCaches::recall_owned_keys`.
     fn write(&mut self, now: Time, write: Write) {
         if self.directory.is_idle() || matches!(write.how, How::Back(..)) {
             return self.propose(now, write);
