@@ -21,9 +21,14 @@ const VERBS_THAT_ADD_USAGE: Verbs =
     Verbs::of(&[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage]);
 
 impl Queue {
-    /// True for each of a partition's three sub-queues, and false for a plain queue.
-    fn is_in_partition(&self) -> bool {
-        self.sub_queues.is_some()
+    /// False for each of a partition's three sub-queues.
+    fn is_plain(&self) -> bool {
+        self.sub_queues.is_none()
+    }
+
+    /// True for the sub-queue that has a partition's live messages, and its policy.
+    fn is_live_sub_queue(&self) -> bool {
+        self.partition.is_some()
     }
 }
 
@@ -60,10 +65,9 @@ impl Queues {
         };
 
         match table {
-            // A partition consists of three rows, its sub-queues. None of them counts as a queue,
-            // and only the live one counts as the partition.
-            SharedTable::Queues => sum_own_queues(|it| u64::from(!it.is_in_partition())),
-            SharedTable::Partitions => sum_own_queues(|it| u64::from(it.partition.is_some())),
+            SharedTable::Queues => sum_own_queues(|it| u64::from(it.is_plain())),
+            // A partition has three rows, its sub-queues. Count it once, at the live one.
+            SharedTable::Partitions => sum_own_queues(|it| u64::from(it.is_live_sub_queue())),
             SharedTable::QueueMemory => sum_own_queues(|it| it.memory),
             SharedTable::QueueDisk => sum_own_queues(|it| it.counts.bytes),
             SharedTable::TopicChanges => {
@@ -183,8 +187,8 @@ impl Queues {
                 let subscriptions = found.map_or(0, |it| self.queues[it].subscriptions().len());
                 add(SharedTable::Partitions, added * (1 + subscriptions as u64));
 
-                let first_voter = partitions_before.max(1);
-                let needs_vote = partitions_after > first_voter;
+                // A new topic with one partition adds only partition 0, which does not vote.
+                let needs_vote = added > 0 && partitions_after > 1;
                 add(SharedTable::TopicChanges, needs_vote.into());
             }
         }

@@ -57,9 +57,10 @@ impl Queues {
         Some(out)
     }
 
-    /// Writes a message's snapshot row in the format of a feature level. The output ends early if
-    /// the message has no `MessageRow` or no extras. It names the queue by its slot, which the
-    /// caller must replace by the queue's position among the snapshot's queues.
+    /// Writes a message's snapshot row in the format of a feature level. The row ends early if
+    /// the message has no `MessageRow` or no extras, which a reader sees from the row's length. It
+    /// names the queue by its slot, which the caller must replace by the queue's position among the
+    /// snapshot's queues.
     pub(in crate::machine::queues) fn put_message(
         &self,
         out: &mut Vec<u8>,
@@ -95,6 +96,7 @@ impl Queues {
             out.put_u8(two_flags(extras.is_suspect, extras.keeps_group));
             put_bytes(out, &extras.history);
             put_bytes(out, &extras.tag);
+            // Only a dead letter has this: the group to which it belonged before.
             put_bytes(out, &extras.group);
         }
     }
