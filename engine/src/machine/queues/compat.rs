@@ -6,11 +6,12 @@
 //! | [`Level::TOPICS`](crate::level::Level::TOPICS) | There are no pages: a message's payload is *inline*, in its row. Failures are not recorded. |
 //! | [`Level::TOPIC_INCARNATIONS`](crate::level::Level::TOPIC_INCARNATIONS) | A topic has no coordinator. Clients carry its policy to each partition. |
 
+use super::NO_POLICY;
 use super::bodies::BodyAt;
 use super::capacity::Refusal;
 use super::delivery::DeliveryId;
 use super::messages::{MessageExtras, MessageHandle, MessageState};
-use super::topics::{NO_POLICY, PolicyId, decode_policy};
+use super::topics::{PolicyId, decode_policy};
 use super::{Pushed, Queues};
 use crate::limits::INLINE_BYTES_MAX;
 use crate::machine::ApplyContext;

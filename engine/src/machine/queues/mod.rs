@@ -93,6 +93,9 @@ use wire::command::QueueOp;
 use wire::limits::LABEL_BYTES_MAX;
 use wire::queues::{Policy, Receipt, SubQueue, Totals};
 
+/// The policy version of a queue that is plain or missing. Every policy has a higher version.
+const NO_POLICY: u64 = 0;
+
 /// One shard's queues and their messages.
 pub(super) struct Queues {
     queues: QueuesById,

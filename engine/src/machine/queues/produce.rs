@@ -1,12 +1,12 @@
 //! Pushing messages, singly or in batches, with the checks for duplicates, uniqueness and keys that
 //! have moved to another partition.
 
+use super::NO_POLICY;
 use super::bodies::BodyAt;
 use super::capacity::Refusal;
 use super::labels::MemoKind;
 use super::messages::{MessageExtras, MessageHandle};
 use super::prefetch::prefetch_rows;
-use super::topics::NO_POLICY;
 use super::{Pushed, Queues};
 use crate::machine::collections::slab::NIL;
 use crate::machine::sessions::{QueueId, SessionRegistry};

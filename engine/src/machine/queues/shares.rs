@@ -1,8 +1,8 @@
 //! The usage of the queue tables, in total and per tenant, and the growth that a request would
 //! cause.
 
+use super::NO_POLICY;
 use super::capacity::{HANDLE_BYTES, MEMO_BYTES, SCHEDULE_BYTES};
-use super::topics::NO_POLICY;
 use super::{Queue, Queues};
 use crate::limits::{NAMESPACES_MAX, SCHEDULES_MAX, SHARD_PARTITIONS_MAX, TOPIC_CHANGES_MAX};
 use crate::machine::sessions::QueueId;

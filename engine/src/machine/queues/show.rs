@@ -1,12 +1,12 @@
 //! Read-only views of queues and messages.
 
+use super::NO_POLICY;
 use super::bodies::BodyAt;
 use super::change::{MessageFilter, NO_NEXT_PAGE};
 use super::delivery::ReplyBudget;
 use super::groups::MessageGroup;
 use super::labels::MemoKind;
 use super::messages::{MessageState, QueueMessage};
-use super::topics::NO_POLICY;
 use super::trace::NO_CONSUMER;
 use super::{Queue, Queues};
 use crate::limits::QUEUE_ROWS_SHOWN_MAX;

@@ -19,6 +19,7 @@ use self::dead_letters::DeadLetters;
 pub use self::subscriptions::BackfillCopy;
 pub use self::subscriptions::BackfillTurn;
 use self::subscriptions::Subscriber;
+use super::NO_POLICY;
 use super::delivery::DeliveryResult;
 use super::{Queue, Queues};
 use crate::limits::{RETAINED_EXPIRED_STEP_MAX, RETENTION_LATE_MS_MAX};
@@ -30,8 +31,6 @@ use wire::Code;
 use wire::message::QueueConfigure;
 use wire::queues::{Event, Halt, Policy, PolicyAction, Row, SubQueue, partition};
 
-/// The policy version of a queue that is plain or missing. Every policy has a higher version.
-pub(super) const NO_POLICY: u64 = 0;
 /// The version of the subscriptions of a topic that never had any besides the default.
 const NEVER_SUBSCRIBED: u64 = 0;
 
