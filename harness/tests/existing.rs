@@ -82,6 +82,17 @@ fn a_run_on_an_existing_cluster_leaves_it_as_it_was() {
 }
 
 #[test]
+fn an_evicted_key_is_a_miss_and_no_violation() {
+    let cluster = Setup::one_node().flags(&["--cache-size", "1MiB"]).start();
+    let flags = "--scenario cache-get --payload 20000 --seconds 1";
+
+    let ran = bench(&cluster, flags).output().expect("it runs");
+
+    let printed = String::from_utf8_lossy(&ran.stderr);
+    assert!(ran.status.success() && printed.contains("the cache has evicted keys"), "{printed}");
+}
+
+#[test]
 fn an_interrupted_run_leaves_the_cluster_as_it_was() {
     beside_other_data(Setup::one_node(), |cluster, client, before| {
         for scenario in

@@ -19,6 +19,7 @@ use crate::scenario::Scenario;
 use indicatif::{ProgressBar, ProgressStyle};
 use node::storage::wal::Writer;
 use node::storage::wal::trial::trial;
+use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -342,7 +343,15 @@ impl Bench {
             if interrupted.load(Ordering::Relaxed) { Go::Stop } else { Go::On }
         });
         bar.finish_and_clear();
-        loaded
+
+        let mut loaded = loaded?;
+        if loaded.violations.keys_missing > 0 && has_evicted(servers) {
+            let misses = loaded.violations.excuse_missing_keys();
+            eprintln!(
+                "warning: {misses} reads missed, because the cache has evicted keys. To measure only hits, lower --keys or --payload"
+            );
+        }
+        Ok(loaded)
     }
 
     /// Keeps the nodes' data, logs and status after a failed load, and returns the cause of the
@@ -502,6 +511,19 @@ fn print_summary(report: &ScenarioReport) {
     for violation in &report.violations {
         eprintln!("    VIOLATION {violation}");
     }
+}
+
+/// True if a node reports that one of its replicas has evicted a key.
+fn has_evicted(servers: &Servers) -> bool {
+    let Ok(client) = library::connect(servers) else { return false };
+    let (nodes, _) = client.topology();
+
+    nodes.iter().any(|node| {
+        let status = client.transport().probe(&node.address).ok().and_then(|probe| probe.status);
+        let status: Value = serde_json::from_str(&status.unwrap_or_default()).unwrap_or_default();
+        let mut replicas = status["groups"].as_array().into_iter().flatten();
+        replicas.any(|replica| replica["machine"]["evictions"].as_u64() > Some(0))
+    })
 }
 
 /// Creates a progress bar, which is only drawn on a terminal.

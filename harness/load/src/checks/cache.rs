@@ -1,6 +1,6 @@
 //! Checks that a read returns the latest acknowledged write of its key, or a newer one.
 
-use super::Violation;
+use super::{KEY_LOST, Violation};
 
 /// The highest version of a key that any reply has reported, and the unique stamp embedded in that
 /// version's value.
@@ -74,7 +74,7 @@ impl CacheCheck {
             return Ok(());
         }
         let text = format!("key {key} is not there after version {floor} was acknowledged");
-        Violation::new("line-lost", text)
+        Violation::new(KEY_LOST, text)
     }
 
     /// Returns the violation for a get that returned a corrupt value: one that no put has written.

@@ -64,6 +64,9 @@ pub use seen::SeenCheck;
 /// The number of violations whose text is kept. Further ones are only counted.
 pub const VIOLATIONS_KEPT_MAX: usize = 16;
 
+/// The rule that a key which was written is still there. It does not hold in a cache that evicts.
+const KEY_LOST: &str = "line-lost";
+
 /// A violated guarantee.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{rule}: {what}")]
@@ -87,6 +90,8 @@ pub struct Violations {
     pub first: Vec<Violation>,
     /// The total number of violations.
     pub total: u64,
+    /// The part of `total` that are reads of a missing key.
+    pub keys_missing: u64,
 }
 
 impl Violations {
@@ -95,7 +100,22 @@ impl Violations {
     pub fn take(&mut self, verdict: Result<(), Violation>) {
         let Err(violation) = verdict else { return };
         self.total += 1;
-        if self.first.len() < VIOLATIONS_KEPT_MAX {
+        self.keys_missing += u64::from(violation.rule == KEY_LOST);
+        self.keep(violation);
+    }
+
+    /// Withdraws the reads of missing keys, and returns their number.
+    pub fn excuse_missing_keys(&mut self) -> u64 {
+        self.first.retain(|violation| violation.rule != KEY_LOST);
+        self.total -= self.keys_missing;
+        std::mem::take(&mut self.keys_missing)
+    }
+
+    fn keep(&mut self, violation: Violation) {
+        // Missing keys may be excused later, so they must leave room for the other violations.
+        let is_excusable = violation.rule == KEY_LOST;
+        let kept_max = if is_excusable { VIOLATIONS_KEPT_MAX / 2 } else { VIOLATIONS_KEPT_MAX };
+        if self.first.len() < kept_max {
             self.first.push(violation);
         }
     }
@@ -103,7 +123,7 @@ impl Violations {
     /// Adds the violations that another thread found.
     pub fn add(&mut self, other: Violations) {
         self.total += other.total;
-        let room = VIOLATIONS_KEPT_MAX.saturating_sub(self.first.len());
-        self.first.extend(other.first.into_iter().take(room));
+        self.keys_missing += other.keys_missing;
+        other.first.into_iter().for_each(|violation| self.keep(violation));
     }
 }

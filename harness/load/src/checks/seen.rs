@@ -1,7 +1,7 @@
 //! Checks for stale reads: each read must return a version at least as new as any that a thread saw
 //! before the read began.
 
-use super::Violation;
+use super::{KEY_LOST, Violation};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest version of each key that any thread has seen, by key index.
@@ -60,7 +60,7 @@ impl SeenCheck {
         if floor == 0 {
             return Ok(());
         }
-        Violation::new("line-lost", format!("key {key} is not there after version {floor} was"))
+        Violation::new(KEY_LOST, format!("key {key} is not there after version {floor} was"))
     }
 
     fn learn(&self, key: u32, version: u64) {

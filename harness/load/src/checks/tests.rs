@@ -248,6 +248,18 @@ fn a_key_that_vanished_is_lost() {
 }
 
 #[test]
+fn excusing_missing_keys_leaves_the_other_violations() {
+    let mut check = CacheCheck::new(1);
+    let mut violations = super::Violations::default();
+    (0..100).for_each(|_| violations.take(check.missing(0, 5)));
+    violations.take(check.got(0, 5, 4, 40));
+
+    assert_eq!(violations.excuse_missing_keys(), 100);
+    assert_eq!(violations.total, 1);
+    assert_eq!(Vec::from_iter(violations.first.iter().map(|it| it.rule)), ["stale-read"]);
+}
+
+#[test]
 fn a_version_with_two_values_is_caught() {
     let mut check = CacheCheck::new(1);
     assert_eq!(rule(check.put(0, 0, 5, 50)), "fine");
