@@ -23,6 +23,8 @@ pub const STAGED_BYTES_MAX: usize = 4 << 20;
 /// The number of requests that may wait in a leader beyond `STAGED_MAX`. This extra room is only
 /// for requests that free resources: release, ack, nack, close.
 pub const STAGED_RESERVED: usize = 256;
+/// The maximum number of acquires that wait in a leader to share the commit of another write.
+pub const LINGERING_MAX: usize = 64;
 /// The bytes of log that a group keeps in memory for followers that lag a little. A follower that
 /// lags further gets a snapshot. The log is trimmed to this size in steps, so it may be about 6 %
 /// larger.

@@ -9,6 +9,7 @@ mod deadlocks;
 mod evictions;
 mod full_peers;
 mod levels;
+mod lingering;
 mod notices;
 mod envelopes;
 mod notifications;

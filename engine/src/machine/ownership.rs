@@ -73,6 +73,16 @@ impl Machine {
         self.locks.is_free_for(name, acquire.mode, acquire.weight)
     }
 
+    /// True if a command is a client's own acquire that is willing to wait, for a lock that already
+    /// has waiters.
+    #[inline]
+    pub fn joins_other_waiters(&self, command: &Command<'_>) -> bool {
+        let Op::Lock(LockOp::Acquire(acquire)) = &command.op else { return false };
+        acquire.wait_ms > 0
+            && command.envelope.is_none()
+            && self.locks.has_waiters(&self.registry, acquire.name)
+    }
+
     /// True if a session's transaction has a grant of the named lock.
     fn transaction_has_grant(
         &self,

@@ -63,6 +63,7 @@ impl Detector {
                 &[
                     "engine::tests::access::quotas::",
                     "engine::tests::copies::",
+                    "engine::tests::lingering::",
                     "engine::tests::reserve::",
                     "engine::tests::restarts::",
                     "engine::tests::script::",

@@ -93,6 +93,14 @@ impl Locks {
         })
     }
 
+    /// True if the named lock has a waiter.
+    #[inline]
+    pub(in crate::machine) fn has_waiters(&self, registry: &SessionRegistry, name: &[u8]) -> bool {
+        // Without contention in the shard, the count saves the lookup.
+        registry.lock_waiters() > 0
+            && self.locks.find(name).is_some_and(|lock| !self.locks[lock].waitlist.is_empty())
+    }
+
     /// Lists one page of locks or of waiters.
     pub(in crate::machine) fn list(
         &self,

@@ -15,6 +15,7 @@
 pub(super) mod base;
 mod borrowing;
 mod cache;
+mod lingering;
 mod locks;
 pub(super) mod outbox;
 mod principals;
@@ -54,6 +55,8 @@ pub(super) struct Leader {
     principals: Principals,
     shares: Shares,
     run: Run,
+    /// The time at which the [`lingering`] acquires are proposed, or `Time::MAX` if there are none.
+    lingering_ends_at: Time,
     /// The barrier of the reads that arrived at this time, since the last flush. Only a flush can
     /// acknowledge a write, send a heartbeat or give up the lease, so they can share it.
     shared_barrier: Option<(Time, ReadBarrier)>,
@@ -77,6 +80,7 @@ impl Leader {
             principals: Principals::new(replica),
             shares: Shares::default(),
             run: Run::NONE,
+            lingering_ends_at: Time::MAX,
             shared_barrier: None,
             results: Vec::new(),
         }
@@ -110,6 +114,10 @@ impl Leader {
             if is_released {
                 self.propose_staged(replica, step, Awaited::Loan);
             }
+        }
+
+        if self.lingering_ends_at <= step.now {
+            self.end_lingering(replica, step);
         }
 
         // Refuse the staged writes that have timed out, and propose those that waited for a
@@ -164,6 +172,8 @@ impl Leader {
     #[inline]
     pub fn wake_at(&self, replica: &Replica) -> Time {
         let at = self.base.wake_at(replica).min(self.watches.wake_at()).min(self.borrowing.wake_at);
-        at.min(self.outbox.wake_at()).min(self.services.wake_at(replica))
+        at.min(self.outbox.wake_at())
+            .min(self.services.wake_at(replica))
+            .min(self.lingering_ends_at)
     }
 }

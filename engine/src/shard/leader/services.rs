@@ -103,6 +103,7 @@ impl Services {
             Awaited::Invalidation(_) => {
                 self.near_caches.awaits_invalidation_again(cx, step, proposal, command)
             }
+            Awaited::NextWrite => false,
             Awaited::Loan => self.intercepts(cx, step, proposal, command),
             Awaited::Transfer | Awaited::Room => {
                 self.near_caches.awaits_invalidation(cx, step, proposal, command)

@@ -43,8 +43,14 @@ impl Leader {
         if !replica.has_level(proposal.level) {
             return replica.refuse_for_level(step, proposal.caller, proposal.level);
         }
-        if proposal.sender.is_authenticated() {
-            let is_refused = self.refuses_for_principal(replica, step, proposal, command);
+
+        // A write that lingers is checked in full when it is proposed. Any other write lets those
+        // go first, so that its quotas count them.
+        let may_linger = self.may_linger(replica, proposal, command);
+        if !may_linger {
+            self.end_lingering(replica, step);
+            let is_refused = proposal.sender.is_authenticated()
+                && self.refuses_for_principal(replica, step, proposal, command);
             if is_refused {
                 return;
             }
@@ -75,6 +81,10 @@ impl Leader {
             self.services.intercepts(&mut self.base.with(replica), step, proposal, command);
         if is_intercepted {
             return;
+        }
+
+        if may_linger {
+            return self.linger(replica, step, proposal);
         }
 
         // A proposed write is answered when its entry is applied.
@@ -209,7 +219,7 @@ impl Leader {
 
     /// Proposes the staged writes that were waiting for the event `awaited`, in their order of
     /// arrival.
-    #[cold]
+    #[inline(never)]
     pub(super) fn propose_staged(
         &mut self,
         replica: &mut Replica,

@@ -1,8 +1,9 @@
 //! The stage: the leader's buffer for writes that cannot be proposed yet.
 //!
 //! A write may have to wait for near caches to acknowledge an invalidation, for eviction to make
-//! room, for a loan, or for a leadership transfer to end. It leaves the stage in one of three ways:
-//! it is proposed, it is refused, or its caller is redirected to the new leader.
+//! room, for a loan, for a leadership transfer to end, or for a write whose commit it can share. It
+//! leaves the stage in one of three ways: it is proposed, it is refused, or its caller is
+//! redirected to the new leader.
 //!
 //! # How it works
 //!
@@ -22,7 +23,7 @@
 //!   of flow-control credit on a connection.
 
 use crate::level::Level;
-use crate::limits::{STAGED_BYTES_MAX, STAGED_MAX, STAGED_RESERVED};
+use crate::limits::{LINGERING_MAX, STAGED_BYTES_MAX, STAGED_MAX, STAGED_RESERVED};
 use crate::shard::clients::access::{Sender, ShareLimit};
 use crate::shard::clients::caller::{CallId, Caller};
 use crate::share::Fill;
@@ -46,6 +47,9 @@ pub enum Awaited {
     /// The write waits for budget that other shards may lend. See
     /// [`borrowing`](crate::shard::leader::borrowing).
     Loan,
+    /// The write waits to share the commit of another. See
+    /// [`lingering`](crate::shard::leader::lingering).
+    NextWrite,
 }
 
 /// A client's validated write.
@@ -112,6 +116,15 @@ pub struct Stage {
 impl Stage {
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
+    }
+
+    /// True if the stage is sure to accept one more acquire that lingers, and has no write that
+    /// this acquire could overtake.
+    pub fn admits_lingering(&self) -> bool {
+        // `NextWrite` sorts last, so the first write shows whether any awaits something else.
+        let first = self.waiting.keys().next();
+        let do_all_linger = first.is_none_or(|(awaited, _)| *awaited == Awaited::NextWrite);
+        do_all_linger && self.waiting.len() < LINGERING_MAX
     }
 
     /// The earliest deadline of a staged write.
