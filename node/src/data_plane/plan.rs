@@ -1,6 +1,7 @@
 //! The parameters with which a data plane starts.
 
 use super::repair::Repair;
+use crate::io::polling::CpuLimit;
 use crate::mailbox::{Post, ToControl};
 use crate::net::{BufferLimits, ConnectionLimits};
 use crate::storage::snapshots::LoadError;
@@ -32,6 +33,8 @@ pub struct Plan {
     pub threads: u32,
     /// The CPU to pin each data thread to, or `None` to leave the threads unpinned.
     pub cpus: Option<Vec<usize>>,
+    /// The limit on the process's CPU time.
+    pub cpu_limit: CpuLimit,
     /// The method of writing the WAL.
     pub writer: Writer,
     /// The size of a WAL segment.

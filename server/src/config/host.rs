@@ -5,6 +5,7 @@
 use super::ENGINES_MAX;
 use super::disk::DISK_BYTES_PER_ENGINE;
 use node::host::environment;
+use node::io::polling::CpuLimit;
 use node::storage::wal::segments;
 use rustix::process::{Resource, getrlimit};
 use std::path::Path;
@@ -69,6 +70,11 @@ impl Host {
         engines.unwrap_or(fitting).min(self.parallelism)
     }
 
+    /// The limit on the process's CPU time. A quota that covers all of its CPUs is none.
+    pub fn cpu_limit(&self) -> CpuLimit {
+        if (self.parallelism as usize) < self.cpus.len() { CpuLimit::Quota } else { CpuLimit::None }
+    }
+
     /// Returns the CPU of each thread under `--pin auto`.
     ///
     /// Threads are pinned only if the node uses every CPU in its affinity mask. A node cannot see
@@ -78,7 +84,7 @@ impl Host {
     /// # Errors
     /// The reason why the threads are not pinned.
     pub fn pinned(&self, threads: u32) -> Result<&[usize], &'static str> {
-        if (self.parallelism as usize) < self.cpus.len() {
+        if self.cpu_limit() == CpuLimit::Quota {
             Err("a CPU quota applies")
         } else if threads as usize != self.cpus.len() {
             Err("the numbers of threads and CPUs differ")

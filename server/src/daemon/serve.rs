@@ -8,7 +8,7 @@ use super::join::Node;
 use super::plan::{DescriptorShares, choose_cpus, divide_descriptors, make_config};
 use super::regroup::regroup;
 use super::wal_size;
-use crate::config::Config;
+use crate::config::{Config, Host};
 use crate::control::Setup;
 use crate::telemetry::status::Facts;
 use engine::ids::{GroupId, Index};
@@ -67,6 +67,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         engines: facts.engines,
         threads,
         cpus,
+        cpu_limit: Host::of_process().cpu_limit(),
         writer,
         segment_bytes,
         make_config,

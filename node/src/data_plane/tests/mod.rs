@@ -134,6 +134,7 @@ impl TestCluster {
             engines,
             threads,
             cpus: None,
+            cpu_limit: crate::io::polling::CpuLimit::None,
             writer: Writer::Direct,
             segment_bytes: SEGMENT,
             make_config: Box::new(make_config),

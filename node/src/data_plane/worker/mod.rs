@@ -36,6 +36,7 @@ use super::counters::Counters;
 use super::error::StartError;
 use crate::fatal::Fatal;
 use crate::host::clock;
+use crate::io::polling::Polling;
 use crate::io::ring::{CORE_SIZES, Completion, Park, Ring};
 use crate::io::token::{Op, read_token, token};
 use crate::mailbox::{Inbox, ToControl, ToCore};
@@ -85,6 +86,7 @@ pub(super) struct Worker {
     // Declared first so that it is dropped first: its operations refer to memory in the other
     // fields.
     ring: Ring,
+    polling: Polling,
     thread: usize,
     common: Arc<Common>,
     inbox: Inbox<ToCore>,
@@ -170,6 +172,7 @@ impl Worker {
 
         let mut worker = Worker {
             ring,
+            polling: Polling::new(plan.cpu_limit),
             thread,
             inbox,
             control: Control::new(plan.to_control.clone()),
@@ -203,14 +206,13 @@ impl Worker {
     /// has stopped.
     pub fn run(&mut self) -> Result<Pause, EngineFailure> {
         loop {
-            let NextWait { park, inline_sends, timeout } = self.run_iteration()?;
+            let next_wait = self.run_iteration()?;
             if self.is_finished() {
                 self.close_wals()?;
                 return Ok(Pause::Stopped);
             }
 
-            let waited = self.ring.wait(park, inline_sends, timeout);
-            waited.map_err(|error| self.ring_failed(error))?;
+            self.wait(next_wait).map_err(|error| self.ring_failed(error))?;
             let was_rung = std::mem::take(&mut self.is_doorbell_rung);
             if was_rung {
                 return Ok(Pause::DoorbellRung);
@@ -231,6 +233,7 @@ impl Worker {
             self.on_completion(now, completion)?;
         }
         let completion_count = completions.len();
+        let had_input = completions.iter().any(|it| read_token(it.token).0 != Op::Send);
         self.completions = completions;
 
         // Handle the inputs that are not completions. Another thread rings the mailbox's doorbell
@@ -260,9 +263,26 @@ impl Worker {
         self.run_background_work(now);
         self.update_counters(completion_count);
 
-        // After an iteration with completions, poll briefly for more before sleeping.
-        let park = if completion_count == 0 { Park::Block } else { Park::Watch };
-        Ok(NextWait { park, inline_sends, timeout: self.sleep_max(now) })
+        // Only an iteration that had input may be followed by polling for more.
+        let timeout = self.sleep_max(now);
+        let may_poll = had_input && !timeout.is_zero();
+        let park = if may_poll { self.polling.next_park(now) } else { Park::Block };
+        Ok(NextWait { park, inline_sends, timeout })
+    }
+
+    /// Waits for completions, or until the timeout.
+    fn wait(&mut self, NextWait { park, inline_sends, timeout }: NextWait) -> io::Result<()> {
+        if park == Park::Block {
+            // Let the completions of sends end this wait at once. A short iteration for them costs
+            // less than the timer that would wake the thread for them later.
+            let skipped_completions = 0;
+            return self.ring.wait(park, skipped_completions, timeout);
+        }
+
+        let sleeps_before = self.ring.stats().sleeps;
+        self.ring.wait(park, inline_sends, timeout)?;
+        self.polling.on_polled(self.ring.stats().sleeps == sleeps_before);
+        Ok(())
     }
 
     /// Dispatches a completion by its token. The token's index is a position in `self.engines` for

@@ -9,10 +9,9 @@
 //! An operation starts at the latest with the next [`Ring::wait`]. Completions are drained into a
 //! reused vector.
 //!
-//! **Parking** ([`Park`]). If the event loop's last iteration had work, the thread polls for up to
-//! [`WATCH_MAX`] before it blocks, and yields the CPU between polls. Not having to be woken saves a
-//! third of a loopback round trip. An idle thread does not poll: after an iteration without work,
-//! it blocks at once.
+//! **Parking** ([`Park`]). A thread may poll for up to [`WATCH_MAX`] before it blocks, and yields
+//! the CPU between polls. Not having to be woken saves a third of a loopback round trip.
+//! [`polling`](super::polling) decides when a data thread does so.
 //!
 //! **Inline completions.** A send to a socket with free buffer space completes as soon as it is
 //! submitted. That completion would end the wait although no new input has arrived. The caller
