@@ -350,7 +350,8 @@ fn node_notes(node: u32, status: &Value, output: &Output) -> String {
         let _ = writeln!(out, "node {node} uses epoll: {why}");
     }
 
-    if let Some(warning) = status["security"]["warning"].as_str() {
+    let warnings = [&status["disk_advice"], &status["security"]["warning"]];
+    for warning in warnings.into_iter().filter_map(Value::as_str) {
         let text = format!("warning: node {node}: {}", warning.readable());
         let _ = writeln!(out, "{}", output.paint(&text, YELLOW));
     }

@@ -10,6 +10,7 @@ use super::Engine;
 use crate::effects::{Effects, Note, PieceRead};
 use crate::shard::{Shard, Step};
 use crate::time::{Duration, Time};
+use crate::wal::journal::JournalId;
 use crate::wal::{Pin, Sizing};
 use alloc::vec::Vec;
 
@@ -44,6 +45,8 @@ pub(super) struct Pacing {
     pins: Vec<Pin>,
     /// The segment that is being freed, if any.
     reclaiming: Option<Reclaiming>,
+    /// The node's journal, until the WAL uses it.
+    offered_journal: Option<JournalId>,
 }
 
 /// A WAL segment that is being freed.
@@ -64,6 +67,7 @@ impl Pacing {
             written_bytes: 0,
             pins: Vec::new(),
             reclaiming: None,
+            offered_journal: None,
         }
     }
 
@@ -321,9 +325,25 @@ impl Engine {
         }
     }
 
+    /// Offers the node's journal. The engine's writes use it once the cluster's feature level
+    /// allows that, because an older build could not replay it.
+    pub fn offer_journal(&mut self, journal: JournalId) {
+        self.pacing.offered_journal = Some(journal);
+        self.adopt_journal();
+    }
+
+    fn adopt_journal(&mut self) {
+        if self.meta.level().rules().group_commit
+            && let Some(journal) = self.pacing.offered_journal.take()
+        {
+            self.shared.wal.use_journal(journal);
+        }
+    }
+
     /// Stores the facts that no write waits for, and with which a restart detects losses. Called
     /// about once a second.
     pub(super) fn store_progress(&mut self, now: Time) {
+        self.adopt_journal();
         self.store_commits();
         if now >= self.pacing.raise_at {
             self.pacing.raise_at = now + RAISE_EVERY;

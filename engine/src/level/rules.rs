@@ -155,4 +155,6 @@ rules! {
     pauses: PAUSES = 24,
     /// A role may have the permission `queue:subscribe`.
     subscribers: SUBSCRIBERS = 24,
+    /// The engines of a node may commit in groups, through a [journal](crate::wal::journal).
+    group_commit: GROUP_COMMIT = 24,
 }

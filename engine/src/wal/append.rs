@@ -5,7 +5,7 @@ use super::high_water_mark::HighWaterMark;
 use super::record::{self, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use super::room::Room;
 use super::spans::Spans;
-use super::{Flight, GroupRow, PENDING, Record, Wal, Write, batch};
+use super::{Durability, Flight, GroupRow, PENDING, Record, Wal, Write, batch};
 use crate::entry;
 use crate::ids::{GroupId, Index, Position};
 
@@ -159,6 +159,9 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     let mut write = place_batch(wal);
     wal.ends_with_empty_batch = is_empty;
     write.high_water_mark = update_high_water_mark(wal, &write);
+    if wal.journal.is_some() {
+        write.durability = choose_durability(wal, &write);
+    }
     Some(write)
 }
 
@@ -179,6 +182,24 @@ fn update_high_water_mark(wal: &mut Wal, write: &Write) -> Option<HighWaterMark>
     if is_raise_requested || opens_segment { Some(raise_high_water_mark(wal)) } else { None }
 }
 
+/// Chooses how a WAL that has a journal makes the batch that it has just sealed durable.
+fn choose_durability(wal: &mut Wal, write: &Write) -> Durability {
+    // A high-water mark may name only what is synced in the segments. An empty batch means that the
+    // engine is idle, and should release its part of the journal.
+    let needs_segment_sync = write.high_water_mark.is_some() || wal.ends_with_empty_batch;
+    if !needs_segment_sync {
+        wal.unsynced_slot = Some(write.slot);
+        return Durability::Journal;
+    }
+
+    match wal.unsynced_slot.take() {
+        Some(previous_slot) if previous_slot != write.slot => {
+            Durability::TwoSegments { previous_slot }
+        }
+        _ => Durability::Segment,
+    }
+}
+
 /// True if the pending batch has records, or an empty batch was requested. An empty batch proves to
 /// recovery that the batch before it was synced.
 #[inline]
@@ -190,10 +211,15 @@ fn has_batch_to_write(wal: &Wal) -> bool {
 /// write. That batch may be the one being sealed, which is not synced yet.
 #[inline]
 fn raise_high_water_mark(wal: &mut Wal) -> HighWaterMark {
+    // A mark that names the journal must be above all earlier marks, so that a stale copy of one of
+    // those cannot hide it.
+    if wal.journal.is_some() {
+        wal.last_required_batch = wal.sealed;
+    }
     wal.high_water = wal.last_required_batch;
 
     let up_to_last_sync = wal.high_water_mark();
-    HighWaterMark { position: wal.last_required_batch, ..up_to_last_sync }
+    HighWaterMark { position: wal.last_required_batch, journal: wal.journal, ..up_to_last_sync }
 }
 
 /// Ensures that the newest segment can take the pending batch, by opening a new one if necessary.
@@ -241,7 +267,14 @@ fn place_batch(wal: &mut Wal) -> Write {
     let position = wal.pending_position;
     assert!(position > wal.synced, "positions only grow");
     start_flight(wal, segment.number);
-    Write { slot: segment.slot, offset, length: padded, position, high_water_mark: None }
+    Write {
+        slot: segment.slot,
+        offset,
+        length: padded,
+        position,
+        high_water_mark: None,
+        durability: Durability::Segment,
+    }
 }
 
 /// Marks the pending batch as in flight, and starts a new, empty pending batch.

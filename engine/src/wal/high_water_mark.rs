@@ -4,8 +4,9 @@
 //!  at  size  field
 //!   0     4  checksum  CRC-32C of all that follows this field
 //!   4     4  magic     "TCWT"
-//!   8     4  version   1
-//!  12     4  closed    1 after an orderly stop, otherwise 0; older builds ignore it, and write 0
+//!   8     4  version   2 if the WAL uses a journal, otherwise 1
+//!  12     4  state     version 1: 1 after an orderly stop, otherwise 0; older builds write 0
+//!                      version 2: the journal's id
 //!  16     8  wal       the WAL's id, as in every batch
 //!  24     8  position  every batch up to this one was synced
 //! ```
@@ -13,22 +14,26 @@
 //! The caller keeps two copies, in files beside the segments. See [`super`] for the protocol.
 
 use super::WalError;
+use super::journal::JournalId;
 use crate::ids::Position;
+use core::num::NonZeroU32;
 use wire::bytes::{put_u32_at, put_u64_at, u32_at, u64_at};
 
 /// Size of a high-water mark, in bytes.
 pub const HIGH_WATER_MARK_BYTES: usize = 32;
 /// The number of copies of the high-water mark.
 pub const HIGH_WATER_MARK_COPIES: usize = 2;
-/// The version of the high-water mark's format.
-const VERSION: u32 = 1;
+/// The format version of a mark that names no journal.
+const VERSION_PLAIN: u32 = 1;
+/// The format version of a mark that names a journal. A build that cannot replay one refuses it.
+const VERSION_JOURNAL: u32 = 2;
 const MAGIC: u32 = u32::from_le_bytes(*b"TCWT");
 
 const AT_CHECKSUM: usize = 0;
 const AT_MAGIC: usize = AT_CHECKSUM + 4;
 const AT_VERSION: usize = AT_MAGIC + 4;
-const AT_CLOSED: usize = AT_VERSION + 4;
-const AT_WAL: usize = AT_CLOSED + 4;
+const AT_STATE: usize = AT_VERSION + 4;
+const AT_WAL: usize = AT_STATE + 4;
 const AT_POSITION: usize = AT_WAL + 8;
 const _: () = assert!(AT_POSITION + 8 == HIGH_WATER_MARK_BYTES);
 
@@ -42,6 +47,8 @@ pub struct HighWaterMark {
     pub position: Position,
     /// True if the node stopped in order, and no batch after `position` has a record of any group.
     pub is_closed: bool,
+    /// The journal that may have batches which the segments lack.
+    pub journal: Option<JournalId>,
 }
 
 /// The contents of the high-water mark's files, with `None` for a missing file.
@@ -50,10 +57,15 @@ pub type Copies<'a> = [Option<&'a [u8]>; HIGH_WATER_MARK_COPIES];
 impl HighWaterMark {
     /// Encodes the high-water mark as it is stored in each of its files.
     pub fn to_bytes(self) -> [u8; HIGH_WATER_MARK_BYTES] {
+        let (version, state) = match self.journal {
+            Some(JournalId(id)) => (VERSION_JOURNAL, id.get()),
+            None => (VERSION_PLAIN, self.is_closed.into()),
+        };
+
         let mut bytes = [0; HIGH_WATER_MARK_BYTES];
         put_u32_at(&mut bytes, AT_MAGIC, MAGIC);
-        put_u32_at(&mut bytes, AT_VERSION, VERSION);
-        put_u32_at(&mut bytes, AT_CLOSED, self.is_closed.into());
+        put_u32_at(&mut bytes, AT_VERSION, version);
+        put_u32_at(&mut bytes, AT_STATE, state);
         put_u64_at(&mut bytes, AT_WAL, self.wal);
         put_u64_at(&mut bytes, AT_POSITION, self.position.0);
 
@@ -71,14 +83,19 @@ impl HighWaterMark {
             return Ok(None);
         }
 
-        let got = u32_at(bytes, AT_VERSION);
-        if got != VERSION {
-            return Err(WalError::NewerFormat { got, known: VERSION });
-        }
+        let state = u32_at(bytes, AT_STATE);
+        let journal = match u32_at(bytes, AT_VERSION) {
+            VERSION_PLAIN => None,
+            VERSION_JOURNAL => NonZeroU32::new(state).map(JournalId),
+            got => return Err(WalError::NewerFormat { got, known: VERSION_JOURNAL }),
+        };
 
-        let position = Position(u64_at(bytes, AT_POSITION));
-        let is_closed = u32_at(bytes, AT_CLOSED) == 1;
-        Ok(Some(HighWaterMark { wal: u64_at(bytes, AT_WAL), position, is_closed }))
+        Ok(Some(HighWaterMark {
+            wal: u64_at(bytes, AT_WAL),
+            position: Position(u64_at(bytes, AT_POSITION)),
+            is_closed: journal.is_none() && state == 1,
+            journal,
+        }))
     }
 }
 
@@ -90,8 +107,9 @@ impl HighWaterMark {
 /// [`WalError::HighWaterMarkDamaged`] if every existing copy is damaged. [`WalError::NewerFormat`]
 /// if a copy has an unknown format version.
 pub fn read(copies: Copies<'_>) -> Result<Option<HighWaterMark>, WalError> {
-    // At the same position, a copy that says "closed" may be left over from before the last start.
-    let rank = |mark: HighWaterMark| (mark.position, !mark.is_closed);
+    // At the same position, a copy that says "closed" may be left over from before the last start,
+    // and one that names a journal is from before its replay or an orderly stop.
+    let rank = |mark: HighWaterMark| (mark.position, mark.journal.is_none(), !mark.is_closed);
 
     let mut newest: Option<HighWaterMark> = None;
     for bytes in copies.iter().flatten() {

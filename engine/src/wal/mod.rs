@@ -141,6 +141,12 @@
 //! seconds ([`Wal::raise_high_water_mark`]). After a crash, only the loss of the batches since then
 //! goes undetected.
 //!
+//! # Group commit
+//!
+//! On a disk that allows few writes per second, a batch may become durable in the node's
+//! [`journal`] instead of its segment ([`Durability`]). The journal is replayed into the segments
+//! before recovery, so all of the above holds unchanged.
+//!
 //! # An orderly stop
 //!
 //! An orderly stop *closes* the WAL ([`Wal::close`]). It writes the pending batch and an empty one.
@@ -182,6 +188,7 @@ mod size;
 mod spans;
 pub mod batch;
 pub mod high_water_mark;
+pub mod journal;
 
 #[cfg(test)]
 mod tests;
@@ -195,6 +202,7 @@ pub use groups::GroupRow;
 use groups::Groups;
 use high_water_mark::HighWaterMark;
 pub use inspect::{Found, inspect};
+use journal::JournalId;
 use rkyv::util::AlignedVec;
 use room::Room;
 pub use room::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENTS_MIN, SEGMENTS_RESERVED};
@@ -351,6 +359,23 @@ pub struct Write {
     /// two files. After syncing the batch, the caller writes and syncs the first file, then the
     /// second.
     pub high_water_mark: Option<HighWaterMark>,
+    /// The way in which the caller makes the write durable.
+    pub durability: Durability,
+}
+
+/// A way to make a write durable, once its bytes are in its segment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Durability {
+    /// The caller syncs the segment.
+    Segment,
+    /// The caller syncs the segment, and also the previous one, whose last batches may be durable
+    /// only in the journal.
+    TwoSegments {
+        /// The slot of the previous segment.
+        previous_slot: u32,
+    },
+    /// The caller offers the batch to the [`journal`]. If that declines, it syncs the segment.
+    Journal,
 }
 
 /// A step of an orderly stop.
@@ -358,6 +383,8 @@ pub struct Write {
 pub enum Closing {
     /// The caller performs this write, and then asks for the next step.
     Write(Write),
+    /// The caller syncs the segment in this slot, and then asks for the next step.
+    Sync(u32),
     /// The caller stores this high-water mark in both files, which ends the stop.
     Done(HighWaterMark),
 }
@@ -399,6 +426,11 @@ pub enum WalError {
         "E133 both copies of the WAL's high-water mark are damaged, so the last synced position is unknown"
     )]
     HighWaterMarkDamaged,
+    /// The high-water mark names a journal that could not be replayed.
+    #[error(
+        "E139 the WAL's last batches cannot be restored from the file JOURNAL: that file or the newest segment is missing, damaged or an older copy"
+    )]
+    JournalLost,
     /// The WAL was written in a newer format than this build supports.
     #[error(
         "E103 the WAL has format version {got}, but this version reads only formats up to {known}. Start the newer version"
@@ -501,6 +533,10 @@ pub struct Wal {
     high_water: Position,
     /// True if the pending batch comes with a high-water mark, even if it opens no segment.
     is_high_water_raise_requested: bool,
+    /// The node's journal, once the WAL uses it.
+    journal: Option<JournalId>,
+    /// The slot of the segment whose last batches may be durable only in the journal.
+    unsynced_slot: Option<u32>,
     /// True if the previous run closed the WAL.
     was_closed: bool,
     /// True if the segments were deleted while they were open.
@@ -532,8 +568,7 @@ impl Wal {
     /// [`Wal::high_water_mark`].
     ///
     /// # Errors
-    /// [`WalError::Damaged`], [`WalError::Lost`] or [`WalError::NewerFormat`]. The caller must then
-    /// discard everything passed to `visit`.
+    /// [`WalError`]. The caller must then discard everything passed to `visit`.
     ///
     /// # Panics
     /// When the configuration is out of its limits.
@@ -574,7 +609,15 @@ impl Wal {
             wal: self.id,
             position: self.last_required_batch.min(self.synced),
             is_closed: false,
+            journal: None,
         }
+    }
+
+    /// Lets later batches become durable in a journal. The next batch first stores a high-water
+    /// mark that names it.
+    pub fn use_journal(&mut self, journal: JournalId) {
+        self.journal = Some(journal);
+        self.is_high_water_raise_requested = true;
     }
 
     /// True if the previous run closed the WAL. Otherwise recovery may have taken a damaged last
@@ -591,13 +634,17 @@ impl Wal {
         assert!(self.in_flight.is_none(), "each write is synced before the next step");
 
         self.request_empty_batch();
-        match self.seal() {
-            Some(write) => Closing::Write(write),
-            None => {
-                let is_closed = self.pending_records == 0;
-                Closing::Done(HighWaterMark { is_closed, ..self.high_water_mark() })
-            }
+        if let Some(write) = self.seal() {
+            return Closing::Write(write);
         }
+
+        // The last mark names no journal, so the segments must be complete without it.
+        if let Some(slot) = self.unsynced_slot.take() {
+            return Closing::Sync(slot);
+        }
+
+        let is_closed = self.pending_records == 0;
+        Closing::Done(HighWaterMark { is_closed, ..self.high_water_mark() })
     }
 
     /// Returns the pages of torn writes. The caller must zero and sync them before writing to the

@@ -60,6 +60,11 @@ pub(super) fn recover(
 ) -> Result<Wal, WalError> {
     assert!(config.segments_max >= SEGMENTS_MIN, "a WAL needs a few segments");
 
+    // Replaying the journal removes its id from the mark.
+    if high_water_mark.is_some_and(|mark| mark.journal.is_some()) {
+        return Err(WalError::JournalLost);
+    }
+
     let live = find_live(segments)?;
     let mut replayed = Replayed::new(&config.groups);
     for (at, head) in live.iter().enumerate() {
@@ -135,6 +140,8 @@ fn resume_writing(
         last_required_batch: replayed.last,
         high_water: replayed.last,
         is_high_water_raise_requested: false,
+        journal: None,
+        unsynced_slot: None,
         was_closed,
         has_lost_files: false,
         sealed_bytes: AlignedVec::new(),

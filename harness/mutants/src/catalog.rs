@@ -52,8 +52,8 @@ pub enum Detector {
     Raft,
     /// The model checker for the near-cache protocol.
     Cache,
-    /// The engine's scripted tests of copies, restarts, room, sessions, splits, time and
-    /// subscriptions, for cases that random seeds rarely reach.
+    /// The engine's scripted tests of copies, restarts, room, sessions, splits, time,
+    /// subscriptions, lingering and the journal, for cases that random seeds rarely reach.
     Engine,
     /// The client core's scripted tests of splits and gateways.
     Client,

@@ -73,6 +73,7 @@ impl Detector {
                     "tests::cache::ops::",
                     "topics::subscriptions::",
                     "wal::tests::growth::",
+                    "wal::tests::journal::",
                     "wal::tests::scrub::",
                 ],
             ),

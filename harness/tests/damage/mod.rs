@@ -2,6 +2,7 @@
 //! what to do.
 
 mod copies;
+mod journal;
 mod running;
 mod table;
 

@@ -8,7 +8,7 @@
 use crate::io::ring::{Park, Ring, RingError, SMALL_SIZES};
 use crate::storage::wal::{PAGE_BYTES, Wal, Writer, segments};
 use engine::ids::Position;
-use engine::wal::Write;
+use engine::wal::{Durability, Write};
 use memmap2::MmapMut;
 use std::io;
 use std::path::Path;
@@ -44,7 +44,7 @@ pub fn measure(
     }
 
     segments::ensure(dir, SEGMENT_BYTES, writer)?;
-    let mut wal = Wal::open(dir, writer, SEGMENT_BYTES)?;
+    let mut wal = Wal::open(dir, writer, SEGMENT_BYTES, None)?;
     let mut ring = Ring::new(SMALL_SIZES).map_err(|error: RingError| io::Error::other(error))?;
     let mut buffer = MmapMut::map_anon(bytes)?;
 
@@ -62,7 +62,14 @@ pub fn measure(
             offset = 0;
         }
         let position = Position(append_number);
-        let write = Write { slot: 0, offset, length: bytes, position, high_water_mark: None };
+        let write = Write {
+            slot: 0,
+            offset,
+            length: bytes,
+            position,
+            high_water_mark: None,
+            durability: Durability::Segment,
+        };
 
         std::thread::sleep(pause);
         let since = Instant::now();

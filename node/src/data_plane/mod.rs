@@ -34,7 +34,7 @@ use engine::timing::Timing;
 use futures_lite::future::block_on;
 use glommio::{LocalExecutorBuilder, Placement};
 use rustix::thread::{CpuSet, sched_setaffinity};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -307,6 +307,11 @@ impl DataPlane {
     /// [`DataPlane::join`].
     pub fn stop(&self) {
         self.common.stop();
+    }
+
+    /// True once the threads were asked to end.
+    pub fn is_stopping(&self) -> bool {
+        self.common.stopping.load(Ordering::Acquire)
     }
 
     /// Waits until every thread has ended.

@@ -6,6 +6,7 @@ use crate::mailbox::{Post, ToControl};
 use crate::net::{BufferLimits, ConnectionLimits};
 use crate::storage::snapshots::LoadError;
 use crate::storage::wal::Writer;
+use crate::storage::wal::journal::Journal;
 use engine::engine::EngineConfig;
 use engine::ids::{GroupId, Index, NodeId};
 use std::net::TcpListener;
@@ -37,6 +38,8 @@ pub struct Plan {
     pub cpu_limit: CpuLimit,
     /// The method of writing the WAL.
     pub writer: Writer,
+    /// The journal through which the engines commit in groups, if any.
+    pub journal: Option<Journal>,
     /// The size of a WAL segment.
     pub segment_bytes: u64,
     /// Makes the configuration of each engine.

@@ -30,7 +30,7 @@ pub use error::ConfigError;
 pub use host::Host;
 pub use memory::MemoryBudget;
 pub use security::SecurityConfig;
-pub use values::{Bytes, Io, LogFormat, Peers, Pin, ReadMode, SecurityMode, Wal};
+pub use values::{Bytes, GroupCommit, Io, LogFormat, Peers, Pin, ReadMode, SecurityMode, Wal};
 
 use crate::descriptors;
 use addresses::Addresses;
@@ -129,7 +129,7 @@ EXIT CODES:
   69  the node cannot listen on an address (E130, E131)
   71  the host lacks a requirement: kernel version, io_uring, locked memory, threads or open files
       (E132, E30x except E306)
-  73  the data directory cannot be used (E10x, E11x, E12x, E133, E134, E136, E137, E306)
+  73  the data directory cannot be used (E10x, E11x, E12x, E133, E134, E136-E139, E306)
       recover: no data was found, a majority is reachable, or --accept-loss is missing (E150-E152)
   74  a running node had an I/O error or met an unsupported feature level (E20x except E202)
       restore, recover: an I/O error (E127, E153)
@@ -433,6 +433,10 @@ settings! {
     /// auto]
     #[arg(long, env = "TERCET_WAL", value_name = "auto|mapped|direct", help_heading = "Machine")]
     wal: Wal,
+    /// Whether one disk write commits the batches of all engines: on, off, or auto, which measures
+    /// the disk at each start, and chooses on if it limits the writes per second [default: auto]
+    #[arg(long, env = "TERCET_GROUP_COMMIT", value_name = "auto|on|off", help_heading = "Machine")]
+    group_commit: GroupCommit,
     /// The size of a WAL segment, from 17MiB to 4GiB. It is fixed once the node belongs to a
     /// cluster [default: 64MiB, or less on a small disk]
     #[arg(long, env = "TERCET_SEGMENT_SIZE", value_name = "BYTES", help_heading = "Machine")]
@@ -560,6 +564,8 @@ pub struct Config {
     pub pin: Pin,
     /// The WAL write method.
     pub wal: Wal,
+    /// The choice of group commit that was asked for.
+    pub group_commit: GroupCommit,
     /// The I/O backend that was asked for.
     pub io: Io,
     /// The WAL segment size of a new data directory, in bytes.
@@ -662,6 +668,7 @@ impl Config {
             pin: settings.pin.unwrap_or_default(),
             io: settings.io.unwrap_or_default(),
             wal: settings.wal.unwrap_or_default(),
+            group_commit: settings.group_commit.unwrap_or_default(),
             segment_bytes,
             has_segment_size: settings.segment_size.is_some(),
             segments_max: settings.segments_max.unwrap_or(default_segments_max),
@@ -754,6 +761,7 @@ impl Config {
             pin: Some(self.pin.clone()),
             io: Some(self.io),
             wal: Some(self.wal),
+            group_commit: Some(self.group_commit),
             segment_size: Some(Bytes(self.segment_bytes)),
             segments_max: Some(self.segments_max),
             cache_size: self.cache_bytes_max.map(Bytes),

@@ -287,6 +287,16 @@ words! {
         /// One `O_DIRECT` write with `RWF_DSYNC`.
         "direct" Direct,
     }
+    /// Whether a node's engines commit in groups.
+    GroupCommit {
+        /// They do if the disk limits the writes per second.
+        #[default]
+        "auto" Auto,
+        /// They share the writes of one journal.
+        "on" On,
+        /// Each engine syncs its own WAL.
+        "off" Off,
+    }
     /// The method that makes reads linearizable.
     ReadMode {
         /// The leader answers locally while its lease is valid.

@@ -18,6 +18,7 @@
 //!   for its peers at stale addresses. The exception is a deleted data directory, from which the
 //!   node never restarts.
 
+mod disk_limit;
 mod headroom;
 mod leaders;
 mod notes;
@@ -234,6 +235,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let finish_timings = timings::observe(&state);
     http::spawn(headroom::measure(data_plane.clone(), setup.dir.path().to_owned(), site.memory));
     http::spawn(watch_files(data_plane.clone()));
+    http::spawn(disk_limit::watch(Rc::clone(&state)));
     http::spawn(leaders::watch(Rc::clone(&state)));
 
     let mut bell = doorbell(&setup.inbox)?;
@@ -290,10 +292,8 @@ impl FileThreads {
         state: &State,
     ) -> Result<FileThreads, Fatal> {
         let data_plane = &state.data_plane;
-        let Manifest { writer, segment_bytes, .. } = manifest;
-        let data_dir = dir.path().to_owned();
 
-        let segment_writers = Writers { data_dir, writer, segment_bytes, segments_max }
+        let segment_writers = Writers::new(dir.path(), &manifest, &state.facts, segments_max)
             .start_segments(data_plane, Arc::clone(&state.segments_made))
             .map_err(|e| Fatal::WalWrite(format!("cannot start the segment threads: {e}")))?;
         let (manifest_updates, manifest_writer) =
@@ -584,6 +584,10 @@ impl WeakDataPlane {
         written.or_else(|error| if self.has_lost_files() { Ok(()) } else { Err(error) })
     }
 
+    fn is_stopping(&self) -> bool {
+        self.0.upgrade().is_none_or(|plane| plane.is_stopping())
+    }
+
     fn lost_files(&self) -> Option<Fatal> {
         self.0.upgrade().and_then(|plane| plane.lost_files())
     }
@@ -626,6 +630,7 @@ struct State {
     /// The number of times that the manifest was found damaged.
     manifests_damaged: Arc<AtomicU64>,
     spans: Arc<Tally>,
+    disk_advice: RefCell<Option<String>>,
     fatal: RefCell<Option<Fatal>>,
     queries: Queries,
     prober: Prober,
@@ -650,6 +655,7 @@ impl State {
             segments_made: Arc::default(),
             manifests_damaged: Arc::default(),
             spans: Arc::default(),
+            disk_advice: RefCell::default(),
             fatal: RefCell::default(),
             queries: Queries::default(),
             prober: Prober::new(guard.tls().cloned()),
@@ -746,6 +752,7 @@ impl State {
         let fatal = self.fatal.borrow().clone();
         let is_stopping = fatal.is_some() || self.shutdown.get() != Shutdown::Running;
         Gathered {
+            disk_advice: self.disk_advice.borrow().clone(),
             damaged_files,
             lacking,
             engines,

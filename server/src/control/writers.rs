@@ -2,17 +2,18 @@
 
 use super::workers::{Jobs, Workers};
 use super::{FULL_RETRY, State, WeakDataPlane};
-use crossbeam::channel::{RecvTimeoutError, Select, Sender};
+use crate::telemetry::status::Facts;
+use crossbeam::channel::{RecvTimeoutError, Sender};
 use node::fatal::Fatal;
 use node::mailbox::ToCore;
 use node::storage::data_dir::{DataDir, Manifest};
 use node::storage::files;
-use node::storage::wal::segments::Pace;
+use node::storage::wal::segments::{Need, Pace, WalActivity};
 use node::storage::wal::{self, Writer, segments};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -35,13 +36,27 @@ pub type Nodes = Arc<[u8]>;
 /// The settings of the background writers.
 #[derive(Clone)]
 pub struct Writers {
-    pub data_dir: PathBuf,
-    pub writer: Writer,
-    pub segment_bytes: u64,
-    pub segments_max: u32,
+    data_dir: PathBuf,
+    writer: Writer,
+    segment_bytes: u64,
+    segments_max: u32,
+    has_group_commit: bool,
+    /// The node's turn to write zeros.
+    zeroing_turn: Arc<Mutex<()>>,
 }
 
 impl Writers {
+    pub fn new(data_dir: &Path, manifest: &Manifest, facts: &Facts, segments_max: u32) -> Writers {
+        Writers {
+            data_dir: data_dir.to_owned(),
+            writer: manifest.writer,
+            segment_bytes: manifest.segment_bytes,
+            segments_max,
+            has_group_commit: facts.has_group_commit,
+            zeroing_turn: Arc::default(),
+        }
+    }
+
     /// Starts the threads that create WAL segment files, and count the finished ones in
     /// `segments_made`.
     pub fn start_segments(
@@ -74,9 +89,16 @@ impl Writers {
             // The pace of the zero-filling depends on the WAL writes of the engine's data thread.
             // That thread's counters are gone once the data plane has been dropped.
             let Some(counters) = data_plane.counters_of(engine) else { return };
-            let wal_bytes_written = || counters.write_bytes.sum.get();
-            let is_urgent = || self.is_urgent(slot, jobs);
-            let pace = Pace::Throttled { written: &wal_bytes_written, is_urgent: &is_urgent };
+            let observe = || WalActivity {
+                writes: counters.write_bytes.count(),
+                bytes: counters.write_bytes.sum.get(),
+                need: if data_plane.is_stopping() {
+                    Need::Never
+                } else {
+                    self.need_for_zeros(slot, jobs)
+                },
+            };
+            let pace = Pace::Background { observe: &observe, turn: &self.zeroing_turn };
 
             let prepare = || segments::prepare(&path, self.segment_bytes, self.writer, pace);
             match files::retry_for_descriptor("a segment", prepare) {
@@ -96,18 +118,17 @@ impl Writers {
         }
     }
 
-    /// True if the zero-filling of WAL segment file number `slot` must finish soon.
-    /// `jobs` is the queue of requests for more segments. There are three cases:
-    ///
-    /// - Another request is queued. This means that the engine has opened the segment before
-    ///   `slot`, and needs `slot` next.
-    /// - `jobs` is closed, because the node is stopping.
-    /// - `slot` is the last segment that the WAL may have, so no further request will come to
-    ///   signal the first case.
-    fn is_urgent(&self, slot: u32, jobs: &Jobs<SegmentJob>) -> bool {
-        let mut select = Select::new();
-        select.recv(jobs);
-        slot + 1 >= self.segments_max || select.try_ready().is_ok()
+    /// The WAL's need for the zeros of the segment in `slot`. `jobs` is the queue of requests for
+    /// more segments.
+    fn need_for_zeros(&self, slot: u32, jobs: &Jobs<SegmentJob>) -> Need {
+        if self.has_group_commit {
+            return Need::Never;
+        }
+
+        // An engine asks for another segment when it opens the one before `slot`. After the last
+        // segment that it may have, no such request comes.
+        let is_last = slot + 1 >= self.segments_max;
+        if is_last || !jobs.is_empty() { Need::Next } else { Need::Later }
     }
 }
 
@@ -197,16 +218,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_is_urgent_as_the_last_one_before_another_and_at_a_stop() {
-        let (data_dir, writer) = (PathBuf::new(), Writer::Direct);
-        let writers = Writers { data_dir, writer, segment_bytes: 1 << 20, segments_max: 12 };
-        let (wants, wanted) = crossbeam::channel::bounded(1);
-        assert_eq!([10, 11].map(|slot| writers.is_urgent(slot, &wanted)), [false, true]);
-        wants.send((0, SegmentJob::Make { slot: 3 })).unwrap();
-        assert!(writers.is_urgent(2, &wanted));
-        wanted.recv().unwrap();
-        assert!(!writers.is_urgent(3, &wanted));
-        drop(wants);
-        assert!(writers.is_urgent(3, &wanted));
+    fn zeros_are_needed_next_for_the_last_segment_or_before_another_and_never_with_a_journal() {
+        let writers = Writers {
+            data_dir: PathBuf::new(),
+            writer: Writer::Direct,
+            segment_bytes: 1 << 20,
+            segments_max: 12,
+            has_group_commit: false,
+            zeroing_turn: Arc::default(),
+        };
+        let (requests, jobs) = crossbeam::channel::bounded(1);
+        assert_eq!(writers.need_for_zeros(10, &jobs), Need::Later);
+        assert_eq!(writers.need_for_zeros(11, &jobs), Need::Next);
+
+        requests.send((0, SegmentJob::Make { slot: 3 })).unwrap();
+        assert_eq!(writers.need_for_zeros(2, &jobs), Need::Next);
+
+        let with_journal = Writers { has_group_commit: true, ..writers };
+        assert_eq!(with_journal.need_for_zeros(2, &jobs), Need::Never);
     }
 }

@@ -6,6 +6,7 @@
 
 mod data_dir;
 mod failure;
+mod group_commit;
 mod health;
 mod ignored;
 mod join;

@@ -4,6 +4,7 @@
 use super::LOG_TARGET;
 use super::data_dir::ensure_durable_writer;
 use super::failure::Failure;
+use super::group_commit;
 use super::join::Node;
 use super::plan::{DescriptorShares, choose_cpus, divide_descriptors, make_config};
 use super::regroup::regroup;
@@ -33,9 +34,7 @@ const EXIT_NOT_STOPPED: i32 = 75;
 
 /// Runs the data and control planes until a stop is requested or a fatal error occurs.
 pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
-    // Adapt the WAL writer and the engine count to this host first. The rest depends on them.
-    ensure_durable_writer(&mut node.manifest, node.dir.path());
-    node.manifest = regroup(&node.config, &node.dir, node.manifest)?;
+    let group_commit = prepare_storage(&mut node)?;
 
     // Each WAL gets its own limit. Code that needs one limit for all of them, such as the budget of
     // file descriptors, uses the largest.
@@ -45,7 +44,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     let threads = node.config.threads(node.manifest.engines);
     log_unused_cores(threads, node.config.cores);
     let cpus = choose_cpus(&node.config.pin, threads);
-    let mut facts = collect_facts(&node, threads, cpus.clone(), backend::current()?);
+    let mut facts = collect_facts(&node, threads, cpus.clone(), backend::current()?, &group_commit);
 
     let data_dir = node.dir.path().to_owned();
     let engine_dirs = prepare_engine_dirs(&data_dir, node.manifest.engines)?;
@@ -69,6 +68,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         cpus,
         cpu_limit: Host::of_process().cpu_limit(),
         writer,
+        journal: group_commit.journal,
         segment_bytes,
         make_config,
         peers: node.config.peers.addresses().into_iter().collect(),
@@ -127,6 +127,18 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Completes the WALs of the last run, and decides how this run writes them.
+fn prepare_storage(node: &mut Node) -> Result<group_commit::Choice, Failure> {
+    // The replay may need space on a full disk, so free what is of no use first.
+    wal_size::remove_unfinished_segments(node.dir.path(), node.manifest.engines);
+    let last_journal = group_commit::replay_journal(node.dir.path(), &node.manifest)?;
+
+    // Adapt the WAL writer and the engine count to this host. Group commit depends on both.
+    ensure_durable_writer(&mut node.manifest, node.dir.path());
+    node.manifest = regroup(&node.config, &node.dir, node.manifest.clone())?;
+    Ok(group_commit::choose(&node.config, node.dir.path(), &node.manifest, last_journal))
+}
+
 fn log_unused_cores(threads: u32, cores: u32) {
     if threads < cores {
         info!(target: LOG_TARGET, "using {threads} threads, one per engine, though --cores is {cores}");
@@ -175,7 +187,13 @@ fn snapshots_failed(engine_dir: &Path, e: &io::Error) -> Failure {
 }
 
 /// Collects the facts about this node that do not change while it runs.
-fn collect_facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chosen) -> Facts {
+fn collect_facts(
+    node: &Node,
+    threads: u32,
+    cpus: Option<Vec<usize>>,
+    io: &Chosen,
+    group_commit: &group_commit::Choice,
+) -> Facts {
     let Node { config, manifest, .. } = node;
 
     // Report the sizes that are in effect, which may differ from the configured ones.
@@ -199,6 +217,8 @@ fn collect_facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chose
         io_why: io.why.clone(),
         writer: manifest.writer.name(),
         writer_why: manifest.writer_why.clone(),
+        has_group_commit: group_commit.journal.is_some(),
+        group_commit_why: group_commit.why.clone(),
         listen: node.data_address.to_string(),
         advertise: node.advertised.clone(),
         http: node.http_address.to_string(),

@@ -8,22 +8,25 @@ use node::storage::wal::segments;
 use std::path::Path;
 use tracing::warn;
 
-/// Returns the maximum number of segments in each engine's WAL, and warns if they do not fit the
-/// disk. First deletes the temporary files of half-created segments.
-pub(super) fn segment_limits(config: &Config, manifest: &Manifest) -> Vec<u32> {
-    let mut allocated_counts = Vec::with_capacity(manifest.engines as usize);
-    for engine in 0..manifest.engines {
-        let dir = segments::engine_dir(&config.data_dir, engine);
+/// Deletes the temporary files of half-created segments.
+pub(super) fn remove_unfinished_segments(data_dir: &Path, engines: u32) {
+    for engine in 0..engines {
         // Ignore a failure, because a new engine has no directory yet.
-        let _ = segments::remove_unfinished(&dir);
-        allocated_counts.push(count_allocated_segments(&dir));
+        let _ = segments::remove_unfinished(&segments::engine_dir(data_dir, engine));
     }
+}
+
+/// Returns the maximum number of segments in each engine's WAL, and warns if they do not fit the
+/// disk.
+pub(super) fn segment_limits(config: &Config, manifest: &Manifest) -> Vec<u32> {
+    let engine_dirs = (0..manifest.engines).map(|it| segments::engine_dir(&config.data_dir, it));
+    let allocated_counts = engine_dirs.map(|dir| count_allocated_segments(&dir));
 
     // This is the free space plus the space that the WALs already occupy.
     let available_bytes = segments::available_bytes(&config.data_dir);
     let space = WalSpace::of(available_bytes, manifest.engines);
     let limit_of = |allocated| config.segments_in(space, manifest.segment_bytes, allocated);
-    let limits = Vec::from_iter(allocated_counts.into_iter().map(limit_of));
+    let limits = Vec::from_iter(allocated_counts.map(limit_of));
 
     let needed_bytes = u64::from(limits.iter().sum::<u32>()) * manifest.segment_bytes;
     if needed_bytes > available_bytes {

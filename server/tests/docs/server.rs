@@ -58,6 +58,8 @@ fn scraped() -> String {
         io: "uring",
         io_why: String::new(),
         writer_why: String::new(),
+        has_group_commit: false,
+        group_commit_why: String::new(),
         listen: String::new(),
         advertise: String::new(),
         http: String::new(),
@@ -68,6 +70,7 @@ fn scraped() -> String {
     };
     let gathered = Gathered {
         damaged_files: 0,
+        disk_advice: None,
         engines: vec![],
         counters: vec![],
         notes: NoteCounts::default(),

@@ -108,6 +108,7 @@ fn one_copy_of_the_high_water_mark_is_enough() {
         wal: world.wal.high_water_mark().wal,
         position: Position(1),
         is_closed: false,
+        journal: None,
     };
     let torn = world.high_water_marks[0].clone().map(|mut bytes| {
         bytes[24] ^= 1;
@@ -140,8 +141,11 @@ fn an_unreadable_high_water_mark_is_damage_but_a_missing_one_is_not() {
 fn a_high_water_mark_of_another_wal_is_damage() {
     let (world, _) = long();
     let HighWaterMark { wal, position, .. } = world.wal.high_water_mark();
-    let other =
-        Some(HighWaterMark { wal: wal ^ 1, position, is_closed: false }.to_bytes().to_vec());
+    let other = Some(
+        HighWaterMark { wal: wal ^ 1, position, is_closed: false, journal: None }
+            .to_bytes()
+            .to_vec(),
+    );
     assert!(is_damage(&world.disk, &[other.clone(), other]));
 }
 
@@ -149,11 +153,11 @@ fn a_high_water_mark_of_another_wal_is_damage() {
 fn a_high_water_mark_of_a_newer_version_is_named() {
     let (world, _) = long();
     let mut bytes = world.high_water_marks[0].clone().expect("it was kept");
-    bytes[8] = 2;
+    bytes[8] = 3;
     let sum = wire::crc::sum(&bytes[4..]);
     bytes[..4].copy_from_slice(&sum.to_le_bytes());
     let refused = open_with(&world.disk, [Some(&bytes), None], 9).map(|_| ());
-    assert_eq!(refused, Err(WalError::NewerFormat { got: 2, known: 1 }));
+    assert_eq!(refused, Err(WalError::NewerFormat { got: 3, known: 2 }));
 }
 
 #[test]

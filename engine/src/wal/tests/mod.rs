@@ -5,6 +5,7 @@ mod close;
 mod crash;
 mod damage;
 mod growth;
+mod journal;
 mod lost;
 mod salvage;
 mod scrub;

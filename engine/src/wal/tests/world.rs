@@ -294,6 +294,7 @@ impl World {
                     self.sealed = self.now.clone();
                     self.sync();
                 }
+                Closing::Sync(_) => {}
                 Closing::Done(mark) => {
                     return self.high_water_marks.fill(Some(mark.to_bytes().to_vec()));
                 }
@@ -396,7 +397,7 @@ fn pages_of(write: Write) -> impl Iterator<Item = (u32, u64)> {
 
 /// Copies the recovered commit indexes into `expected`, so that a comparison ignores them. Recovery
 /// may find a lower commit index than expected, because not every change of it is stored.
-fn forget_commit(expected: &mut Oracle, found: &Oracle) {
+pub fn forget_commit(expected: &mut Oracle, found: &Oracle) {
     for (e, f) in expected.iter_mut().zip(found) {
         e.commit = f.commit;
     }

@@ -143,6 +143,7 @@ const CLIENTS: &[(&str, &[&str])] = &[
     ("a topic", &["is deleted with several partitions"]),
     ("page", &["saved", "read", "unreadable", "damaged", "backed up"]),
     ("engines", &["more", "fewer"]),
+    ("journal", &["accepted", "declined"]),
     ("a page that rots", &["loses its messages", "waits for a replica"]),
     ("scrubbing finds", &["a high-water mark", "a segment", "a snapshot"]),
     ("a reverted majority", &["is refilled", "is reported"]),

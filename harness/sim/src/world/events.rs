@@ -20,6 +20,8 @@ pub(super) enum Event {
     Reply { from: EngineId, conn: ConnId, bytes: Vec<u8> },
     /// An engine's WAL write has reached the disk.
     Written { engine_id: EngineId, incarnation: u64, position: Position },
+    /// A block of a node's journal is synced.
+    JournalWritten { node: u32, incarnation: u64 },
     /// A WAL segment is ready for writing.
     Segment { engine_id: EngineId, incarnation: u64, slot: u32 },
     /// A snapshot is on the disk.

@@ -17,7 +17,7 @@ mod drills;
 mod engines;
 mod events;
 mod faults;
-
+mod journal;
 mod nodes;
 mod outages;
 mod pages;
@@ -54,6 +54,7 @@ use engine::time::{Elapsed, Time};
 use engines::EngineSlot;
 use events::Event;
 use hosts::Host;
+use journal::NodeJournal;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use trace::Trace;
@@ -77,6 +78,10 @@ struct Node {
     build: Build,
     /// The last measurement of the node's memory and disk since it started, and its time.
     measured: Option<(Measurement, Time)>,
+    /// The journal of a running node that commits in groups.
+    journal: Option<NodeJournal>,
+    /// The random stream for the node's journals.
+    journal_rng: Random,
 }
 
 /// A simulated cluster.
@@ -175,7 +180,7 @@ struct World {
 }
 
 impl Node {
-    fn new(id: u32, slots: Vec<EngineSlot>, build: Build) -> Node {
+    fn new(id: u32, slots: Vec<EngineSlot>, options: &Options) -> Node {
         Node {
             slots,
             incarnation: 0,
@@ -183,8 +188,10 @@ impl Node {
             full_until: Time(0),
             member_list: Vec::new(),
             is_initial: id < INITIAL_MEMBERS,
-            build,
+            build: Build::first(options),
             measured: None,
+            journal: None,
+            journal_rng: Random::new(options.seed ^ 0x6a6f_7572_6e61_0000 ^ u64::from(id)),
         }
     }
 }
@@ -200,7 +207,7 @@ impl World {
         let nodes = Vec::from_iter((0..count).map(|id| {
             let slots =
                 EngineSlot::of_node(layout, &mut seeds, &mut siblings, conditions.segment_bytes);
-            Node::new(id, slots, Build::first(&options))
+            Node::new(id, slots, &options)
         }));
         let mut clock_rng = Random::new(options.seed ^ 0x636c_6f63_6b73_0000);
         let off = conditions.clocks_off_millionths_max;

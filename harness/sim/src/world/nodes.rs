@@ -185,7 +185,10 @@ impl World {
             let slot = self.slot_mut(at);
             let engine = slot.engine.as_ref().expect("only a live engine asks for a write");
             slot.disk.begin_write(write, engine.in_flight());
-            self.sync(at, write.position);
+            let is_journaled = self.offer_to_journal(at, &write);
+            if !is_journaled {
+                self.sync(at, write.position);
+            }
         }
         let mut sent = Ok(());
         effects.peers.drain(|to, bytes| {
@@ -368,7 +371,10 @@ impl World {
         let slot = &mut node.slots[at.engine as usize];
         let Some(engine) = &slot.engine else { return };
         match slot.disk.finish_write(engine.in_flight()) {
-            Progress::Done => self.deliver(at, Incoming::Synced(position)),
+            Progress::Done => {
+                self.release_journal(at);
+                self.deliver(at, Incoming::Synced(position));
+            }
             Progress::HighWater => self.write_high_water(at, position),
         }
     }
@@ -376,10 +382,14 @@ impl World {
     /// Schedules the completion of an engine's write.
     fn sync(&mut self, at: EngineId, position: Position) {
         let incarnation = self.nodes[at.node as usize].incarnation;
-        let slow = if self.conditions.slow_node == Some(at.node) { 20 } else { 1 };
-        let most = self.conditions.sync_micros_max * slow;
-        let takes = Duration::from_micros(self.network.u64(60..most.min(100_000)));
+        let takes = self.draw_sync_time(at.node);
         self.schedule(takes, Event::Written { engine_id: at, incarnation, position });
+    }
+
+    pub(super) fn draw_sync_time(&mut self, node: u32) -> Duration {
+        let slow = if self.conditions.slow_node == Some(node) { 20 } else { 1 };
+        let most = self.conditions.sync_micros_max * slow;
+        Duration::from_micros(self.network.u64(60..most.min(100_000)))
     }
 
     /// Schedules the write of one copy of the WAL's high-water mark after a new segment is opened,
@@ -474,6 +484,7 @@ impl World {
             self.slot_mut(*at).engine = Some(engine);
         }
 
+        self.start_journal(id);
         self.poll_host(id);
         for at in ids {
             self.tell_start(at);
@@ -620,10 +631,13 @@ impl World {
         }
         let node = &mut self.nodes[id as usize];
         node.incarnation += 1;
-        for slot in &mut node.slots {
+        let journal = node.journal_after_crash();
+        node.journal = None;
+        for (number, slot) in (0..).zip(&mut node.slots) {
             slot.turn_at = Time::MAX;
             if let Some(engine) = slot.engine.take() {
                 slot.disk.crash(engine.in_flight());
+                slot.disk.replay_journal(journal.as_deref(), number);
             }
         }
         event_log::line(self.now, format_args!("node {} crashes", id + 1));

@@ -7,7 +7,7 @@ use super::events::{Event, Incoming};
 use super::trace::{CLIENT_STEP, TURN, number_of};
 use crate::Failure;
 use crate::layout::EngineId;
-use engine::ids::ConnId;
+use engine::ids::{ConnId, GroupId, Index};
 use engine::time::{Duration, Time};
 use std::cmp::Reverse;
 
@@ -78,6 +78,9 @@ impl World {
                 self.on_request_frame(to, conn, incarnation, frame)
             }
             Event::Reply { from, conn, bytes } => self.on_reply(from, conn, &bytes)?,
+            Event::JournalWritten { node, incarnation } => {
+                self.on_journal_written(node, incarnation)
+            }
             Event::Written { engine_id, incarnation, position } => {
                 self.on_written(engine_id, incarnation, position)
             }
@@ -85,10 +88,7 @@ impl World {
                 self.on_segment_made(engine_id, incarnation, slot)
             }
             Event::Saved { engine_id, incarnation, group, index } => {
-                if self.finishes_write(engine_id.node, incarnation) {
-                    self.slot_mut(engine_id).disk.finish_snapshot(group, index);
-                    self.deliver(engine_id, Incoming::Saved(group, index));
-                }
+                self.on_snapshot_saved(engine_id, incarnation, group, index)
             }
             Event::Update { to, incarnation, update } => {
                 self.arrive(to, incarnation, Incoming::Update(update))
@@ -138,6 +138,13 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    fn on_snapshot_saved(&mut self, at: EngineId, incarnation: u64, group: GroupId, index: Index) {
+        if self.finishes_write(at.node, incarnation) {
+            self.slot_mut(at).disk.finish_snapshot(group, index);
+            self.deliver(at, Incoming::Saved(group, index));
+        }
     }
 
     fn on_segment_made(&mut self, at: EngineId, incarnation: u64, slot: u32) {

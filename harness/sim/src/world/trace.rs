@@ -33,6 +33,7 @@ impl Event {
             Event::Request { to, frame, .. } => (1, number_of(*to), size(frame.len())),
             Event::Reply { conn, bytes, .. } => (2, conn.index, size(bytes.len())),
             Event::Written { engine_id, position, .. } => (3, number_of(*engine_id), position.0),
+            Event::JournalWritten { node, .. } => (34, *node, 0),
             Event::Segment { engine_id, slot, .. } => (4, number_of(*engine_id), u64::from(*slot)),
             Event::Saved { engine_id, index, .. } => (5, number_of(*engine_id), index.0),
             Event::Update { to, .. } => (21, number_of(*to), 0),

@@ -59,7 +59,7 @@ fn a_repair_that_a_crash_cut_off_anywhere_comes_to_the_same_end() {
         let engine_dir = engine_dir(temp.path(), 1);
         let damaged_dir = temp.path().join("engine-01.damaged-1");
         damage(&engine_dir);
-        let mark = HighWaterMark { wal: 7, position: Position(5), is_closed: false };
+        let mark = HighWaterMark { wal: 7, position: Position(5), is_closed: false, journal: None };
         high_water::create(temp.path(), 1, mark).unwrap();
         let cut_off = start(temp.path());
         let plan = repair::plan(&cut_off.manifest().record(), 1, &[]).unwrap();

@@ -136,6 +136,7 @@ impl TestCluster {
             cpus: None,
             cpu_limit: crate::io::polling::CpuLimit::None,
             writer: Writer::Direct,
+            journal: None,
             segment_bytes: SEGMENT,
             make_config: Box::new(make_config),
             // No peers are configured, because the member list already has their addresses.

@@ -45,7 +45,11 @@ pub(super) struct Hosted {
 impl Hosted {
     /// Opens an engine from disk, and repairs it if that is necessary and possible.
     pub fn open(plan: &Plan, number: u32) -> Result<Hosted, StartError> {
-        let Opened { engine, effects, wal } = open::open(plan, number)?;
+        let Opened { mut engine, effects, wal } = open::open(plan, number)?;
+        if let Some(journal) = &plan.journal {
+            engine.offer_journal(journal.id());
+        }
+
         Ok(Hosted {
             number,
             engine,
@@ -122,6 +126,10 @@ impl Hosted {
             Closing::Write(write) => unsafe {
                 self.wal.start(ring, &write, self.engine.in_flight(), token)
             },
+            Closing::Sync(slot) => {
+                self.wal.sync_last_segment(slot)?;
+                self.close_wal(None, ring, token)
+            }
             Closing::Done(mark) => self.wal.store_last_mark(mark),
         }
     }

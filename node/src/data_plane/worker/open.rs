@@ -128,7 +128,8 @@ impl Opening<'_> {
     /// because the segments were synced before they were read.
     fn open_for_writing(&self, engine: &Engine) -> Result<Wal, StartError> {
         let Opening { plan, engine_number, ref dir } = *self;
-        let mut wal = Wal::open(dir, plan.writer, plan.segment_bytes)
+        let journal = plan.journal.as_ref().map(|journal| journal.member(engine_number));
+        let mut wal = Wal::open(dir, plan.writer, plan.segment_bytes, journal)
             .map_err(self.failed("opening WAL segments"))?;
         let mark_files =
             high_water::create(&plan.data_dir, engine_number, engine.high_water_mark())

@@ -7,6 +7,7 @@
 //! DIR/SECURITY              the last security mode, once the node has been secured (`markers`)
 //! DIR/STOPPED               exists while the node must not start (`markers`)
 //! DIR/RESTORING             exists while a restore creates the directory
+//! DIR/JOURNAL               the engines' last batches, if they commit in groups (`wal::journal`)
 //! DIR/engine-KK/            the WAL, snapshots and pages of engine K
 //! DIR/engine-KK.witness     the high-water mark of that WAL (`wal::high_water`)
 //! DIR/engine-KK.damaged-N/  the data of engine K before it was rebuilt; only `recover` reads it (`data_plane::repair`)

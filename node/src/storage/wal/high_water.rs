@@ -24,6 +24,11 @@ use std::path::{Path, PathBuf};
 pub struct Found([Option<Vec<u8>>; HIGH_WATER_MARK_COPIES]);
 
 impl Found {
+    /// The copies as they would be after storing `mark`.
+    pub(super) fn of(mark: HighWaterMark) -> Found {
+        Found(std::array::from_fn(|_| Some(mark.to_bytes().to_vec())))
+    }
+
     /// The raw bytes of each existing copy of the high-water mark.
     pub fn copies(&self) -> Copies<'_> {
         self.0.each_ref().map(Option::as_deref)

@@ -9,7 +9,7 @@
 //!
 //! # How it works
 //!
-//! A segment is allocated, zeroed and synced in advance ([`segments`]), so a write changes no file
+//! A segment is allocated and usually zeroed in advance ([`segments`]), so a write changes no file
 //! system metadata. [`Wal::start`] submits a write, and [`Wal::on_completion`] reports what became
 //! durable. At most one write is in flight.
 //!
@@ -20,6 +20,9 @@
 //!   everywhere. Linux caches a file in units called folios, and changing one byte of a mapping
 //!   dirties a whole folio. With large folios, each sync would write a megabyte. To get 4 KiB
 //!   folios, the segment is zeroed with small writes, and mapped with `MADV_RANDOM`.
+//!
+//! On a node with a [`journal`], neither applies. A write is copied into the page cache, and
+//! becomes durable in the journal or by `fdatasync`, as its [`Durability`] says.
 //!
 //! A new WAL's first two segments are not allocated in advance. They are sparse
 //! ([`segments::ensure_sparse`]), so a write to them may have to allocate blocks. Both `RWF_DSYNC`
@@ -44,10 +47,11 @@
 //!   the kernel may have dropped the dirty pages and marked them clean (Rebello et al., Can
 //!   Applications Recover from fsync Failures?, 2020). For the same reason, recovery evicts a
 //!   segment from the page cache before it reads it.
-//! - A segment gets its final name only when it is all zeros on disk.
+//! - A segment gets its final name only when it durably reads as all zeros.
 
 mod mapped;
 mod pace;
+pub mod journal;
 pub mod segments;
 #[cfg(test)]
 mod tests;
@@ -58,13 +62,13 @@ use crate::fatal::Fatal;
 use crate::io::ring::Ring;
 use engine::ids::Position;
 use engine::limits::WAL_BATCH_BYTES_MAX;
-use engine::wal::Write;
 use engine::wal::high_water_mark::{HIGH_WATER_MARK_COPIES, HighWaterMark};
+use engine::wal::{Durability, Write};
 use memmap2::{Advice, MmapMut, MmapOptions, MmapRaw};
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -107,30 +111,64 @@ impl fmt::Display for Writer {
 /// A segment that is open for writing.
 struct Segment {
     file: File,
-    /// The file's memory mapping. It exists only if the writer is [`Writer::Mapped`] and the file
-    /// is not sparse.
+    /// The file's memory mapping. It exists only if the writer is [`Writer::Mapped`], the file is
+    /// not sparse, and the node has no journal.
     map: Option<MmapRaw>,
     is_sparse: bool,
 }
 
+impl Segment {
+    /// Copies bytes into the page cache, through the mapping if there is one.
+    fn store(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let Some(map) = &self.map else { return self.file.write_all_at(bytes, offset) };
+        let offset = usize::try_from(offset).expect("a segment fits into memory");
+        mapped::store(&self.file, map, offset, bytes)
+    }
+}
+
 /// The result in the completion of a successful `fdatasync`.
 const SYNC_SUCCEEDED: i32 = 0;
+/// The result in the completion of a successful read from an eventfd, which is its length.
+const EVENT_READ: i32 = 8;
 
 /// A write that is under way.
 #[derive(Clone, Copy)]
 struct InFlight {
     position: Position,
-    /// The result with which the next completion reports success: the byte count for a direct
-    /// write, or 0 for an `fdatasync`.
-    success_result: i32,
+    /// The operation whose completion comes next.
+    awaited: Operation,
     /// The slot of the segment that is being written.
     slot: u32,
     /// The token that identifies this write's completions on the I/O ring.
     token: u64,
+    /// The slot of the previous segment, if that is still to be synced.
+    unsynced_previous_slot: Option<u32>,
     /// The mark to write once the segment's bytes are durable, if any.
     high_water_mark: Option<HighWaterMark>,
     /// The number of copies of the high-water mark written so far.
     mark_copies_written: usize,
+}
+
+/// An operation on the I/O ring that is a step of a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Operation {
+    /// A write with `RWF_DSYNC`.
+    DirectWrite { length: u32 },
+    /// The `fdatasync` of a segment, or of a copy of the high-water mark.
+    Sync,
+    /// A read of the eventfd that the journal signals once it has written the batch.
+    JournalSignal,
+}
+
+impl Operation {
+    /// The result with which the operation's completion reports success.
+    fn success_result(self) -> i32 {
+        match self {
+            Operation::DirectWrite { length } => length.cast_signed(),
+            Operation::Sync => SYNC_SUCCEEDED,
+            Operation::JournalSignal => EVENT_READ,
+        }
+    }
 }
 
 /// One engine's segments, open for writing.
@@ -138,6 +176,7 @@ pub struct Wal {
     engine_dir: PathBuf,
     writer: Writer,
     segment_bytes: u64,
+    journal: Option<journal::Member>,
     /// The open segments, indexed by slot.
     segments: Vec<Option<Segment>>,
     in_flight: Option<InFlight>,
@@ -155,11 +194,17 @@ impl Wal {
     /// # Errors
     /// When the directory can't be read, a segment can't be opened, or a segment's size is not
     /// `segment_bytes`.
-    pub fn open(engine_dir: &Path, writer: Writer, segment_bytes: u64) -> io::Result<Wal> {
+    pub fn open(
+        engine_dir: &Path,
+        writer: Writer,
+        segment_bytes: u64,
+        journal: Option<journal::Member>,
+    ) -> io::Result<Wal> {
         let mut wal = Wal {
             engine_dir: engine_dir.to_path_buf(),
             writer,
             segment_bytes,
+            journal,
             segments: Vec::new(),
             in_flight: None,
             high_water_files: None,
@@ -180,7 +225,7 @@ impl Wal {
     /// When the segment can't be opened, or is too short.
     pub fn reopen(&mut self, slot: u32) -> io::Result<()> {
         let path = segments::path(&self.engine_dir, slot);
-        let flags = if self.writer == Writer::Direct { libc::O_DIRECT } else { 0 };
+        let flags = if self.writes_directly() { libc::O_DIRECT } else { 0 };
         let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path)?;
         segments::check_size(&path, &file, self.segment_bytes)?;
 
@@ -188,7 +233,7 @@ impl Wal {
         let map = match self.writer {
             Writer::Direct => None,
             // On a full disk, a store to the mapping of a sparse file would raise SIGBUS.
-            Writer::Mapped if is_sparse => None,
+            Writer::Mapped if is_sparse || self.journal.is_some() => None,
             Writer::Mapped => {
                 let map = MmapOptions::new().map_raw(&file)?;
                 map.advise(Advice::Random)?;
@@ -212,6 +257,15 @@ impl Wal {
     /// Sets the files of the high-water mark. This must precede any write that carries a mark.
     pub fn set_high_water_files(&mut self, high_water_files: [File; HIGH_WATER_MARK_COPIES]) {
         self.high_water_files = Some(high_water_files);
+    }
+
+    /// Syncs a segment during an orderly stop. This blocks.
+    ///
+    /// # Errors
+    /// [`Fatal`] if the sync fails.
+    pub fn sync_last_segment(&mut self, slot: u32) -> Result<(), Fatal> {
+        let synced = self.segment(slot).file.sync_data();
+        synced.map_err(|error| self.fail(&error))
     }
 
     /// Writes and syncs the high-water mark of an orderly stop, one copy after the other. This
@@ -258,28 +312,27 @@ impl Wal {
         );
 
         // SAFETY: the caller keeps the bytes in place.
-        let started = unsafe { self.submit(ring, write, bytes, token) };
-        match started {
-            Ok(success_result) => {
-                let Write { slot, position, high_water_mark, .. } = *write;
-                let in_flight = InFlight {
-                    position,
-                    success_result,
-                    slot,
-                    token,
-                    high_water_mark,
-                    mark_copies_written: 0,
-                };
-                self.in_flight = Some(in_flight);
-                Ok(())
-            }
-            Err(error) => Err(self.fail(&error)),
-        }
+        let submitted = unsafe { self.submit(ring, write, bytes, token) };
+        let awaited = submitted.map_err(|error| self.fail(&error))?;
+
+        let unsynced_previous_slot = match write.durability {
+            Durability::TwoSegments { previous_slot } => Some(previous_slot),
+            Durability::Segment | Durability::Journal => None,
+        };
+        self.in_flight = Some(InFlight {
+            position: write.position,
+            awaited,
+            slot: write.slot,
+            token,
+            unsynced_previous_slot,
+            high_water_mark: write.high_water_mark,
+            mark_copies_written: 0,
+        });
+        Ok(())
     }
 
     /// Handles a completion of the write in flight, and returns the position that is now durable.
-    /// Returns `None` if the high-water mark is still being written, in which case another
-    /// completion follows.
+    /// Returns `None` if the write needs a further sync, in which case another completion follows.
     ///
     /// # Errors
     /// [`Fatal`] if the write failed. No part of it may be assumed durable.
@@ -288,53 +341,78 @@ impl Wal {
         ring: &mut Ring,
         result: i32,
     ) -> Result<Option<Position>, Fatal> {
-        // The first completion is that of the segment's write. If the write carries a high-water
-        // mark, one more follows for the sync of each copy of the mark.
-        let in_flight = self.in_flight.take().expect("a completion follows a start");
+        let mut in_flight = self.in_flight.take().expect("a completion follows a start");
 
         // A WAL that has failed once stays failed, even if this operation succeeded.
-        if result != in_flight.success_result || self.failed.is_some() {
-            let error = self.write_error(&in_flight, result);
-            return Err(self.fail(&error));
+        if let Some(fatal) = &self.failed {
+            return Err(fatal.clone());
+        }
+        self.check_result(&in_flight, result).map_err(|error| self.fail(&error))?;
+
+        let next_file = self.prepare_next_sync(&mut in_flight);
+        if let Some(file) = next_file.map_err(|error| self.fail(&error))? {
+            ring.fdatasync(file, in_flight.token).map_err(|error| self.fail(&error))?;
+            self.in_flight = Some(InFlight { awaited: Operation::Sync, ..in_flight });
+            return Ok(None);
         }
 
-        // The write is complete, unless it has a high-water mark of which a copy is still missing.
-        let mark = match in_flight.high_water_mark {
-            Some(mark) if in_flight.mark_copies_written < HIGH_WATER_MARK_COPIES => mark,
-            _ => return Ok(Some(in_flight.position)),
-        };
-
-        // Write one copy of the high-water mark at a time, so that a torn write leaves the other
-        // copy intact.
-        let files = self.high_water_files.as_ref().expect("the high-water mark's files are set");
-        let file = &files[in_flight.mark_copies_written];
-        let written = file.write_all_at(&mark.to_bytes(), 0);
-        match written.and_then(|()| ring.fdatasync(file.as_raw_fd(), in_flight.token)) {
-            Ok(()) => {
-                // The next completion is that of this copy's sync.
-                self.in_flight = Some(InFlight {
-                    success_result: SYNC_SUCCEEDED,
-                    mark_copies_written: in_flight.mark_copies_written + 1,
-                    ..in_flight
-                });
-                Ok(None)
-            }
-            Err(error) => Err(self.fail(&error)),
+        // The segments' sync has covered all earlier batches, so the journal may drop them.
+        if let Some(journal) = &self.journal
+            && in_flight.awaited == Operation::Sync
+        {
+            journal.on_segments_synced();
         }
+        Ok(Some(in_flight.position))
     }
 
-    /// The error to report for a write that has failed, given the `result` of its completion.
-    fn write_error(&self, in_flight: &InFlight, result: i32) -> io::Error {
-        let segment = self.segments[in_flight.slot as usize].as_ref();
+    /// Succeeds if the awaited operation has succeeded, given the `result` of its completion.
+    fn check_result(&self, in_flight: &InFlight, result: i32) -> io::Result<()> {
         if result < 0 {
-            io::Error::from_raw_os_error(-result)
-        } else if result < in_flight.success_result && segment.is_some_and(|it| it.is_sparse) {
+            return Err(io::Error::from_raw_os_error(-result));
+        }
+
+        let expected = in_flight.awaited.success_result();
+        if result < expected && self.segment(in_flight.slot).is_sparse {
             // Report a short write to a sparse segment as a full disk. If the kernel can allocate
             // only some of the blocks, it shortens the write and returns no error.
-            io::Error::from_raw_os_error(libc::ENOSPC)
-        } else {
-            io::Error::other(format!("{result} of {} bytes were written", in_flight.success_result))
+            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
+        if result != expected {
+            return Err(io::Error::other(format!("{result} of {expected} bytes were written")));
+        }
+
+        self.journal.as_ref().map_or(Ok(()), journal::Member::check)
+    }
+
+    /// Returns the next file that a write must sync once its own bytes are durable: the previous
+    /// segment, and then each copy of the high-water mark. Writes that copy first.
+    fn prepare_next_sync(&self, in_flight: &mut InFlight) -> io::Result<Option<RawFd>> {
+        if let Some(slot) = in_flight.unsynced_previous_slot.take() {
+            return Ok(Some(self.segment(slot).file.as_raw_fd()));
+        }
+
+        let mark = match in_flight.high_water_mark {
+            Some(mark) if in_flight.mark_copies_written < HIGH_WATER_MARK_COPIES => mark,
+            _ => return Ok(None),
+        };
+
+        // Write one copy at a time, so that a torn write leaves the other copy intact.
+        let files = self.high_water_files.as_ref().expect("the high-water mark's files are set");
+        let file = &files[in_flight.mark_copies_written];
+        file.write_all_at(&mark.to_bytes(), 0)?;
+        in_flight.mark_copies_written += 1;
+        Ok(Some(file.as_raw_fd()))
+    }
+
+    fn segment(&self, slot: u32) -> &Segment {
+        let segment = self.segments.get(slot as usize).and_then(Option::as_ref);
+        segment.expect("the engine writes to segments that are ready")
+    }
+
+    /// True if writes bypass the page cache. With a journal they must not, because most of them
+    /// should reach the disk only later, and together.
+    fn writes_directly(&self) -> bool {
+        self.writer == Writer::Direct && self.journal.is_none()
     }
 
     /// True while a write is in flight.
@@ -342,8 +420,7 @@ impl Wal {
         self.in_flight.is_some()
     }
 
-    /// Submits the write. Returns the result value that its completion will carry if the write
-    /// succeeds.
+    /// Submits the write's first operation, and returns it.
     ///
     /// # Safety
     /// As [`Wal::start`].
@@ -353,26 +430,13 @@ impl Wal {
         write: &Write,
         bytes: &[u8],
         token: u64,
-    ) -> io::Result<i32> {
-        let slot = write.slot as usize;
-        let segment = self.segments.get(slot).and_then(Option::as_ref);
-        let segment = segment.expect("the engine writes to segments that are ready");
+    ) -> io::Result<Operation> {
+        let segment = self.segment(write.slot);
         let fd = segment.file.as_raw_fd();
 
-        // The mapped writer copies into the segment's mapping, and then syncs.
-        if let Some(map) = &segment.map {
-            let offset = usize::try_from(write.offset).expect("a segment fits into memory");
-            mapped::store(&segment.file, map, offset, bytes)?;
-            ring.fdatasync(fd, token)?;
-            return Ok(SYNC_SUCCEEDED);
-        }
-
-        // The mapped writer uses `pwrite` instead if the segment is sparse. Such a segment has no
-        // mapping, because on a full disk a store to it would raise SIGBUS.
-        if self.writer == Writer::Mapped {
-            segment.file.write_all_at(bytes, write.offset)?;
-            ring.fdatasync(fd, token)?;
-            return Ok(SYNC_SUCCEEDED);
+        if !self.writes_directly() {
+            segment.store(write.offset, bytes)?;
+            return self.submit_sync(ring, write, bytes, token);
         }
 
         // The direct writer needs a page-aligned buffer, so it copies other bytes to `staging`.
@@ -392,7 +456,28 @@ impl Wal {
         // caller keeps its buffer in place until the completion, and `self.staging` is not touched
         // again before then.
         unsafe { ring.write_durably(fd, bytes, write.offset, token)? };
-        Ok(length.cast_signed())
+        Ok(Operation::DirectWrite { length })
+    }
+
+    /// Submits the operation that makes a write durable, whose `bytes` are in the page cache.
+    fn submit_sync(
+        &self,
+        ring: &mut Ring,
+        write: &Write,
+        bytes: &[u8],
+        token: u64,
+    ) -> io::Result<Operation> {
+        if write.durability == Durability::Journal {
+            let journal = self.journal.as_ref().expect("the engine was offered the journal");
+            let signal = journal.append(write, bytes);
+            if let Some(signal) = signal {
+                ring.read_event(signal, token)?;
+                return Ok(Operation::JournalSignal);
+            }
+        }
+
+        ring.fdatasync(self.segment(write.slot).file.as_raw_fd(), token)?;
+        Ok(Operation::Sync)
     }
 
     fn fail(&mut self, error: &io::Error) -> Fatal {

@@ -1,133 +1,184 @@
-//! The speed at which a new segment is zero-filled.
+//! The speed at which a new segment is zero-filled, and whether it is filled at all.
 //!
-//! A WAL sync waits for the zeros that the disk has accepted before it, so a burst of them slows
-//! every write. Filling therefore follows the WAL: it is evenly spread, and only a little faster
-//! than the WAL uses its segments.
+//! A write to blocks that are only allocated must also sync the file's metadata, so zeros make
+//! small WAL writes faster. But they double the bytes written, and a sync waits for the zeros that
+//! the disk has accepted before it. Filling therefore stays only a little ahead of the WAL, takes
+//! turns with the node's other fills, and ends early where it does not pay. The rest of the file
+//! then reads as zeros all the same.
 
-use super::PAGE_BYTES;
 use std::io;
-use std::time::Duration;
+use std::sync::Mutex;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-/// The sizes of one write of zeros, in bytes.
-const PIECE_BYTES_MIN: u64 = 64 << 10;
-pub(super) const PIECE_BYTES_MAX: u64 = 1 << 20;
-const PAUSE: Duration = Duration::from_millis(4);
-/// The number of pieces without a WAL write after which the WAL counts as idle, or as waiting for
-/// the segment.
-const IDLE_AFTER_PIECES: u32 = 8;
+/// The size of one write of zeros, in bytes. Fewer, larger pieces delay fewer WAL writes.
+pub(super) const PIECE_BYTES: u64 = 1 << 20;
+/// The interval at which a fill that is ahead of the WAL checks it again.
+const CHECK_EVERY: Duration = Duration::from_millis(4);
+/// The bytes that become due at each check, even if the WAL is idle: 1 MiB per second.
+const IDLE_BYTES_PER_CHECK: u64 = 4 << 10;
+/// WAL writes of this average size lose more by the zeros than by the syncs of metadata.
+const LARGE_WRITE_BYTES: u64 = 64 << 10;
+/// The number of WAL writes whose average size is judged.
+const WRITES_JUDGED_MIN: u64 = 16;
+/// A fill that falls this far behind ends, so that the WAL never waits for its segment.
+const LAG_BYTES_MAX: u64 = 16 << 20;
 
 /// The speed at which a segment is zero-filled.
 #[derive(Clone, Copy)]
 pub enum Pace<'a> {
     /// At full speed, because the caller is waiting.
     AtOnce,
-    /// At 1.5 times the speed of the WAL, for a segment that is prepared in advance.
-    Throttled {
-        /// Returns the bytes that the WAL has written so far.
-        written: &'a dyn Fn() -> u64,
-        /// Returns true if the WAL needs this segment next. It is then filled at full speed while
-        /// the WAL writes nothing.
-        is_urgent: &'a dyn Fn() -> bool,
+    /// In the background, for a segment that is prepared in advance.
+    Background {
+        /// Returns the present state of the WAL.
+        observe: &'a dyn Fn() -> WalActivity,
+        /// The node's turn to write zeros, which all of its fills share.
+        turn: &'a Mutex<()>,
     },
 }
 
+/// The state of the WAL for which a segment is being prepared.
+#[derive(Clone, Copy, Debug)]
+pub struct WalActivity {
+    /// The number of writes since the node started.
+    pub writes: u64,
+    /// The total size of those writes, in bytes.
+    pub bytes: u64,
+    /// The WAL's need for the segment's zeros.
+    pub need: Need,
+}
+
+/// A WAL's need for the zeros of a segment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Need {
+    /// The WAL has another segment to use first.
+    Later,
+    /// The WAL will use this segment next.
+    Next,
+    /// The node is stopping, or syncs its segments too rarely to gain from zeros.
+    Never,
+}
+
 impl Pace<'_> {
-    /// Divides the range `0..bytes` into pieces, and calls `write` with the offset and length of
-    /// each. A throttled pace uses smaller pieces and sleeps after each, unless it has to hurry.
+    /// Calls `write` with the offset and length of consecutive pieces of the range `0..bytes`. A
+    /// fill in the background may end early.
     pub(super) fn fill(
         self,
         bytes: u64,
         mut write: impl FnMut(u64, usize) -> io::Result<()>,
     ) -> io::Result<()> {
+        let mut pieces = (0..bytes).step_by(PIECE_BYTES as usize);
+        let mut write_piece = |offset: u64| write(offset, PIECE_BYTES.min(bytes - offset) as usize);
+        let Pace::Background { observe, turn } = self else {
+            return pieces.try_for_each(write_piece);
+        };
+
+        let mut throttle = Throttle { start: observe(), idle_credit: 0 };
         let mut offset = 0;
-        let mut throttle = Throttle::default();
-
         while offset < bytes {
-            let piece_bytes = self.next_piece_bytes(&mut throttle, offset);
-            write(offset, piece_bytes.min(bytes - offset) as usize)?;
-            offset += piece_bytes;
+            match throttle.next_step(offset, observe()) {
+                Step::End => break,
+                Step::Wait => sleep(CHECK_EVERY),
+                Step::Write => {
+                    // A fill that waits for the turn must still notice when it should end.
+                    let Ok(_turn) = turn.try_lock() else {
+                        sleep(CHECK_EVERY);
+                        continue;
+                    };
 
-            let is_full_speed = piece_bytes == PIECE_BYTES_MAX;
-            if !is_full_speed {
-                std::thread::sleep(PAUSE);
+                    // Keep the turn for twice the write's time, so that zeros leave at least half
+                    // of the disk's time to the WALs.
+                    let began = Instant::now();
+                    write_piece(offset)?;
+                    sleep(began.elapsed());
+                    offset += PIECE_BYTES;
+                }
             }
         }
         Ok(())
     }
-
-    /// Updates `throttle`, and returns the size of the piece at `offset`. The size is the maximum
-    /// only if somebody may be waiting for the segment, or filling has fallen far behind the WAL.
-    fn next_piece_bytes(self, throttle: &mut Throttle, offset: u64) -> u64 {
-        let Pace::Throttled { written, is_urgent } = self else { return PIECE_BYTES_MAX };
-        throttle.on_wal_progress(written());
-
-        // An idle WAL that needs this segment next may be waiting for it.
-        let wal_may_be_waiting = throttle.is_wal_idle() && is_urgent();
-        if wal_may_be_waiting { PIECE_BYTES_MAX } else { throttle.piece_bytes(offset) }
-    }
 }
 
-/// The progress of the WAL during a throttled fill, which determines the size of each piece.
-#[derive(Default)]
+/// The next step of a fill in the background.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    Write,
+    Wait,
+    End,
+}
+
+/// Decides the steps of one fill in the background.
 struct Throttle {
-    /// The offset that filling should have reached, at 1.5 times the speed of the WAL.
-    due: u64,
-    /// The bytes that the WAL had written before the latest piece.
-    last_wal_bytes: Option<u64>,
-    /// The number of consecutive pieces before which the WAL had written nothing new.
-    idle_pieces: u32,
+    /// The state of the WAL when the fill began.
+    start: WalActivity,
+    /// The bytes that have become due merely by waiting.
+    idle_credit: u64,
 }
 
 impl Throttle {
-    /// Records that the WAL has written `wal_bytes` in total. Call this once before each piece.
-    fn on_wal_progress(&mut self, wal_bytes: u64) {
-        let grown = self.last_wal_bytes.map_or(0, |last| wal_bytes - last);
-        self.last_wal_bytes = Some(wal_bytes);
-        self.due += grown + grown / 2;
-        self.idle_pieces = if grown == 0 { self.idle_pieces + 1 } else { 0 };
-    }
+    /// Returns the next step of a fill that has written `filled` bytes.
+    fn next_step(&mut self, filled: u64, wal: WalActivity) -> Step {
+        let writes = wal.writes - self.start.writes;
+        let written = wal.bytes - self.start.bytes;
+        let are_writes_large = writes >= WRITES_JUDGED_MIN && written / writes >= LARGE_WRITE_BYTES;
+        let has_fallen_behind = written > filled + LAG_BYTES_MAX;
+        if wal.need == Need::Never || are_writes_large || has_fallen_behind {
+            return Step::End;
+        }
 
-    fn is_wal_idle(&self) -> bool {
-        self.idle_pieces > IDLE_AFTER_PIECES
-    }
+        // Unless the segment is needed next, fill at 1.5 times the speed of the WAL.
+        let due = written + written / 2 + self.idle_credit;
+        if wal.need == Need::Next || due >= filled + PIECE_BYTES {
+            return Step::Write;
+        }
 
-    /// Returns the size of the piece at `offset`: enough whole pages to catch up with `due`,
-    /// within the limits on a piece's size.
-    fn piece_bytes(&self, offset: u64) -> u64 {
-        let behind = self.due.saturating_sub(offset).next_multiple_of(PAGE_BYTES as u64);
-        behind.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX)
+        self.idle_credit += IDLE_BYTES_PER_CHECK;
+        Step::Wait
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::cell::Cell;
 
-    /// The sizes of the pieces, in KiB, if the WAL grows by `wal_kib` during each.
-    fn pieces(segment_kib: u64, wal_kib: u64, is_urgent: bool) -> Vec<usize> {
-        let (written, mut pieces) = (Cell::new(1 << 40), Vec::new());
-        let pace = Pace::Throttled { written: &|| written.get(), is_urgent: &|| is_urgent };
-        let write = |offset, length| {
-            assert_eq!(offset as usize >> 10, pieces.iter().sum::<usize>());
-            written.update(|it| it + (wal_kib << 10));
-            pieces.push(length >> 10);
-            Ok(())
-        };
-        pace.fill(segment_kib << 10, write).unwrap();
-        pieces
+    /// Runs 1,000 steps, in each of which the WAL makes one write of `write_kib`. Returns the MiB
+    /// of zeros, and the step at which the fill has ended, if any.
+    fn run(write_kib: u64, need: Need) -> (u64, Option<u64>) {
+        let mut wal = WalActivity { writes: 77, bytes: 1 << 40, need };
+        let mut throttle = Throttle { start: wal, idle_credit: 0 };
+        let mut filled = 0;
+        for step in 0..1_000 {
+            match throttle.next_step(filled, wal) {
+                Step::Write => filled += PIECE_BYTES,
+                Step::Wait => {}
+                Step::End => return (filled >> 20, Some(step)),
+            }
+            wal.writes += u64::from(write_kib > 0);
+            wal.bytes += write_kib << 10;
+        }
+        (filled >> 20, None)
     }
 
     #[test]
-    fn filling_follows_the_wal() {
-        assert_eq!(pieces(1_024, 4, true), [64; 16]);
-        assert_eq!(pieces(1_024, 200, true), [64, 236, 300, 300, 124]);
-        assert_eq!(pieces(2_048, 9_000, false), [64, 1_024, 960]);
+    fn filling_follows_the_wal_unless_the_segment_is_needed_next() {
+        assert_eq!(run(0, Need::Later), (3, None));
+        assert_eq!(run(16, Need::Later), (27, None));
+        assert_eq!(run(16, Need::Next), (1_000, None));
     }
 
     #[test]
-    fn a_wal_that_may_be_waiting_gets_its_segment_at_full_speed() {
-        assert_eq!(pieces(2_048, 0, true)[7..], [64, 1_024, 512]);
-        assert_eq!(pieces(1_024, 0, false), [64; 16]);
+    fn filling_ends_where_zeros_do_not_pay() {
+        assert_eq!(run(64, Need::Next), (16, Some(WRITES_JUDGED_MIN)));
+        assert_eq!(run(4, Need::Never), (0, Some(0)));
+    }
+
+    #[test]
+    fn filling_ends_before_the_wal_would_wait_for_it() {
+        let start = WalActivity { writes: 0, bytes: 0, need: Need::Next };
+        let far_ahead = WalActivity { writes: 10_000, bytes: 40 << 20, ..start };
+        let mut throttle = Throttle { start, idle_credit: 0 };
+        assert_eq!(throttle.next_step(30 << 20, far_ahead), Step::Write);
+        assert_eq!(throttle.next_step(20 << 20, far_ahead), Step::End);
     }
 }

@@ -1,12 +1,14 @@
 //! WAL segment files: their paths, their creation, and how recovery reads them.
 
-pub use super::pace::Pace;
+pub use super::pace::{Need, Pace, WalActivity};
 
-use super::pace::PIECE_BYTES_MAX;
+use super::pace::PIECE_BYTES;
 use super::{PAGE_BYTES, SLOTS_MAX, Writer};
 use crate::host::environment::disk_free_bytes;
 use engine::wal::{Torn, start_bytes};
 use memmap2::{Advice, Mmap, MmapMut, MmapOptions};
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -171,6 +173,8 @@ pub fn prepare(path: &Path, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::R
     assert!(bytes > 0, "a segment has pages");
     assert_eq!(bytes % PAGE_BYTES as u64, 0, "a segment is whole pages");
     create(path, |temporary, file| {
+        // A fill may end early, so discard the old contents first.
+        file.set_len(0)?;
         zero(temporary, file, bytes, writer, pace)?;
         file.set_len(bytes)
     })
@@ -364,7 +368,10 @@ enum Zeroed {
 /// Allocates and zero-fills the first `bytes` bytes of `file`. `path` is the file's path, which is
 /// needed to reopen it for direct I/O.
 fn zero(path: &Path, file: &File, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::Result<()> {
-    allocate(file, bytes)?;
+    // Without `fallocate`, only a complete fill reserves the space.
+    let is_reserved = allocate(file, bytes)?;
+    let pace = if is_reserved { pace } else { Pace::AtOnce };
+
     if writer == Writer::Direct {
         let zeroed = zero_direct(path, bytes, pace)?;
         if zeroed == Zeroed::Yes {
@@ -384,7 +391,7 @@ fn zero_direct(path: &Path, bytes: u64, pace: Pace<'_>) -> io::Result<Zeroed> {
     };
 
     // A mapping is page-aligned, as direct writes require.
-    let zeros = MmapMut::map_anon(PIECE_BYTES_MAX as usize)?;
+    let zeros = MmapMut::map_anon(PIECE_BYTES as usize)?;
     match pace.fill(bytes, |at, length| file.write_all_at(&zeros[..length], at)) {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(Zeroed::No),
         filled => filled.map(|()| Zeroed::Yes),
@@ -405,20 +412,14 @@ fn zero_buffered(file: &File, bytes: u64, pace: Pace<'_>) -> io::Result<()> {
     })
 }
 
-/// Reserves disk space for the first `bytes` of a file.
-fn allocate(file: &File, bytes: u64) -> io::Result<()> {
-    let length = i64::try_from(bytes).expect("a segment is small");
-    // SAFETY: takes no pointers; the descriptor is open.
-    let result = unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) };
-    if result != 0 {
-        let error = io::Error::last_os_error();
-        // Ignore a lack of `fallocate` support, because the zero-fill that follows also allocates
-        // the space.
-        if error.raw_os_error() != Some(libc::EOPNOTSUPP) {
-            return Err(error);
-        }
+/// Reserves disk space for the first `bytes` of a file. Returns false if the file system does not
+/// support that.
+fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
+    match fallocate(file, FallocateFlags::empty(), 0, bytes) {
+        Ok(()) => Ok(true),
+        Err(Errno::OPNOTSUPP) => Ok(false),
+        Err(error) => Err(error.into()),
     }
-    Ok(())
 }
 
 /// Calls `posix_fadvise` for the whole file. It is only a hint, so errors are ignored.

@@ -53,6 +53,7 @@ fn write_at(offset: u64, bytes: &[u8], position: u64) -> Write {
         length: bytes.len(),
         position: Position(position),
         high_water_mark: None,
+        durability: Durability::Segment,
     }
 }
 
@@ -71,7 +72,7 @@ fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, bytes: &[u8]) -> Result
 fn what_is_reported_is_in_the_file(writer: Writer, dir: &Dir) {
     segments::ensure(&dir.0, SEGMENT, writer).unwrap();
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
-    let mut wal = Wal::open(&dir.0, writer, SEGMENT).unwrap();
+    let mut wal = Wal::open(&dir.0, writer, SEGMENT, None).unwrap();
     let first = pages(1, 1);
     let second = pages(3, 2);
     let at = write_at(0, &first, 5);
@@ -144,7 +145,7 @@ fn a_short_write_to_a_sparse_segment_is_a_full_disk() {
     let dir = Dir::new("short");
     segments::ensure_sparse(&dir.0, SEGMENT, Writer::Direct).unwrap();
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
-    let mut wal = Wal::open(&dir.0, Writer::Direct, SEGMENT).unwrap();
+    let mut wal = Wal::open(&dir.0, Writer::Direct, SEGMENT, None).unwrap();
     let bytes = pages(2, 1);
     // SAFETY: `bytes` outlives the write, because `complete` waits for the write below.
     unsafe { wal.start(&mut ring, &write_at(0, &bytes, 1), &bytes, 9) }.unwrap();
@@ -160,9 +161,13 @@ fn a_write_with_a_high_water_mark_is_reported_once_both_copies_are_written() {
         let engine_dir = segments::engine_dir(&dir.0, 0);
         segments::ensure(&engine_dir, SEGMENT, writer).unwrap();
         let mut ring = Ring::new(SMALL_SIZES).unwrap();
-        let mut wal = Wal::open(&engine_dir, writer, SEGMENT).unwrap();
-        let mark =
-            |position| HighWaterMark { wal: 7, position: Position(position), is_closed: false };
+        let mut wal = Wal::open(&engine_dir, writer, SEGMENT, None).unwrap();
+        let mark = |position| HighWaterMark {
+            wal: 7,
+            position: Position(position),
+            is_closed: false,
+            journal: None,
+        };
         let first = mark(0).to_bytes().to_vec();
         wal.set_high_water_files(high_water::create(&dir.0, 0, mark(0)).unwrap());
         let page = pages(1, 1);
@@ -194,8 +199,9 @@ fn a_failed_write_of_the_high_water_mark_is_fatal() {
     let engine_dir = segments::engine_dir(&dir.0, 0);
     segments::ensure(&engine_dir, SEGMENT, Writer::Direct).unwrap();
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
-    let mut wal = Wal::open(&engine_dir, Writer::Direct, SEGMENT).unwrap();
-    let high_water = HighWaterMark { wal: 7, position: Position(5), is_closed: false };
+    let mut wal = Wal::open(&engine_dir, Writer::Direct, SEGMENT, None).unwrap();
+    let high_water =
+        HighWaterMark { wal: 7, position: Position(5), is_closed: false, journal: None };
     let [inside, _] = high_water::create(&dir.0, 0, high_water).unwrap();
     // Opened read-only, so that the write fails.
     let unwritable = File::open(dir.0.join("engine-00.witness")).unwrap();
@@ -288,7 +294,7 @@ fn a_recycled_segment_is_zeros_and_can_be_written() {
         let dir = Dir::new(&format!("anew-{writer}"));
         segments::ensure(&dir.0, SEGMENT, writer).unwrap();
         let mut ring = Ring::new(SMALL_SIZES).unwrap();
-        let mut wal = Wal::open(&dir.0, writer, SEGMENT).unwrap();
+        let mut wal = Wal::open(&dir.0, writer, SEGMENT, None).unwrap();
         let bytes = pages(2, 7);
         append(&mut wal, &mut ring, &write_at(0, &bytes, 1), &bytes).unwrap();
         let path = segments::path(&dir.0, 0);
@@ -318,7 +324,7 @@ fn a_segment_that_was_being_made_is_no_segment() {
 fn a_segment_of_another_size_is_refused() {
     let dir = Dir::new("size");
     segments::ensure(&dir.0, SEGMENT, Writer::Direct).unwrap();
-    let error = Wal::open(&dir.0, Writer::Direct, 2 * SEGMENT).err().unwrap().to_string();
+    let error = Wal::open(&dir.0, Writer::Direct, 2 * SEGMENT, None).err().unwrap().to_string();
     assert!(error.contains("0000.seg was cut short to 262144 bytes"), "{error}");
 }
 
@@ -328,7 +334,7 @@ fn a_failed_write_latches() {
         let dir = Dir::new(&format!("latch{result}"));
         segments::ensure(&dir.0, SEGMENT, Writer::Direct).unwrap();
         let mut ring = Ring::new(SMALL_SIZES).unwrap();
-        let mut wal = Wal::open(&dir.0, Writer::Direct, SEGMENT).unwrap();
+        let mut wal = Wal::open(&dir.0, Writer::Direct, SEGMENT, None).unwrap();
         let bytes = pages(1, 1);
         let write = write_at(0, &bytes, 1);
         // SAFETY: `bytes` outlives the write, because `complete` waits for the write below.
@@ -360,7 +366,7 @@ fn a_small_sync_of_the_mapped_writer_writes_little() {
     drop(map);
     segments::evict(&dir.0).unwrap();
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
-    let mut wal = Wal::open(&dir.0, Writer::Mapped, segment).unwrap();
+    let mut wal = Wal::open(&dir.0, Writer::Mapped, segment, None).unwrap();
     let large = pages(256, 2);
     append(&mut wal, &mut ring, &write_at(0, &large, 0), &large).unwrap();
     let bytes = pages(1, 1);
@@ -410,7 +416,7 @@ fn the_mapped_writer_reads_no_evicted_page_back() {
     let path = segments::path(&dir.0, 0);
     segments::ensure(&dir.0, segment, Writer::Mapped).unwrap();
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
-    let mut wal = Wal::open(&dir.0, Writer::Mapped, segment).unwrap();
+    let mut wal = Wal::open(&dir.0, Writer::Mapped, segment, None).unwrap();
     segments::evict(&dir.0).unwrap();
     // The second write finds the pages cached.
     for number in [1, 2] {

@@ -15,7 +15,7 @@
 use super::{PAGE_BYTES, Wal, Writer, segments};
 use crate::io::ring::{Completion, Park, Ring, RingError, SMALL_SIZES};
 use engine::ids::Position;
-use engine::wal::Write;
+use engine::wal::{Durability, Write};
 use memmap2::MmapMut;
 use std::fmt;
 use std::fs;
@@ -208,7 +208,7 @@ impl Rounds {
     fn open(trial_dir: &Path, writer: Writer) -> io::Result<Rounds> {
         let dir = trial_dir.join(writer.name());
         segments::ensure(&dir, SEGMENT_BYTES, writer)?;
-        let wal = Wal::open(&dir, writer, SEGMENT_BYTES)?;
+        let wal = Wal::open(&dir, writer, SEGMENT_BYTES, None)?;
         let ring = Ring::new(SMALL_SIZES).map_err(|error: RingError| io::Error::other(error))?;
         let page = MmapMut::map_anon(PAGE_BYTES)?;
         Ok(Rounds { wal, ring, page, number: 0, medians: Vec::new() })
@@ -236,6 +236,7 @@ fn append(wal: &mut Wal, ring: &mut Ring, page: &MmapMut, number: u32) -> io::Re
         length: PAGE_BYTES,
         position: Position(u64::from(number) + 1),
         high_water_mark: None,
+        durability: Durability::Segment,
     };
     // Any token will do, because the ring has no other operation.
     let token = 1;

@@ -41,6 +41,8 @@ pub fn sheet(overview: &Overview, configured: &Configured) -> Sheet {
                 .note(format!("threads: {}, {pinned}", facts.threads)),
             Tile::new("I/O backend", facts.io.into()).note(facts.io_why.as_str()),
             Tile::new("WAL writer", facts.writer.into()).note(writer_why),
+            Tile::new("Group commit", if facts.has_group_commit { "on" } else { "off" }.into())
+                .note(facts.group_commit_why.as_str()),
             Tile::new("Memory", show::or_nothing(memory.map(|it| show::bytes(it as f64))))
                 .note(format!("CPU {} % of one core", show::or_nothing(cpu.map(show::number)))),
         ],

@@ -10,6 +10,7 @@ use engine::wal::Beside;
 use node::data_plane::MakeConfig;
 use node::storage::data_dir::{DataDir, Manifest};
 use node::storage::wal::high_water;
+use node::storage::wal::journal::replay::{Leftover, Segments};
 use node::storage::wal::segments::{self, ReadError};
 use node::storage::{conflicts, snapshots};
 use std::ops::Deref;
@@ -84,7 +85,9 @@ impl Directory {
         };
 
         let MappedWal { maps, damage: wal_damage } = self.map_wal(manifest.segment_bytes)?;
-        let segments = Vec::from_iter(maps.iter().map(|(slot, map)| (*slot, &map[..])));
+        let mut contents = Vec::from_iter(maps.iter().map(|(slot, map)| (*slot, map[..].into())));
+        let marks = self.replay_journal(&mut contents)?;
+        let segments = Vec::from_iter(contents.iter().map(|(slot, bytes)| (*slot, &bytes[..])));
 
         let condition = match wal_damage {
             Some(damage) => Condition::Damaged(damage),
@@ -92,7 +95,7 @@ impl Directory {
                 Condition::Damaged(String::from("a repair has set it aside"))
             }
             // Even with intact files, opening the engine can reveal damage.
-            None => self.open_if_intact(config.clone(), &segments)?,
+            None => self.open_if_intact(config.clone(), &segments, &marks)?,
         };
 
         match condition {
@@ -126,14 +129,26 @@ impl Directory {
         Ok(MappedWal { maps, damage })
     }
 
+    /// Adds the batches that only the node's journal has to `segments`. Returns the WAL's
+    /// high-water mark as it is after that.
+    fn replay_journal(
+        &self,
+        segments: &mut Segments<'_>,
+    ) -> Result<high_water::Found, RecoverError> {
+        let parent = self.path.parent().expect("an engine's directory has a parent");
+        let mut marks = high_water::load(parent, self.engine).map_err(|why| self.failed(why))?;
+        let journal = Leftover::load(parent).map_err(|why| self.failed(why))?;
+        journal.replay_in_memory(self.engine, segments, &mut marks);
+        Ok(marks)
+    }
+
     /// Opens the engine as a node does, unless that reveals damage.
     fn open_if_intact(
         &self,
         config: EngineConfig,
         segments: &[(u32, &[u8])],
+        marks: &high_water::Found,
     ) -> Result<Condition, RecoverError> {
-        let parent = self.path.parent().expect("an engine's directory has a parent");
-        let marks = high_water::load(parent, self.engine).map_err(|why| self.failed(why))?;
         let mut snapshot = |group, at, each: &mut dyn FnMut(&[u8])| self.load(group, at, each);
         let disk = Disk { high_water_mark: marks.copies(), ..disk_of(segments, &mut snapshot) };
 

@@ -55,6 +55,10 @@ pub struct Facts {
     pub writer: &'static str,
     /// The reason why the WAL write method was chosen.
     pub writer_why: String,
+    /// True if the engines commit in groups, once the feature level allows it.
+    pub has_group_commit: bool,
+    /// The reason for `has_group_commit`.
+    pub group_commit_why: String,
     /// The listen address for clients and peers.
     pub listen: String,
     /// The advertised address.
@@ -96,6 +100,8 @@ pub struct Gathered {
     pub fatal: Option<Fatal>,
     /// The number of damaged files that scrubbing has found since the start.
     pub damaged_files: u64,
+    /// Advice for a node whose disk has become its limit.
+    pub disk_advice: Option<String>,
     /// The cluster's nodes, as known to the local node.
     pub nodes: Meta,
     /// The number of replicas placed on this node that are missing or catching up. Once it has
@@ -236,6 +242,10 @@ pub struct Report<'a> {
     io_why: &'a str,
     writer: &'a str,
     writer_why: &'a str,
+    group_commit: bool,
+    group_commit_why: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disk_advice: Option<String>,
     /// The free space of the data directory's file system.
     disk_free_bytes: Option<u64>,
     resident_anon_bytes: u64,
@@ -504,6 +514,9 @@ impl<'a> Report<'a> {
             io_why: &facts.io_why,
             writer: facts.writer,
             writer_why: &facts.writer_why,
+            group_commit: facts.has_group_commit && gathered.nodes.level().rules().group_commit,
+            group_commit_why: &facts.group_commit_why,
+            disk_advice: gathered.disk_advice.clone(),
             disk_free_bytes: facts.settings.data_dir.as_deref().and_then(disk_free_bytes),
             resident_anon_bytes: process.anon_bytes,
             resources: resources::ResourcesRow::of(gathered),

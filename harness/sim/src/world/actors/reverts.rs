@@ -33,9 +33,11 @@ impl World {
     /// Copies a running node's disks, and schedules the revert to them.
     pub(super) fn take_image(&mut self, id: u32) {
         let Some(replicas) = self.standings(id) else { return };
+        let journal = self.nodes[id as usize].journal_after_crash();
         let copy = |at: EngineId| {
             let mut disk = self.slot(at).disk.clone();
             disk.crash(self.engine(at).expect("the node is up").in_flight());
+            disk.replay_journal(journal.as_deref(), at.engine);
             disk
         };
         let disks = self.layout.engine_ids(id).map(copy).collect();

@@ -2,10 +2,12 @@
 //!
 //! A crash can tear only two kinds of write:
 //!
-//! - A WAL write keeps a random subset of its 4 KiB pages.
+//! - A WAL write keeps a random subset of its 4 KiB pages. So do the earlier ones that were made
+//!   durable in the node's journal, until their segment is synced.
 //! - A write to a copy of the *high-water mark* keeps a random prefix. The mark records, outside
 //!   the WAL's segments, how far the WAL has reached, so that recovery can detect a lost segment.
 
+mod journaled;
 mod rot;
 
 use super::pages::Pages;
@@ -18,7 +20,10 @@ use engine::time::Time;
 use engine::wal::high_water_mark::{
     self, Copies, HIGH_WATER_MARK_BYTES, HIGH_WATER_MARK_COPIES, HighWaterMark,
 };
-use engine::wal::{Closing, Found, Replay, Torn, Wal, WalConfig, WalError, Write, batch, inspect};
+use engine::wal::{
+    Closing, Durability, Found, Replay, Torn, Wal, WalConfig, WalError, Write, batch, inspect,
+};
+use journaled::UnsyncedPage;
 use rot::Rot;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::crc;
@@ -93,6 +98,8 @@ pub struct Disk {
     /// The write in progress. The engine owns its bytes until it completes.
     writing: Option<Write>,
     high_water_write: Option<HighWaterWrite>,
+    /// The pages of `segments` that a power failure may revert, oldest first.
+    unsynced: Vec<UnsyncedPage>,
     saving: BTreeMap<(GroupId, Index), Vec<u8>>,
     /// The last write that was synced.
     last: Option<Write>,
@@ -132,6 +139,7 @@ impl Disk {
             high_water_copies: [None, None],
             writing: None,
             high_water_write: None,
+            unsynced: Vec::new(),
             saving: BTreeMap::new(),
             last: None,
             is_closed: false,
@@ -211,6 +219,7 @@ impl Disk {
             let synced = self.last.filter(|_| !engine.in_flight().is_empty());
             match engine.close(synced.map(|write| write.position)) {
                 Closing::Write(write) => self.begin_write(write, engine.in_flight()),
+                Closing::Sync(slot) => self.sync_segment(slot),
                 Closing::Done(mark) => break mark,
             }
         };
@@ -357,6 +366,19 @@ impl Disk {
             self.high_water_write = None;
             return Progress::Done;
         }
+        let write = self.store_write(bytes);
+        self.sync_segment(write.slot);
+        if let Durability::TwoSegments { previous_slot } = write.durability {
+            self.sync_segment(previous_slot);
+        }
+
+        let Some(high_water) = write.high_water_mark else { return Progress::Done };
+        self.high_water_write = Some(HighWaterWrite { high_water, copies: 0 });
+        Progress::HighWater
+    }
+
+    /// Copies the write in progress into its segment, and returns it.
+    fn store_write(&mut self, bytes: &[u8]) -> Write {
         let write = self.writing.take().expect("a write was under way");
         let segment = self.segments.get_mut(&write.slot).expect("the segment was made");
         let at = usize::try_from(write.offset).expect("an offset fits memory");
@@ -366,15 +388,14 @@ impl Disk {
         segment[at..at + bytes.len()].copy_from_slice(bytes);
         self.refresh(File::Segment(write.slot), at..at + bytes.len());
         self.last = Some(write);
-        let Some(high_water) = write.high_water_mark else { return Progress::Done };
-        self.high_water_write = Some(HighWaterWrite { high_water, copies: 0 });
-        Progress::HighWater
+        write
     }
 
     /// Starts to zero-fill a segment. As on a real node, the slot has no file until the
     /// zero-filling ends.
     pub fn begin_segment(&mut self, slot: u32) {
         self.segments.remove(&slot);
+        self.sync_segment(slot);
         self.refresh(File::Segment(slot), 0..usize::MAX);
         self.sparse.retain(|sparse| *sparse != slot);
         self.older.take_if(|(older, _)| *older == slot);
@@ -597,6 +618,7 @@ impl Disk {
     pub fn crash(&mut self, bytes: &[u8]) {
         self.saving.clear();
         self.pages.crash(&mut self.rng);
+        self.lose_unsynced_pages();
         if let Some(HighWaterWrite { high_water, copies }) = self.high_water_write.take()
             && let Some(copy) = &mut self.high_water_copies[copies]
         {
