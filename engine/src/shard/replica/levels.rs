@@ -19,8 +19,8 @@ impl Replica {
         level <= self.state.level()
     }
 
-    /// The rules of the shard's feature level. As with [`Replica::is_at`], entries that rely on
-    /// them may be proposed.
+    /// The rules of the shard's feature level. As with [`Replica::has_level`], entries that rely
+    /// on them may be proposed.
     #[inline(always)]
     pub(in crate::shard) fn rules(&self) -> Rules {
         self.state.level().rules()

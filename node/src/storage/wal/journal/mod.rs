@@ -1,5 +1,4 @@
-//! Group commit on disk: the file of the [journal](engine::wal::journal), and the thread that
-//! writes it.
+//! Group commit on disk: the file of the [`engine::wal::journal`], and the thread that writes it.
 //!
 //! ```text
 //!  DIR/JOURNAL       the journal of the current or the last run
