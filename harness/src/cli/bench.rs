@@ -2,8 +2,9 @@
 //! loads, and builds the report. It also measures each load's *floor*: the best result that the
 //! host's network and disk allow.
 
+use super::cluster::{ReadsChoice, WalChoice};
 use super::existing::Existing;
-use super::{ClusterArguments, Failure, ReadsChoice, WalChoice};
+use super::{ClusterArguments, Failure};
 use crate::cluster::containers::Containers;
 use crate::cluster::launch::usable_cpus;
 use crate::cluster::place::{Placement, place};

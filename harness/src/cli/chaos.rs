@@ -1,7 +1,8 @@
 //! `tercet-bench chaos`: real nodes under faults and load.
 
+use super::Failure;
 use super::bench::{create_data_dir, interrupts, write};
-use super::{Failure, PlaceArguments};
+use super::cluster::PlaceArguments;
 use crate::chaos::kills::{KillsConfig, kills};
 use crate::chaos::near::NearReport;
 use crate::chaos::report::ChaosReport;

@@ -3,6 +3,7 @@
 mod backlog;
 mod bench;
 mod chaos;
+mod cluster;
 mod existing;
 mod nodes;
 mod crowds;
@@ -18,15 +19,15 @@ mod traces;
 use crate::chaos::ChaosError;
 use crate::chaos::holder::{HOLD, hold};
 use crate::chaos::reader::{READ, read_keys};
+use crate::cluster::ClusterError;
 use crate::cluster::ask::AskError;
 use crate::cluster::launch::{LAUNCH, exec_program};
-use crate::cluster::place::Pin;
-use crate::cluster::{ClusterError, Keep};
 use crate::crowds::CrowdError;
+use crate::load::LoadError;
 use crate::load::wrk::WrkError;
-use crate::load::{LoadError, Via};
-use crate::scenario::{CONTENDED_NAMES, Scenario};
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use crate::scenario::Scenario;
+use clap::{Parser, Subcommand};
+use cluster::ClusterArguments;
 use pair::{builds, http, library, near, python, redis, tls};
 use std::io;
 use std::path::PathBuf;
@@ -138,10 +139,10 @@ struct Arguments {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Run load scenarios one after the other, against local nodes or an existing cluster.
-    Run(RunArguments),
+    Run(run::RunArguments),
     /// Measure locks, queues and the cache, check the results against the service-level targets,
     /// and write a report.
-    Suite(SuiteArguments),
+    Suite(suite::SuiteArguments),
     /// Compare two builds of the server, each with its own cluster, in alternating rounds.
     Pair(builds::PairArguments),
     /// Compare the Rust library with the load generator, in alternating rounds on one cluster.
@@ -186,167 +187,10 @@ enum Command {
     Traces(traces::TracesArguments),
     /// Start local nodes and keep them until Ctrl-C.
     #[command(visible_alias = "up")]
-    Nodes(NodesArguments),
+    Nodes(nodes::NodesArguments),
     /// Kill, pause and partition local nodes under load, fill their disks, and check the
     /// guarantees.
     Chaos(chaos::ChaosArguments),
-}
-
-/// The settings of the local cluster, shared by the commands.
-#[derive(Args, Clone, Debug)]
-struct ClusterArguments {
-    /// The number of nodes.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
-    nodes: u32,
-    /// The number of data threads per node.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
-    cores: u32,
-    /// The number of shards [default: the server's]
-    #[arg(long, value_name = "N")]
-    shards: Option<u32>,
-    /// The CPUs for the nodes and the generator. auto pins them only if each thread gets its own
-    /// CPU, because pinning otherwise costs up to a fifth of the throughput. The choice is printed.
-    #[arg(long, default_value = "auto", value_name = "auto|none|CPUS")]
-    pin: Pin,
-    /// How the nodes write their WAL.
-    #[arg(long, value_enum, default_value_t = WalChoice::Auto)]
-    wal: WalChoice,
-    /// How the nodes make reads linearizable.
-    #[arg(long, value_enum, default_value_t = ReadsChoice::Lease)]
-    reads: ReadsChoice,
-    #[command(flatten)]
-    place: PlaceArguments,
-    /// A further flag for every node, such as --node-flag=--log=debug; may be repeated.
-    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
-    node_flag: Vec<String>,
-}
-
-/// The server binary and the data directory.
-#[derive(Args, Clone, Debug)]
-struct PlaceArguments {
-    /// The server binary [default: the tercetd next to this program]
-    #[arg(long, value_name = "PATH")]
-    tercetd: Option<PathBuf>,
-    /// The directory for the nodes' data and logs. Results are meaningful only on a real disk
-    /// [default: a new directory under target/tercet-bench]
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
-    /// Always keep the nodes' data and logs.
-    #[arg(long)]
-    keep: bool,
-}
-
-impl PlaceArguments {
-    fn keep(&self) -> Keep {
-        if self.keep { Keep::Data } else { Keep::Nothing }
-    }
-}
-
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-enum WalChoice {
-    Auto,
-    Mapped,
-    Direct,
-}
-
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-enum ReadsChoice {
-    Lease,
-    ReadIndex,
-}
-
-#[derive(Args, Debug)]
-struct RunArguments {
-    #[command(flatten)]
-    cluster: ClusterArguments,
-    /// The scenarios to run, separated by commas. They share one cluster.
-    #[arg(
-        long,
-        value_delimiter = ',',
-        required_unless_present = "queues",
-        value_name = "S[,S...]"
-    )]
-    scenario: Vec<Scenario>,
-    /// Run all queue scenarios, each with its default connection count and pipeline depth.
-    #[arg(long, conflicts_with_all = ["scenario", "connections", "depth", "payload", "rate"])]
-    queues: bool,
-    /// The interface to send the load through. The library and HTTP support the scenarios locks,
-    /// queue, cache-put, cache-get, cache-mixed and mixed.
-    #[arg(long, value_enum, default_value_t = Via::Wire)]
-    via: Via,
-    /// Load this existing cluster instead of starting nodes. All names begin with a random prefix,
-    /// under which the keys and queues are deleted at the end, also after Ctrl-C. The load slows
-    /// other clients, and a full cache evicts their keys. A secure cluster takes a connection
-    /// string, or @FILE to keep its token out of the process list.
-    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT[,...]")]
-    #[arg(conflicts_with_all = [
-        "docker", "nodes", "cores", "shards", "pin", "wal", "reads", "tercetd", "data_dir", "keep", "node_flag", "tls",
-    ])]
-    servers: Vec<String>,
-    /// Have the local nodes require TLS and tokens.
-    #[arg(long, conflicts_with = "docker")]
-    tls: bool,
-    /// Connections [default: 64; 16 for near caches, watch and queue-fair; 2 for
-    /// queue-push-delivery]
-    #[arg(long, value_name = "C")]
-    connections: Option<usize>,
-    /// The number of requests in flight per connection.
-    #[arg(long, default_value_t = 1, value_name = "D")]
-    depth: usize,
-    /// The measurement time of each scenario, in seconds.
-    #[arg(long, default_value_t = 10.0, value_name = "T")]
-    seconds: f64,
-    /// The warm-up time of each scenario. The scheduler needs about two seconds to place the
-    /// processes.
-    #[arg(long, default_value_t = 3.0, value_name = "SECONDS")]
-    warmup: f64,
-    /// The size of a message payload or cache value; at least 16.
-    #[arg(long, default_value_t = 128, value_name = "BYTES")]
-    payload: usize,
-    /// The number of keys in the cache scenarios.
-    #[arg(long, default_value_t = 100_000, value_name = "N")]
-    keys: usize,
-    /// The number of locks in locks-contended, locks-shared and semaphore.
-    #[arg(long, default_value_t = CONTENDED_NAMES, value_name = "N")]
-    names: usize,
-    /// Use an open loop with this many requests a second. Latency counts from each request's
-    /// scheduled start.
-    #[arg(long, value_name = "R")]
-    rate: Option<f64>,
-    /// Write the results to this file as JSON.
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
-    /// Run each node in a container of this image, on a dedicated Docker network. The load
-    /// generator runs on this machine.
-    #[arg(long, value_name = "IMAGE", num_args = 0..=1, conflicts_with = "tercetd")]
-    #[arg(default_missing_value = "tercet:latest")]
-    docker: Option<String>,
-}
-
-#[derive(Args, Debug)]
-struct SuiteArguments {
-    #[command(flatten)]
-    cluster: ClusterArguments,
-    /// Run 1 short round instead of 3 rounds, which takes under 40 seconds instead of about 2
-    /// minutes.
-    #[arg(long)]
-    quick: bool,
-    /// Also measure every other scenario once, which takes about 5 more minutes.
-    #[arg(long, conflicts_with = "quick")]
-    full: bool,
-    /// The directory for report.html, report.json and offered-load.svg.
-    #[arg(long, default_value = "target/bench-reports", value_name = "DIR")]
-    out: PathBuf,
-}
-
-#[derive(Args, Debug)]
-struct NodesArguments {
-    #[command(flatten)]
-    cluster: ClusterArguments,
-    /// The first client port. The first HTTP port is this number plus 80, and the first Redis port
-    /// is this number minus 21.
-    #[arg(long, default_value_t = 7400, value_name = "PORT")]
-    port: u16,
 }
 
 /// The reason that a command failed.
@@ -505,6 +349,7 @@ pub fn main() -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::place::Pin;
     use clap::CommandFactory;
 
     #[test]

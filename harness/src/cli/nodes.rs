@@ -1,9 +1,10 @@
 //! `tercet-bench nodes`: starts a cluster for manual experiments.
 
 use super::bench::{cluster_config, data_dir, interrupts};
-use super::{Failure, NodesArguments};
+use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::cluster::resp::layout_flag;
+use clap::Args;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::Ordering;
@@ -13,6 +14,16 @@ use wire::cache::redis::KeyLayout;
 
 /// The interval for polling the nodes and Ctrl-C.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Args, Debug)]
+pub(super) struct NodesArguments {
+    #[command(flatten)]
+    cluster: ClusterArguments,
+    /// The first client port. The first HTTP port is this number plus 80, and the first Redis port
+    /// is this number minus 21.
+    #[arg(long, default_value_t = 7400, value_name = "PORT")]
+    port: u16,
+}
 
 /// Starts nodes and keeps them until Ctrl-C.
 pub(super) fn nodes(arguments: &NodesArguments) -> Result<u64, Failure> {

@@ -3,10 +3,12 @@
 use super::bench::{Bench, Runner, write};
 use super::existing::Existing;
 use super::suite::QUEUES;
-use super::{Failure, RunArguments};
-use crate::load::LoadConfig;
+use super::{ClusterArguments, Failure};
+use crate::load::{LoadConfig, Via};
 use crate::report::{Report, table};
-use crate::scenario::Scenario;
+use crate::scenario::{CONTENDED_NAMES, Scenario};
+use clap::Args;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The duration of each measurement of the hardware's limits (the floor): network echoes or disk
@@ -14,6 +16,74 @@ use std::time::Duration;
 const FLOOR_LENGTH: Duration = Duration::from_millis(1500);
 /// The time over which the idle nodes' resource usage is measured.
 const IDLE_LENGTH: Duration = Duration::from_millis(1000);
+
+#[derive(Args, Debug)]
+pub(super) struct RunArguments {
+    #[command(flatten)]
+    pub cluster: ClusterArguments,
+    /// The scenarios to run, separated by commas. They share one cluster.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        required_unless_present = "queues",
+        value_name = "S[,S...]"
+    )]
+    pub scenario: Vec<Scenario>,
+    /// Run all queue scenarios, each with its default connection count and pipeline depth.
+    #[arg(long, conflicts_with_all = ["scenario", "connections", "depth", "payload", "rate"])]
+    queues: bool,
+    /// The interface to send the load through. The library and HTTP support the scenarios locks,
+    /// queue, cache-put, cache-get, cache-mixed and mixed.
+    #[arg(long, value_enum, default_value_t = Via::Wire)]
+    via: Via,
+    /// Load this existing cluster instead of starting nodes. All names begin with a random prefix,
+    /// under which the keys and queues are deleted at the end, also after Ctrl-C. The load slows
+    /// other clients, and a full cache evicts their keys. A secure cluster takes a connection
+    /// string, or @FILE to keep its token out of the process list.
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT[,...]")]
+    #[arg(conflicts_with_all = [
+        "docker", "nodes", "cores", "shards", "pin", "wal", "reads", "tercetd", "data_dir", "keep", "node_flag", "tls",
+    ])]
+    servers: Vec<String>,
+    /// Have the local nodes require TLS and tokens.
+    #[arg(long, conflicts_with = "docker")]
+    tls: bool,
+    /// Connections [default: 64; 16 for near caches, watch and queue-fair; 2 for
+    /// queue-push-delivery]
+    #[arg(long, value_name = "C")]
+    connections: Option<usize>,
+    /// The number of requests in flight per connection.
+    #[arg(long, default_value_t = 1, value_name = "D")]
+    depth: usize,
+    /// The measurement time of each scenario, in seconds.
+    #[arg(long, default_value_t = 10.0, value_name = "T")]
+    seconds: f64,
+    /// The warm-up time of each scenario. The scheduler needs about two seconds to place the
+    /// processes.
+    #[arg(long, default_value_t = 3.0, value_name = "SECONDS")]
+    warmup: f64,
+    /// The size of a message payload or cache value; at least 16.
+    #[arg(long, default_value_t = 128, value_name = "BYTES")]
+    payload: usize,
+    /// The number of keys in the cache scenarios.
+    #[arg(long, default_value_t = 100_000, value_name = "N")]
+    keys: usize,
+    /// The number of locks in locks-contended, locks-shared and semaphore.
+    #[arg(long, default_value_t = CONTENDED_NAMES, value_name = "N")]
+    names: usize,
+    /// Use an open loop with this many requests a second. Latency counts from each request's
+    /// scheduled start.
+    #[arg(long, value_name = "R")]
+    rate: Option<f64>,
+    /// Write the results to this file as JSON.
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+    /// Run each node in a container of this image, on a dedicated Docker network. The load
+    /// generator runs on this machine.
+    #[arg(long, value_name = "IMAGE", num_args = 0..=1, conflicts_with = "tercetd")]
+    #[arg(default_missing_value = "tercet:latest")]
+    docker: Option<String>,
+}
 
 /// Runs the command, and returns the number of violated guarantees.
 pub(super) fn run(arguments: &RunArguments, flags: Vec<String>) -> Result<u64, Failure> {

@@ -1,8 +1,9 @@
 //! `tercet-bench soak`.
 
+use super::Failure;
 use super::bench::{create_data_dir, interrupts};
+use super::cluster::PlaceArguments;
 use super::restarts::print_figures;
-use super::{Failure, PlaceArguments};
 use crate::soak::{self, Plan};
 use clap::{Args, value_parser};
 use std::path::PathBuf;

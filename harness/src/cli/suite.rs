@@ -9,12 +9,13 @@
 //! slow minute on the host affects all rows alike.
 
 use super::bench::{Bench, Runner, write};
-use super::{Failure, SuiteArguments};
+use super::{ClusterArguments, Failure};
 use crate::load::{LoadConfig, Via};
 use crate::report::sweep::{SHARES, Sweep, SweepRound};
 use crate::report::{Report, ScenarioReport, html, picture, service, table};
 use crate::scenario::{CONTENDED_NAMES, PAYLOAD_BYTES, Scenario};
-use std::path::Path;
+use clap::Args;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The number of connections, and of requests in flight per connection.
@@ -123,6 +124,22 @@ const QUICK_PACE: Pace = Pace {
 const FURTHER_LENGTH: Length = Length(1_500, 5_500);
 const BY_CLIENTS_LENGTH: Length = Length(500, 2_000);
 const FURTHER_FLOOR: Duration = Duration::from_millis(700);
+
+#[derive(Args, Debug)]
+pub(super) struct SuiteArguments {
+    #[command(flatten)]
+    cluster: ClusterArguments,
+    /// Run 1 short round instead of 3 rounds, which takes under 40 seconds instead of about 2
+    /// minutes.
+    #[arg(long)]
+    quick: bool,
+    /// Also measure every other scenario once, which takes about 5 more minutes.
+    #[arg(long, conflicts_with = "quick")]
+    full: bool,
+    /// The directory for report.html, report.json and offered-load.svg.
+    #[arg(long, default_value = "target/bench-reports", value_name = "DIR")]
+    out: PathBuf,
+}
 
 /// Runs the suite, and returns the number of violated guarantees.
 pub(super) fn suite(arguments: &SuiteArguments, flags: Vec<String>) -> Result<u64, Failure> {
