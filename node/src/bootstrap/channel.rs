@@ -52,9 +52,8 @@ impl Channel {
     /// Waits for the first byte of an accepted connection, and leaves it unread. Returns true if
     /// that byte starts a TLS handshake.
     pub fn starts_tls(&mut self) -> io::Result<bool> {
-        self.arm_timeout()?;
         let mut first = [0];
-        match self.stream.peek(&mut first)? {
+        match self.receive(|stream| stream.peek(&mut first))? {
             0 => Err(ErrorKind::UnexpectedEof.into()),
             _ => Ok(first == [tls::HANDSHAKE_RECORD]),
         }
@@ -84,9 +83,8 @@ impl Channel {
 
     /// Reads from the socket once, and appends any resulting plaintext.
     pub fn read(&mut self, plaintext: &mut Vec<u8>) -> io::Result<()> {
-        self.arm_timeout()?;
         let mut piece = [0; 4096];
-        let piece = match self.stream.read(&mut piece)? {
+        let piece = match self.receive(|mut stream| stream.read(&mut piece))? {
             0 => return Err(ErrorKind::UnexpectedEof.into()),
             count => &piece[..count],
         };
@@ -113,12 +111,21 @@ impl Channel {
         Ok(())
     }
 
-    fn arm_timeout(&self) -> io::Result<()> {
-        let left = self.until.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            return Err(ErrorKind::TimedOut.into());
+    /// Runs a blocking read within the remaining time. The kernel does not restart a read with a
+    /// timeout after a signal, so this function does.
+    fn receive(&self, mut read: impl FnMut(&TcpStream) -> io::Result<usize>) -> io::Result<usize> {
+        loop {
+            let left = self.until.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return Err(ErrorKind::TimedOut.into());
+            }
+            self.stream.set_read_timeout(Some(left))?;
+
+            match read(&self.stream) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                result => return result,
+            }
         }
-        self.stream.set_read_timeout(Some(left))
     }
 }
 

@@ -7,7 +7,7 @@ use engine::effects::FileCheck;
 use engine::wal::{SegmentVerifier, SyncedSegment};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// The size of one read, in bytes.
@@ -97,7 +97,8 @@ impl<'a> Uncached<'a> {
 
         let start = self.buffer.as_ptr().align_offset(PAGE_BYTES);
         let pages = &mut self.buffer[start..start + wanted.next_multiple_of(PAGE_BYTES)];
-        let read = self.file.read_at(pages, self.offset)?.min(wanted);
+        let read_pages = || rustix::io::pread(&self.file, &mut *pages, self.offset);
+        let read = rustix::io::retry_on_intr(read_pages)?.min(wanted);
         self.offset += read as u64;
         self.unread = start..start + read;
         Ok(&self.buffer[self.unread.clone()])

@@ -415,7 +415,8 @@ fn zero_buffered(file: &File, bytes: u64, pace: Pace<'_>) -> io::Result<()> {
 /// Reserves disk space for the first `bytes` of a file. Returns false if the file system does not
 /// support that.
 fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
-    match fallocate(file, FallocateFlags::empty(), 0, bytes) {
+    // A signal can interrupt the call on tmpfs.
+    match rustix::io::retry_on_intr(|| fallocate(file, FallocateFlags::empty(), 0, bytes)) {
         Ok(()) => Ok(true),
         Err(Errno::OPNOTSUPP) => Ok(false),
         Err(error) => Err(error.into()),
