@@ -9,12 +9,14 @@ mod auth;
 mod cache;
 mod cluster;
 mod files;
+mod http;
 mod init;
 mod supervisor;
 mod lock;
 mod manual;
 mod output;
 mod probes;
+mod profile;
 mod queue;
 mod signals;
 mod status;
@@ -44,6 +46,7 @@ fn run(Args { mut common, command, .. }: Args, output: &Output) -> Done {
     match command {
         Command::Status(status) => status::status(&common, &status, output),
         Command::Top(top) => top::top(&common, top, output),
+        Command::Profile(asked) => profile::profile(&common, &asked, output),
         Command::Lock(lock) => lock::lock(&common, lock, output),
         Command::Queue(queue) => queue::queue(&common, *queue, output),
         Command::Cluster(cluster) => cluster::cluster(&common, &cluster, output),

@@ -4,18 +4,17 @@
 use crate::Done;
 use crate::args::{Common, Status};
 use crate::cluster::table::{self, show_phi, state_name};
+use crate::http::{Endpoint, Limits};
 use crate::output::colour::{GREEN, RED, YELLOW};
 use crate::output::{Failure, Output, exit};
 use crate::probes::probe_all;
 use client::admin::Change;
 use client::survey::{Group, Growth, View, messages_lost, statuses};
 use client::text::format_ranges;
-use client::{Error, Node, Placement, Probe, Transport};
+use client::{Error, Node, Placement, Probe};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use wire::text::Readable;
@@ -49,7 +48,7 @@ pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
 
 /// Prints the status document that a node serves over HTTP.
 fn print_fetched(common: &Common, url: &str, output: &Output) -> Done {
-    let body = fetch_within(url, &common.transport, common.deadline)
+    let body = fetch(common, url)
         .map_err(|why| Failure::Other(exit::UNAVAILABLE, format!("{url}: {why}")))?;
     let document: Value = serde_json::from_str(&body).map_err(|why| {
         Failure::Other(exit::FAILED, format!("{url} did not return valid JSON: {why}"))
@@ -417,75 +416,12 @@ fn led_by(node: u32, view: &View) -> Vec<u32> {
     led.into_iter().map(|group| group - 1).collect()
 }
 
-/// Runs [`fetch`] on another thread, so that the deadline also covers name resolution and
-/// connecting.
-fn fetch_within(url: &str, transport: &Transport, deadline: Duration) -> Result<String, String> {
-    let url = url.to_owned();
-    let transport = transport.clone();
-    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-    std::thread::spawn(move || sender.send(fetch(&url, &transport)));
-
-    let late =
-        |_| format!("no response within {deadline:?}. Check the address, or raise --deadline");
-    receiver.recv_timeout(deadline).map_err(late)?
-}
-
-/// Fetches /status from a node's HTTP address with one GET. The token is sent only over TLS.
-fn fetch(url: &str, transport: &Transport) -> Result<String, String> {
-    let no_ca = "https needs the cluster's CA. Pass a connection string as --servers @FILE";
-
-    // A URL without a scheme uses TLS if the transport does.
-    let (connector_and_token, rest) = match url.split_once("://") {
-        Some(("http", rest)) => (None, rest),
-        Some(("https", rest)) => (Some(transport.tls_parts().ok_or(no_ca)?), rest),
-        Some(_) => return Err(String::from("unsupported URL scheme. Use http:// or https://")),
-        None => (transport.tls_parts(), url),
-    };
-
-    let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+/// Fetches a node's status document. The URL's path defaults to /status.
+fn fetch(common: &Common, url: &str) -> Result<String, String> {
+    let (endpoint, path) = Endpoint::parse(url, &common.transport)?;
     let path = if path.is_empty() { "status" } else { path };
-    let host = wire::text::address(host, wire::text::HTTP_PORT)?;
 
-    let socket = TcpStream::connect(&host).map_err(|e| e.to_string())?;
-    let mut head = format!("GET /{path} HTTP/1.0\r\nHost: {host}\r\nAccept: application/json\r\n");
-    let answer = match connector_and_token {
-        None => exchange(socket, head),
-        Some((connector, token)) => {
-            if !token.is_empty() {
-                let _ =
-                    write!(head, "Authorization: Bearer {}\r\n", String::from_utf8_lossy(&token));
-            }
-            let name = wire::text::Address::parse(&host)?.host();
-            let session = connector.connect(name).map_err(|e| e.to_string())?;
-            exchange(tls::Stream::new(session, socket), head)
-        }
-    };
-    let answer = answer.map_err(|e| e.to_string())?;
-
-    body_of(&String::from_utf8_lossy(&answer))
-}
-
-/// Returns the body of a successful HTTP response, or a description of the failure.
-fn body_of(answer: &str) -> Result<String, String> {
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("the response is not HTTP")?;
-    let line = head.lines().next().unwrap_or_default();
-
-    match line.split(' ').nth(1) {
-        Some("200") => Ok(String::from(body)),
-        _ => {
-            let problem: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
-            Err(problem["detail"]
-                .as_str()
-                .map_or_else(|| format!("unexpected response: {line}"), String::from))
-        }
-    }
-}
-
-/// Sends a request without a body, and reads until the server closes the connection.
-fn exchange(mut stream: impl Read + Write, head: String) -> std::io::Result<Vec<u8>> {
-    stream.write_all((head + "\r\n").as_bytes())?;
-    stream.flush()?;
-    let mut answer = Vec::new();
-    stream.take(STATUS_BYTES_MAX).read_to_end(&mut answer)?;
-    Ok(answer)
+    let limits = Limits { deadline: common.deadline, bytes_max: STATUS_BYTES_MAX };
+    let body = endpoint.get(path, limits)?.into_body()?;
+    Ok(String::from_utf8_lossy(&body).into_owned())
 }

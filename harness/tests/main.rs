@@ -27,6 +27,7 @@ mod nodes;
 mod outages;
 mod pages;
 mod processes;
+mod profile;
 mod proxies;
 mod queue_tool;
 mod queues;

@@ -10,6 +10,7 @@
 //! | [`storage`] | the files of a data directory |
 //! | [`io`] | io_uring or epoll, and the control plane's executor |
 //! | [`host`] | clocks, resource limits and other facts of the host |
+//! | [`profiler`] | sampling of the threads' call stacks, and the names of functions |
 //! | [`mailbox`], [`fatal`], [`startup`] | communication with the server's control plane |
 //! | [`mod@bench`] | helpers that only the harness uses |
 //!
@@ -32,6 +33,7 @@ pub mod host;
 pub mod io;
 pub mod mailbox;
 pub mod net;
+pub mod profiler;
 pub mod startup;
 pub mod storage;
 #[cfg(any(test, feature = "testing"))]

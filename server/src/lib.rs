@@ -12,7 +12,7 @@
 //! | `redis` | the Redis port |
 //! | `gateway` | the clients through which `api`, `console` and `redis` reach the cluster, per thread and principal |
 //! | `security` | authentication of HTTP callers, each path's access rule, and the audit log |
-//! | [`telemetry`] | logs, metrics, spans and the status document |
+//! | [`telemetry`] | logs, metrics, spans, CPU profiles and the status document |
 //! | `restore` | `tercetd restore` and `tercetd recover` |
 //! | `manifest` | the encoding of the `MANIFEST` file |
 //! | `budget` | the limits on the memory of HTTP and Redis buffers |

@@ -8,6 +8,7 @@ mod cache;
 mod environment;
 pub mod growth;
 pub mod init;
+pub mod profile;
 pub mod queue;
 mod servers;
 mod top;
@@ -116,6 +117,7 @@ impl Common {
 pub enum Command {
     Status(Status),
     Top(Top),
+    Profile(profile::Profile),
     /// Acquire, release and inspect locks, or run a command under a lock
     #[command(subcommand)]
     Lock(Lock),

@@ -7,6 +7,7 @@ mod external;
 mod identities;
 mod peers;
 mod prefixes;
+mod profile;
 mod quotas;
 mod requests;
 mod rotation;

@@ -25,6 +25,7 @@ mod queues;
 mod cache;
 mod namespaces;
 mod cluster;
+mod profile;
 mod events;
 #[cfg(test)]
 mod tests;
@@ -53,7 +54,7 @@ const PAGE_ROWS: usize = 1_000;
 const REFERENCE_PATHS: [&str; 2] = ["/openapi.json", "/docs"];
 
 /// The audited routes. The audit log records requests to them with the caller's token and address.
-const AUDITED: [&str; 16] = [
+const AUDITED: [&str; 17] = [
     "backup",
     "break_lock",
     "cancel",
@@ -63,6 +64,7 @@ const AUDITED: [&str; 16] = [
     "delete_schedule",
     "delete_topic",
     "pause",
+    "profile",
     "purge",
     "redrive",
     "reschedule",
@@ -77,6 +79,8 @@ const AUDITED: [&str; 16] = [
 pub struct Limits {
     /// A mutex that is held while a backup is streamed, so that only one is streamed at a time.
     backups: Arc<async_lock::Mutex<()>>,
+    /// A mutex that is held while a profile is recorded and rendered.
+    profiles: Arc<async_lock::Mutex<()>>,
 }
 
 /// One thread's routing table, and that thread's API state for each principal.
@@ -124,6 +128,7 @@ fn routes() -> Vec<Route> {
         cache::routes(),
         namespaces::routes(),
         cluster::routes(),
+        profile::routes(),
     ];
     let mut routes: Vec<Route> = routes.into_iter().flatten().collect();
 

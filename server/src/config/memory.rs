@@ -71,6 +71,11 @@ impl MemoryBudget {
         self.share(4, usize::MAX)
     }
 
+    /// The folded text of a CPU profile. Rendering it briefly needs a few times as much.
+    pub fn profile_text(self) -> usize {
+        self.share(64, 64 << 20)
+    }
+
     /// The connection buffers of each of `threads` data threads.
     pub fn wire_buffers(self, threads: u32) -> BufferLimits {
         BufferLimits::within(self.share(8, usize::MAX) / threads as usize)

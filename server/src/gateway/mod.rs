@@ -27,6 +27,7 @@ pub use problem::Problem;
 pub use tenants::Tenants;
 
 use crate::budget::{self, Budget};
+use crate::config::MemoryBudget;
 use crate::http::{self, Serving, Site};
 use crate::security::Guard;
 use crate::telemetry::status::{Facts, GATEWAY_NAME};
@@ -126,6 +127,11 @@ impl Gateway {
     /// The node's access control.
     pub fn guard(&self) -> &Guard {
         &self.site.guard
+    }
+
+    /// The node's memory budget.
+    pub fn memory(&self) -> MemoryBudget {
+        self.site.memory
     }
 
     /// The principal for which this gateway acts.

@@ -29,6 +29,7 @@ pub fn is_console(method: &Method, path: &str) -> bool {
     match segments[..] {
         ["console", ..] | ["" | "docs" | "openapi.json"] => true,
         ["v1", "cache", key] => method == Method::DELETE && !key.is_empty(),
+        ["v1", "cluster", "profile"] => method == Method::GET,
         ["v1", "cluster", "moves"]
         | ["v1", "locks", _, "break"]
         | ["v1", "queues", _, "pause" | "resume" | "purge" | "redrive" | "push"] => {

@@ -20,7 +20,7 @@ use tls::{Handshake, Remote};
 use wire::Code;
 use wire::auth::{PrincipalId, Verb};
 
-const FORGED: &str = "a write with the console's cookie must come from the console's own page. Send the token as Authorization: Bearer instead";
+const FORGED: &str = "a write or a profile with the console's cookie must come from the console's own page. Send the token as Authorization: Bearer instead";
 
 /// The authentication and quota state of one HTTP or Redis connection.
 pub struct Visitor<'a> {
@@ -106,7 +106,9 @@ impl<'a> Visitor<'a> {
         if let Some(login) = browser::login(headers)
             && browser::is_console(method, path)
         {
-            let may_be_forged = !method.is_safe() && !browser::is_same_origin(headers);
+            // Every API call of the console has an effect, even the GET that starts a profile.
+            let has_effect = !method.is_safe() || path.starts_with("/v1/");
+            let may_be_forged = has_effect && !browser::is_same_origin(headers);
             if may_be_forged {
                 return Standing::Refused(Refusal::new(Code::NotAllowed, FORGED));
             }

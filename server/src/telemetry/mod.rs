@@ -1,7 +1,8 @@
-//! What a node reports about itself: logs, Prometheus metrics, OpenTelemetry spans and the status
-//! document.
+//! What a node reports about itself: logs, Prometheus metrics, OpenTelemetry spans, CPU profiles
+//! and the status document.
 
 pub mod logs;
 pub mod metrics;
 pub mod otlp;
+pub(crate) mod profile;
 pub mod status;

@@ -6,7 +6,8 @@ use crate::console::sheet::{Card, Cell, Content, Sheet, Tile, Tone};
 use crate::console::show;
 use crate::telemetry::logs;
 
-/// Builds the page about this node: its state, how it runs, its log and its configuration.
+/// Builds the page about this node: its state, how it runs, its profiler, its log and its
+/// configuration.
 pub fn sheet(overview: &Overview, configured: &Configured) -> Sheet {
     let facts = &overview.facts;
     let details = overview.nodes.get(&facts.node.0);
@@ -46,9 +47,27 @@ pub fn sheet(overview: &Overview, configured: &Configured) -> Sheet {
             Tile::new("Memory", show::or_nothing(memory.map(|it| show::bytes(it as f64))))
                 .note(format!("CPU {} % of one core", show::or_nothing(cpu.map(show::number)))),
         ],
-        cards: vec![log(), configuration(configured, overview)],
+        cards: vec![profile(overview), log(), configuration(configured, overview)],
         ..Sheet::default()
     }
+}
+
+/// Renders the links that record a CPU profile.
+fn profile(overview: &Overview) -> Card {
+    let node = overview.facts.node;
+    let link = |text, format| {
+        let href = format!("../v1/cluster/profile?node={node}&seconds=10&format={format}");
+        Cell::with_class("name", text).href(href)
+    };
+
+    let links = vec![
+        ("Flame graph", link("Record and open", "svg")),
+        ("pprof", link("Record and download", "pprof")),
+        ("Folded stacks", link("Record and download", "folded")),
+    ];
+    Card::new("CPU profile", Content::Facts(links))
+        .note("A link samples this node's threads for 10 seconds, and then loads. It needs cluster:admin.")
+        .cli_command(format!("profile {node} --seconds 10"))
 }
 
 /// Renders each setting with its source. If the value in effect differs from the configured one,
