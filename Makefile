@@ -441,9 +441,12 @@ measure.watchers = $(BENCH) watchers
 measure: $(if $(PROGRAMS),,release) ## Run one special benchmark (WHAT=backlog, crowds, restarts, size, sizing, split, traces or watchers)
 	$(call choose,)
 
+# OLDER has a default, which does not ask for a comparison.
+flamegraph.older = $(if $(BEFORE),$(BEFORE)/tercetd,$(if $(filter-out file,$(origin OLDER)),$$(harness/bench/older "$(TARGET)" "$(OLDER)")))
+
 .PHONY: flamegraph
-flamegraph: ## Draw the CPU time of a leader, a follower and the client (SCENARIO=cache-put VIA=wire DEPTH=16; PROGRAMS=DIR; needs perf)
-	harness/bench/flamegraph "$(TARGET)" "$(REPORTS)" $(PROGRAMS)
+flamegraph: $(if $(PROGRAMS),,bench-programs) ## Draw the CPU time of a leader, a follower and the client (SCENARIO=cache-put VIA=wire DEPTH=16; PROGRAMS=DIR; OLDER=commit or BEFORE=DIR adds the difference; needs perf)
+	older="$(flamegraph.older)" && harness/bench/flamegraph "$(TOOLS)" "$(REPORTS)" "$(PACKED)" "$$older"
 
 .PHONY: cost-scale
 cost-scale: ### Compare those instructions at 1,000 and 10 million keys or locks, and at 10 and 10,000 connections (needs valgrind, 4 GB of memory and about 15 minutes)
