@@ -62,6 +62,9 @@ PREBUILT ?=
 TOPICS ?=
 # Further flags of a benchmark, or of pytest.
 ARGS ?=
+# Each node's own volume, such as cloud or iops=3000,bandwidth=125MiB. It needs root.
+VOLUME ?=
+VOLUME_FLAG = $(if $(VOLUME),'--volume=$(VOLUME)')
 EXAMPLES ?= 100
 MESSAGES ?= 10000000
 # The last version of feature level 2.
@@ -118,10 +121,10 @@ else
 endif
 
 .PHONY: bench
-bench: $(if $(PROGRAMS),,bench-programs) ## Measure three local nodes for 2 minutes, against service-level targets (QUICK=1; FULL=1; KEEP=1)
+bench: $(if $(PROGRAMS),,bench-programs) ## Measure three local nodes for 2 minutes, against service-level targets (QUICK=1; FULL=1; KEEP=1; VOLUME=cloud; ARGS=)
 	$(if $(FULL),$(MAKE) measure WHAT=traces)
-	$(BENCH) suite $(if $(QUICK),--quick) $(if $(FULL),--full) --out "$(REPORTS)"
-	$(if $(FULL),$(MAKE) measure WHAT=size)
+	$(BENCH) suite $(if $(QUICK),--quick) $(if $(FULL),--full) --out "$(REPORTS)" $(VOLUME_FLAG) $(ARGS)
+	$(if $(FULL),$(MAKE) measure WHAT=size ARGS=)
 
 .PHONY: help
 help: ## List the main targets (ALL=1: every target)
@@ -361,11 +364,15 @@ mutants: ## Plant known bugs in a copy of the tree, and see each caught (WHAT=si
 	$(CARGO) run -p mutants -- --dir "$(TARGET)/mutants" --seeds $(SEEDS) $(addprefix --profile=,$(PROFILE)) $(addprefix --detectors=,$(WHAT) $(FEATURES:--%=%)) \
 		$(if $(RENEW),--renew) $(BUGS)
 
+CHAOS = $(BENCH) chaos --seed $(SEED) $(if $(TLS),--tls) $(VOLUME_FLAG)
+chaos.3 = $(CHAOS) --nodes 3 --minutes 6 --resp-layout single --json "$(REPORTS)/chaos/3-nodes.json" $(ARGS)
+chaos.5 = $(CHAOS) --nodes 5 --minutes 6 --resp-layout spread --json "$(REPORTS)/chaos/5-nodes.json" $(ARGS)
+chaos.kills = $(CHAOS) --nodes 3 --minutes 0 --kills 20 --json "$(REPORTS)/chaos/kills.json" $(ARGS)
+chaos.all = $(chaos.3) && $(chaos.5) && $(chaos.kills)
+
 .PHONY: chaos
-chaos: $(if $(PROGRAMS),,release) ## Real nodes under faults and load, 3 then 5 of them, 14 minutes (SEED=1; KEEP=1; TLS=1; TERCET_IO=epoll; as root)
-	$(BENCH) chaos --nodes 3 --minutes 6 --resp-layout single --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/3-nodes.json"
-	$(BENCH) chaos --nodes 5 --minutes 6 --resp-layout spread --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/5-nodes.json"
-	$(BENCH) chaos --nodes 3 --minutes 0 --kills 20 --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/kills.json"
+chaos: $(if $(PROGRAMS),,release) ## Real nodes under faults and load, 3 then 5 of them, 14 minutes (WHAT=3, 5 or kills: one part; SEED=1; KEEP=1; TLS=1; VOLUME=cloud; TERCET_IO=epoll; ARGS=; as root)
+	$(call choose,all)
 
 .PHONY: soak
 soak: $(if $(PROGRAMS),,release) ## Overload nodes with 256 MiB for 10 minutes, and with 2 GiB for 30 (ONLY=small or large; as root)
@@ -417,8 +424,8 @@ pair.python = $(call need,python3)client/python/run "$(TARGET)" pair "$(PACKED)"
 pair.celery = $(call need,python3 valkey-server)harness/celery/run "$(TARGET)" pair "$(PACKED)"
 
 .PHONY: pair
-pair: $(if $(PROGRAMS),,bench-programs) ## Compare two setups in paired rounds (WHAT=commit with OLDER=, io, library, http, tls, near, redis, python or celery; ARGS=)
-	$(call choose,commit) $(ARGS)
+pair: $(if $(PROGRAMS),,bench-programs) ## Compare two setups in paired rounds (WHAT=commit with OLDER=, io, library, http, tls, near, redis, python or celery; VOLUME=cloud; ARGS=)
+	$(call choose,commit) $(VOLUME_FLAG) $(ARGS)
 
 .PHONY: compare
 compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ, 9 minutes (PEERS=etcd,nats; ROUNDS=3; SAMPLE=1.5 s; NO_PYTHON=1; KEEP=1; needs protoc)
@@ -431,7 +438,7 @@ compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Va
 measure.backlog = $(BENCH) queue-backlog --messages $(MESSAGES) --json "$(REPORTS)/queue-backlog.json"
 measure.crowds = $(BENCH) crowds
 measure.restarts = $(BENCH) restarts
-measure.size = mkdir -p "$(REPORTS)" && $(BENCH) size $(ARGS) | tee "$(REPORTS)/size.txt"
+measure.size = mkdir -p "$(REPORTS)" && $(BENCH) size $(VOLUME_FLAG) $(ARGS) | tee "$(REPORTS)/size.txt"
 measure.sizing = $(call need,python3)python3 -B harness/bench/sizing.py --programs "$(PACKED)" --data-dir "$(TARGET)" $(ARGS)
 measure.split = $(BENCH) split --state $(or $(MIB),1024)
 measure.traces = mkdir -p "$(REPORTS)" && $(BENCH) traces --picture "$(REPORTS)/cache-traces.svg" | tee "$(REPORTS)/cache-traces.txt"

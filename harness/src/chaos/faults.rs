@@ -1,7 +1,7 @@
 //! Injects the scheduled faults into processes, links and disks, and undoes them.
 
 use super::ChaosError;
-use super::disks::Disks;
+use super::disks;
 use super::fill::{Filled, Filler, Greeting};
 use super::namespaces::{Cut, Link, Network};
 use super::schedule::{Event, Fault};
@@ -10,6 +10,7 @@ use super::vanish::{self, Sockets, Vanished, Watch};
 use crate::cluster::{Cluster, ClusterError, START_MAX};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The exit code of a node whose disk is full.
@@ -58,7 +59,6 @@ pub struct FaultOutcome {
 pub struct Injector<'a> {
     cluster: &'a mut Cluster,
     network: Option<&'a mut Network>,
-    disks: Option<&'a Disks>,
     nodes: u32,
     /// The state of the run's shard splits.
     pub splits: Splits,
@@ -85,14 +85,12 @@ impl<'a> Injector<'a> {
     pub fn new(
         cluster: &'a mut Cluster,
         network: Option<&'a mut Network>,
-        disks: Option<&'a Disks>,
         splits: Splits,
     ) -> Injector<'a> {
         let nodes = cluster.nodes().len() as u32;
         Injector {
             cluster,
             network,
-            disks,
             nodes,
             splits,
             active: BTreeMap::new(),
@@ -143,10 +141,9 @@ impl<'a> Injector<'a> {
                 active.links.clone_from(&targets);
             }
             Fault::DiskFull => {
-                let disks = self.disks.expect("the fault was not left out");
                 for node in &targets {
                     self.full_until.insert(*node, None);
-                    disks.fill(*node)?;
+                    disks::fill(self.volume_of(*node))?;
                 }
                 active.filled.clone_from(&targets);
             }
@@ -199,7 +196,7 @@ impl<'a> Injector<'a> {
         }
         for node in active.filled {
             if !self.active.values().any(|(_, other)| other.filled.contains(&node)) {
-                self.disks.expect("its disk was filled").free(node)?;
+                disks::free(self.volume_of(node))?;
                 self.full_until.insert(node, Some(Instant::now() + ENDING_MAX));
             }
         }
@@ -209,6 +206,13 @@ impl<'a> Injector<'a> {
             }
         }
         Ok(outcome)
+    }
+
+    /// Returns the directory at which a node's volume is mounted.
+    fn volume_of(&self, node: u32) -> &Path {
+        // Without a volume, the ballast would fill the host's disk.
+        assert!(self.cluster.has_volumes(), "the fault was not left out");
+        &self.cluster.nodes()[node as usize - 1].data_dir
     }
 
     /// Returns true if a node or link fault may have affected the cluster after `since`. This

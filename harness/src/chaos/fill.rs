@@ -14,12 +14,14 @@ use std::time::{Duration, Instant};
 use wire::Code;
 use wire::random::Random;
 
-/// The open-file limit of a node, low enough to be reached. It must leave room for the run's own
-/// clients. Five nodes with TLS reserve the most descriptors for gateways, and then allow about 180
+/// The open-file limit of a node with one engine, low enough to be reached. It must leave room for
+/// the run's own clients. Five nodes with TLS reserve the most descriptors for gateways, and then allow about 180
 /// clients each.
-pub const NODE_FILES_MAX: u64 = 640;
-/// The maximum number of connections that are held open at once. It exceeds a node's open-file
-/// limit.
+const NODE_FILES_MAX: u64 = 640;
+/// The files that each further engine needs for itself, for its peers and for the run's clients.
+const FILES_PER_ENGINE: u64 = 192;
+/// The maximum number of connections that are held open at once. It exceeds the number of clients
+/// that a node allows.
 const HELD_MAX: usize = 2 * NODE_FILES_MAX as usize;
 /// The timeout for one connection attempt or one reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
@@ -35,6 +37,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// to make room for a newer one. An older connection may instead have been closed by the node's 5 s
 /// timeout for a hello.
 const HELLO_SOON: Duration = Duration::from_secs(4);
+
+/// Returns the open-file limit of a node with this many engines.
+pub fn files_max(engines: u32) -> u64 {
+    NODE_FILES_MAX + FILES_PER_ENGINE * u64::from(engines - 1)
+}
 
 /// Selects whether the idle clients send a hello after connecting, or stay silent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]

@@ -84,6 +84,8 @@ impl Probes {
 pub struct Healing {
     /// The fault whose allowed recovery time is used as the time limit.
     pub fault: Fault,
+    /// The time limit.
+    pub bound: Duration,
     probes: Arc<Probes>,
     /// The number of operations that the load's long-running clients had completed when the faults
     /// ended. The next field, `standing`, is the time from the end of the faults until they
@@ -138,7 +140,7 @@ impl Healing {
                 thread.expect("a process may have a few more threads");
             }
         }
-        Healing { fault, probes, standing_ops, standing: None }
+        Healing { fault, bound: fault.first_write_max(), probes, standing_ops, standing: None }
     }
 
     /// Checks whether the cluster has recovered. `standing_ops` is the long-running clients'
@@ -154,7 +156,7 @@ impl Healing {
                 let slowest = first.into_iter().max().unwrap_or_default();
                 Outcome::Came { slowest, standing: self.standing }
             }
-            _ if waited > self.fault.first_write_max() => Outcome::Late,
+            _ if waited > self.bound => Outcome::Late,
             _ => Outcome::Awaited,
         }
     }

@@ -15,7 +15,6 @@ use super::run::Scratch;
 use crate::cluster::{Cluster, ClusterConfig, Keep};
 use crate::load::{self, Access, Go, LoadConfig, LoadError, LoadReport, Owners, Timeouts};
 use crate::scenario::{CONTENDED_NAMES, Scenario};
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -35,16 +34,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The parameters of [`kills`].
 #[derive(Clone, Debug)]
 pub struct KillsConfig {
-    /// The number of nodes.
-    pub nodes: u32,
+    /// The nodes. The trials choose their number of shards.
+    pub cluster: ClusterConfig,
     /// The number of kills.
     pub trials: u32,
     /// The seed of the kill times and the loads.
     pub seed: u64,
-    /// The server binary. The default is the `tercetd` next to this program.
-    pub tercetd: Option<PathBuf>,
-    /// The directory for the nodes' data and logs.
-    pub data_dir: PathBuf,
     /// True if the nodes require TLS and tokens.
     pub is_secure: bool,
 }
@@ -59,23 +54,11 @@ pub fn kills(
     interrupted: &AtomicBool,
     progress: &mut dyn FnMut(f64),
 ) -> Result<KillsReport, ChaosError> {
-    let KillsConfig { nodes, trials, seed, tercetd, data_dir, is_secure } = config;
-    let mut scratch = Scratch { dir: data_dir, keep: Keep::Data };
-    let config = ClusterConfig {
-        nodes,
-        cores: 1,
-        shards: Some(1),
-        tercetd,
-        first_port: None,
-        resp: false,
-        data_dir: scratch.dir.clone(),
-        keep: Keep::Data,
-        flags: Vec::new(),
-        cpus: Vec::new(),
-        homes: Vec::new(),
-        files_max: None,
-        secret: None,
-    };
+    let KillsConfig { cluster, trials, seed, is_secure } = config;
+    let nodes = cluster.nodes;
+    let after_success = cluster.keep;
+    let mut scratch = Scratch { dir: cluster.data_dir.clone(), keep: Keep::Data };
+    let config = ClusterConfig { shards: Some(1), keep: Keep::Data, ..cluster };
     let mut cluster = Cluster::start(if is_secure { config.secured()? } else { config })?;
     let mut random = Random::new(seed);
     let mut report = KillsReport { nodes, ..KillsReport::default() };
@@ -107,7 +90,7 @@ pub fn kills(
     }
     cluster.stop()?;
     if report.violations_total == 0 {
-        scratch.keep = Keep::Nothing;
+        scratch.keep = after_success;
     }
     Ok(report)
 }

@@ -5,7 +5,7 @@
 //! - [`schedule`]: the kind, target, start and length of each fault, derived from the seed.
 //! - [`namespaces`]: a network namespace for each node. Partitions drop incoming packets,
 //!   separately for each direction.
-//! - [`disks`]: a small file system for each node, which a ballast file can fill.
+//! - [`disks`]: a small volume for each node, which a ballast file can fill.
 //! - [`fill`]: idle clients that use up a node's connection limit.
 //! - [`vanish`]: clients whose host disappears, and the cleanup of their locks and connections.
 //! - [`faults`]: injects the faults into processes, links and disks, and undoes them.
@@ -36,8 +36,8 @@
 //! - A seed determines the schedule, but not the leaders or the kernel's scheduling. So a run
 //!   cannot be replayed as in the simulator.
 //! - A fault that this host cannot inject is reported as not run, with the reason.
-//! - A run removes its namespaces, mounts and processes, even after Ctrl-C. It also removes those
-//!   that a killed run left behind.
+//! - A run removes its namespaces, mounts and processes, even after Ctrl-C. It also removes the
+//!   namespaces that a killed run left behind.
 //!
 //! # Left out
 //!

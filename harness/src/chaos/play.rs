@@ -205,8 +205,9 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
             self.is_healed = false;
             if let Some(fault) = self.recent_faults.worst() {
                 let standing = self.ops()[WRITER];
-                let healing =
+                let mut healing =
                     Healing::begin(fault, self.nodes, self.injector.splits.shards(), standing);
+                healing.bound += self.shared.election_allowance;
                 self.healing = Some((healing, Reported::Nothing));
             }
         }
@@ -217,7 +218,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
     fn poll_healing(&mut self) {
         let standing = self.ops()[WRITER];
         let Some((healing, reported)) = &mut self.healing else { return };
-        let (fault, bound) = (healing.fault, healing.fault.first_write_max());
+        let (fault, bound) = (healing.fault, healing.bound);
         match healing.poll(standing) {
             Outcome::Awaited => {}
             Outcome::Late => {
@@ -225,7 +226,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
                     *reported = Reported::Late;
                     self.report.failures.push(format!(
                         "no write within {} s after the end of {fault}: {} is missing",
-                        bound.as_secs(),
+                        bound.as_secs_f64(),
                         healing.missing()
                     ));
                 }
@@ -236,7 +237,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
                     self.report.failures.push(format!(
                         "the first write came {:.2} s after the end of {fault}, and may take {} s",
                         slowest.max(standing.unwrap_or_default()).as_secs_f64(),
-                        bound.as_secs()
+                        bound.as_secs_f64()
                     ));
                 }
                 self.healing = None;
@@ -256,7 +257,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         let Some((healing, reported)) = self.healing.take() else { return };
         if reported == Reported::Nothing {
             let row = self.report.first_writes.entry(healing.fault.name()).or_default();
-            row.bound_ms = healing.fault.first_write_max().as_secs_f64() * 1e3;
+            row.bound_ms = healing.bound.as_secs_f64() * 1e3;
             row.cut_short += 1;
         }
     }

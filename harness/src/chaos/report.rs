@@ -178,7 +178,7 @@ impl RunReport {
     /// Creates an empty report.
     pub fn new(config: &RunConfig, schedule: &str, nodes_in: &str) -> RunReport {
         RunReport {
-            nodes: config.nodes,
+            nodes: config.cluster.nodes,
             shards: super::splits::SHARDS,
             seed: config.seed,
             seconds: config.length.as_secs_f64(),

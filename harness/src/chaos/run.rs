@@ -1,10 +1,10 @@
 //! One chaos run: starts the nodes and loads, executes the faults, and collects the results.
 
 use super::ChaosError;
-use super::disks::{self, Disks, Kind};
+use super::disks;
 use super::faults::Injector;
 use super::fenced::Holders;
-use super::fill::NODE_FILES_MAX;
+use super::fill;
 use super::http::Workers;
 use super::namespaces::Network;
 use super::near::NearCaches;
@@ -28,6 +28,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{ScopedJoinHandle, sleep};
 use std::time::Duration;
+use volumes::VolumeSpec;
 use wire::cache::redis::KeyLayout;
 
 /// The final period of the workloads, in which no fault is injected so that the cluster can
@@ -45,8 +46,11 @@ pub(super) const LOADS: [(Scenario, usize, usize); 3] =
 /// The parameters of a chaos run.
 #[derive(Clone, Debug)]
 pub struct RunConfig {
-    /// The number of nodes, usually 3 or 5.
-    pub nodes: u32,
+    /// The nodes, usually 3 or 5. The run adds its own settings. It removes their directory at the
+    /// end, unless it failed or the data is to be kept.
+    pub cluster: ClusterConfig,
+    /// The time that is added to each limit on recovery, for longer election timeouts.
+    pub election_allowance: Duration,
     /// The duration of the loads. The faults end `RECOVERY_TIME` earlier.
     pub length: Duration,
     /// The random seed of the fault schedule.
@@ -55,13 +59,6 @@ pub struct RunConfig {
     pub faults: Vec<Fault>,
     /// The duration of each injected fault, or `None` for random durations.
     pub hold: Option<Duration>,
-    /// The server binary. The default is the `tercetd` next to this program.
-    pub tercetd: Option<PathBuf>,
-    /// The directory for the nodes' data and logs. It is removed at the end, unless the run failed
-    /// or `keep` is `Keep::Data`.
-    pub data_dir: PathBuf,
-    /// The choice between keeping and removing the data and logs after a successful run.
-    pub keep: Keep,
     /// True if the nodes require TLS and tokens.
     pub is_secure: bool,
     /// The layout of the Redis databases.
@@ -86,15 +83,17 @@ impl Drop for Scratch {
 /// supports them. `not_run` lists the requested faults that it cannot inject.
 struct Facilities {
     network: Option<Network>,
-    disks: Option<Disks>,
+    volume: Option<VolumeSpec>,
     not_run: Vec<NotRun>,
 }
 
 impl Facilities {
     fn find(config: &RunConfig) -> Facilities {
-        let mut facilities = Facilities { network: None, disks: None, not_run: Vec::new() };
+        let cluster = &config.cluster;
+        let volume = cluster.limits.volume.map(|spec| disks::sized(spec, cluster.cores));
+        let mut facilities = Facilities { network: None, volume, not_run: Vec::new() };
         if config.faults.iter().any(|fault| fault.needs_network()) {
-            match Network::make(config.nodes) {
+            match Network::make(cluster.nodes) {
                 Ok(network) => facilities.network = Some(network),
                 Err(why) => {
                     let faults = config.faults.iter().filter(|fault| fault.needs_network());
@@ -103,9 +102,9 @@ impl Facilities {
                 }
             }
         }
-        if config.faults.contains(&Fault::DiskFull) {
-            match Disks::mount(&config.data_dir, config.nodes) {
-                Ok(disks) => facilities.disks = Some(disks),
+        if config.faults.contains(&Fault::DiskFull) && volume.is_none() {
+            match disks::mountable(cluster) {
+                Ok(volume) => facilities.volume = Some(volume),
                 Err(why) => {
                     let why = format!("no small file system can be mounted here: {why}");
                     facilities.not_run.push(NotRun::new(Fault::DiskFull, &why));
@@ -120,11 +119,7 @@ impl Facilities {
             Some(_) => "each node in a network namespace",
             None => "all nodes on loopback",
         };
-        let disks = match self.disks.as_ref().map(|disks| disks.kind) {
-            Some(Kind::Ext4) => "each on ext4 of its own on a loop device",
-            Some(Kind::Tmpfs) => "each on a tmpfs of its own",
-            None => "all on one disk",
-        };
+        let disks = self.volume.map_or("all on one disk".into(), |it| format!("each on {it}"));
         format!("{network}, {disks}")
     }
 }
@@ -132,6 +127,7 @@ impl Facilities {
 /// The state shared by the workloads and the fault injection schedule.
 pub(super) struct Shared<'a> {
     pub interrupted: &'a AtomicBool,
+    pub election_allowance: Duration,
     stop: AtomicBool,
     /// The number of successful operations that each workload last reported.
     pub ops: [AtomicU64; LOADS.len()],
@@ -150,9 +146,8 @@ pub fn run(
     interrupted: &AtomicBool,
     progress: &mut (dyn FnMut(f64) + Send),
 ) -> Result<RunReport, ChaosError> {
-    let mut scratch = Scratch { dir: config.data_dir.clone(), keep: config.keep };
-    // Locals drop in reverse order, so the nodes stop before their disks and network links are
-    // removed.
+    let mut scratch = Scratch { dir: config.cluster.data_dir.clone(), keep: config.cluster.keep };
+    // Locals drop in reverse order, so the nodes stop before their network links are removed.
     let mut facilities = Facilities::find(config);
     let left_out = |fault: &Fault| facilities.not_run.iter().any(|it| it.fault == fault.name());
     let faults: Vec<Fault> = config.faults.iter().copied().filter(|it| !left_out(it)).collect();
@@ -160,7 +155,7 @@ pub fn run(
     let schedule = Schedule::new(config.seed, &faults, length, config.hold, SHARDS);
     print!(
         "{} nodes, seed {}, {} faults:\n{schedule}",
-        config.nodes,
+        config.cluster.nodes,
         config.seed,
         schedule.events.len()
     );
@@ -183,9 +178,6 @@ pub fn run(
     };
     if failed {
         scratch.keep = Keep::Data;
-        if let Some(disks) = &facilities.disks {
-            disks.keep();
-        }
         eprintln!("the nodes' logs and data stay in {}", scratch.dir.display());
     }
     ran
@@ -203,9 +195,9 @@ fn run_cluster(
     cluster.wait_level(Level::REDIS.0)?;
     cluster.wait_resp_layout(config.resp_layout)?;
     let servers = cluster.servers();
-    let holders = Holders::start(&servers, &config.data_dir)?;
-    let near = NearCaches::start(&servers, &config.data_dir)?;
-    let traffic = Traffic::start(&servers, &config.data_dir, config.length)?;
+    let holders = Holders::start(&servers, cluster.data_dir())?;
+    let near = NearCaches::start(&servers, cluster.data_dir())?;
+    let traffic = Traffic::start(&servers, cluster.data_dir(), config.length)?;
     let addresses = cluster.nodes().iter().map(|node| node.http).collect();
     let http = Workers::start(&Servers { addresses, ..servers.clone() }, config.seed);
     let addresses = cluster.nodes().iter().filter_map(|node| node.resp).collect();
@@ -213,6 +205,7 @@ fn run_cluster(
     let splits = Splits::start(&servers)?;
     let shared = Shared {
         interrupted,
+        election_allowance: config.election_allowance,
         stop: AtomicBool::new(false),
         ops: Default::default(),
         progress: Mutex::new(progress),
@@ -229,8 +222,7 @@ fn run_cluster(
                 scope.spawn(move || load::run_with(load, &access, &mut |it| listen(shared, at, it)))
             })
             .collect();
-        let (network, disks) = (facilities.network.as_mut(), facilities.disks.as_ref());
-        let mut injector = Injector::new(&mut cluster, network, disks, splits);
+        let mut injector = Injector::new(&mut cluster, facilities.network.as_mut(), splits);
         let did = Play::new(&mut injector, &servers, shared, &mut report).run(schedule);
         if did.is_err() {
             shared.stop.store(true, Ordering::Relaxed);
@@ -276,37 +268,29 @@ fn stop(mut cluster: Cluster, report: &mut RunReport) -> Result<(), ChaosError> 
 }
 
 fn cluster_config(config: &RunConfig, facilities: &Facilities) -> ClusterConfig {
-    let flags = [
-        "--segment-size",
-        disks::SEGMENT,
-        "--segments-max",
-        disks::SEGMENTS_MAX,
-        "--queue-memory",
-        QUEUE_MEMORY,
+    let mut cluster = ClusterConfig {
+        shards: Some(SHARDS),
+        resp: true,
+        // The cluster must not remove its data. `Scratch` does that, once the verdict is known.
+        keep: Keep::Data,
+        homes: facilities.network.as_ref().map_or_else(Vec::new, Network::homes),
+        files_max: Some(fill::files_max(config.cluster.cores)),
+        ..config.cluster.clone()
+    };
+    cluster.limits.volume = facilities.volume;
+
+    cluster.flags.extend(layout_flag(config.resp_layout));
+    cluster.add_default_flags(&[
+        ("--segment-size", disks::SEGMENT),
+        ("--segments-max", disks::SEGMENTS_MAX),
+        ("--queue-memory", QUEUE_MEMORY),
         // Set the queues' disk budget explicitly. The default is a fraction of the file system's
         // size, and these disks are small so that the run can fill them. One shard's share of the
         // budget must fit the whole backlog.
-        "--queue-disk",
-        "1GiB",
-        "--state-check-ms",
-        "2000",
-    ];
-    ClusterConfig {
-        nodes: config.nodes,
-        cores: 1,
-        shards: Some(SHARDS),
-        tercetd: config.tercetd.clone(),
-        first_port: None,
-        resp: true,
-        data_dir: config.data_dir.clone(),
-        // The cluster must not remove its data. `Scratch` does that, after the disks are unmounted.
-        keep: Keep::Data,
-        flags: flags.map(String::from).into_iter().chain(layout_flag(config.resp_layout)).collect(),
-        cpus: Vec::new(),
-        homes: facilities.network.as_ref().map_or_else(Vec::new, Network::homes),
-        files_max: Some(NODE_FILES_MAX),
-        secret: None,
-    }
+        ("--queue-disk", "1GiB"),
+        ("--state-check-ms", "2000"),
+    ]);
+    cluster
 }
 
 fn load_config(config: &RunConfig, load: (Scenario, usize, usize)) -> LoadConfig {

@@ -1,7 +1,8 @@
 //! `tercet-bench queue-backlog`: benchmarks a queue with far more messages than fit in the nodes'
 //! memory.
 
-use super::bench::{cluster_config, data_dir, interrupts, write};
+use super::bench::{interrupts, write};
+use super::cluster::{cluster_config, data_dir};
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::crowds::backlog::{Size, backlog};

@@ -2,14 +2,13 @@
 //! loads, and builds the report. It also measures each load's *floor*: the best result that the
 //! host's network and disk allow.
 
-use super::cluster::{ReadsChoice, WalChoice};
+use super::cluster::{WalChoice, cluster_config, data_dir};
 use super::existing::Existing;
 use super::{ClusterArguments, Failure};
 use crate::cluster::containers::Containers;
 use crate::cluster::launch::usable_cpus;
-use crate::cluster::place::{Placement, place};
 use crate::cluster::usage::Usage;
-use crate::cluster::{Cluster, ClusterConfig, Servers, file_system};
+use crate::cluster::{Cluster, Servers};
 use crate::floor::{Floor, FloorMeter, frame_bytes};
 use crate::load::clients::library;
 use crate::load::names::Names;
@@ -19,10 +18,9 @@ use crate::report::{ClusterReport, Latency, Report, ScenarioReport, distribution
 use crate::scenario::Scenario;
 use indicatif::{ProgressBar, ProgressStyle};
 use node::storage::wal::Writer;
-use node::storage::wal::trial::trial;
 use serde_json::Value;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
@@ -39,64 +37,6 @@ pub(super) fn interrupts() -> Arc<AtomicBool> {
         let _ = signal_hook::flag::register(signal, Arc::clone(&flag));
     }
     flag
-}
-
-/// Creates the directory for the nodes' data, and warns if it is not on a real disk.
-pub(super) fn data_dir(arguments: &ClusterArguments) -> Result<PathBuf, Failure> {
-    let dir = create_data_dir(arguments.place.data_dir.clone())?;
-    if file_system(&dir) == "tmpfs" {
-        eprintln!(
-            "warning: {} is in memory (tmpfs): nothing is durable there, and the figures mean \
-             nothing. Name a directory on a real disk with --data-dir",
-            dir.display()
-        );
-    }
-    Ok(dir)
-}
-
-/// Creates the given directory, or by default a new one under the build directory.
-pub(super) fn create_data_dir(named: Option<PathBuf>) -> Result<PathBuf, Failure> {
-    let dir = named.unwrap_or_else(|| {
-        let target = std::env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from);
-        let base = if target.is_dir() { target.join("tercet-bench") } else { "bench-data".into() };
-        base.join(std::process::id().to_string())
-    });
-    fs::create_dir_all(&dir).map_err(|why| Failure::File { path: dir.clone(), why })?;
-    Ok(dir)
-}
-
-/// Returns the cluster configuration and the CPU assignment that the arguments describe.
-pub(super) fn cluster_config(
-    arguments: &ClusterArguments,
-    data_dir: &Path,
-) -> (ClusterConfig, Placement) {
-    let placement = place(&arguments.pin, arguments.nodes, arguments.cores, &usable_cpus());
-    let mut flags = Vec::new();
-    match arguments.wal {
-        WalChoice::Auto => {}
-        WalChoice::Mapped => flags.extend(["--wal".to_string(), "mapped".into()]),
-        WalChoice::Direct => flags.extend(["--wal".to_string(), "direct".into()]),
-    }
-    if arguments.reads == ReadsChoice::ReadIndex {
-        flags.extend(["--reads".to_string(), "read-index".into()]);
-    }
-    flags.extend(arguments.node_flag.iter().cloned());
-    let config = ClusterConfig {
-        nodes: arguments.nodes,
-        cores: arguments.cores,
-        shards: arguments.shards,
-        tercetd: arguments.place.tercetd.clone(),
-        first_port: None,
-        resp: false,
-        data_dir: data_dir.to_path_buf(),
-        keep: arguments.place.keep(),
-        flags,
-        cpus: placement.nodes.clone(),
-        homes: Vec::new(),
-        files_max: None,
-        secret: None,
-    };
-    (config, placement)
 }
 
 /// The environment in which the nodes run.
@@ -152,15 +92,22 @@ impl Bench {
         let (config, placement) = cluster_config(arguments, &data_dir);
         let floor_dir = data_dir.join("floor");
         let disk = Disk::under(&data_dir);
-        let (writer, wal) = match arguments.wal {
-            WalChoice::Mapped => (Writer::Mapped, "mapped".to_string()),
-            WalChoice::Direct => (Writer::Direct, "direct".to_string()),
+        let floors = FloorMeter::new(floor_dir, config.nodes, &config.limits, floor_length);
+        let mut floors = floors.map_err(Failure::Floor)?;
+        let wal = match arguments.node.wal {
+            WalChoice::Mapped => "mapped".to_string(),
+            WalChoice::Direct => {
+                floors.writer = Writer::Direct;
+                "direct".to_string()
+            }
             WalChoice::Auto => {
-                let (writer, report) = trial(&data_dir).map_err(Failure::Floor)?;
-                (writer, format!("auto; the harness's own trial says {report}"))
+                let report = floors.choose_writer().map_err(Failure::Floor)?;
+                format!("auto; the harness's own trial says {report}")
             }
         };
+        let volume = config.limits.volume.map(|it| it.to_string());
         eprintln!("{}: {}", data_dir.display(), disk.file_system);
+        volume.iter().for_each(|volume| eprintln!("each node's volume: {volume}"));
         eprintln!("placement: {}", placement.description);
         let mut report = ClusterReport {
             nodes: config.nodes,
@@ -168,9 +115,9 @@ impl Bench {
             flags: config.flags.clone(),
             placement: placement.description.clone(),
             wal,
+            volume,
             ..ClusterReport::default()
         };
-        let floors = FloorMeter::new(floor_dir, config.nodes, writer, floor_length);
         let stalls = floors.stalls(usable_cpus().len()).map_err(Failure::Floor)?;
         let notes = Vec::from_iter((!stalls.each.is_empty()).then(|| stalls.to_string()));
         notes.iter().for_each(|note| eprintln!("warning: {note}"));

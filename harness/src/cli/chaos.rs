@@ -1,21 +1,25 @@
 //! `tercet-bench chaos`: real nodes under faults and load.
 
 use super::Failure;
-use super::bench::{create_data_dir, interrupts, write};
-use super::cluster::PlaceArguments;
+use super::bench::{interrupts, write};
+use super::cluster::{NodeArguments, create_data_dir};
 use crate::chaos::kills::{KillsConfig, kills};
 use crate::chaos::near::NearReport;
 use crate::chaos::report::ChaosReport;
 use crate::chaos::run::{RunConfig, run};
 use crate::chaos::schedule::Fault;
+use crate::cluster::ClusterConfig;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use wire::cache::redis::KeyLayout;
 
 /// The number of steps in a full progress bar.
 const BAR_STEPS: f64 = 1_000.0;
+
+/// The server's default for `--election-timeout-max-ms`, for which the limits on recovery are set.
+const ELECTION_TIMEOUT_MAX_USUAL: Duration = Duration::from_millis(300);
 
 const HELP_AFTER: &str = "\
 WHAT IT DOES:
@@ -78,7 +82,8 @@ FAULTS:
 RECOVERY TIME:
   Whenever no fault is active, new clients write to every shard. The run fails unless each shard acknowledges a write
   within 3 s after a cut or link-down, 10 s after a kill or disk-full, and 5 s after any other fault. The check is
-  skipped if the next fault begins first, which never happens after cut-all.
+  skipped if the next fault begins first, which never happens after cut-all. --election-timeout extends these
+  limits by the extra time that two elections take.
 
 PRIVILEGES:
   The cuts, link-down and vanish-clients need network namespaces: root, or CAP_SYS_ADMIN and CAP_NET_ADMIN, and the
@@ -95,6 +100,9 @@ EXAMPLES:
   A cut of all nodes for 60 s, and nothing else:
       tercet-bench chaos --minutes 2 --faults cut-all --hold 60
 
+  Nodes with 4 engines, each on a cloud volume:
+      tercet-bench chaos --cores 4 --volume cloud --election-timeout 500ms
+
   Only how long writes stop when the leader is killed, twenty times:
       tercet-bench chaos --minutes 0 --kills 20
 
@@ -109,7 +117,7 @@ EXIT CODES:
 
 /// The arguments of `chaos`.
 #[derive(Args, Debug)]
-#[command(after_long_help = HELP_AFTER)]
+#[command(after_long_help = HELP_AFTER, args_override_self = true)]
 pub(super) struct ChaosArguments {
     /// The number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(3..=9))]
@@ -136,11 +144,39 @@ pub(super) struct ChaosArguments {
     /// The layout of the Redis databases: single or spread.
     #[arg(long, default_value_t, value_name = "LAYOUT")]
     resp_layout: KeyLayout,
+    /// The nodes' lowest election timeout, such as 500ms. The highest is twice as long [default:
+    /// the server's]
+    #[arg(long, value_name = "TIME", value_parser = election_timeout)]
+    election_timeout: Option<Duration>,
     #[command(flatten)]
-    place: PlaceArguments,
+    node: NodeArguments,
     /// Write the report to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+}
+
+impl ChaosArguments {
+    fn cluster(&self, data_dir: &Path) -> ClusterConfig {
+        let mut config = self.node.config(self.nodes, data_dir);
+        if let Some(timeout) = self.election_timeout {
+            config.set_election_timeout(timeout);
+        }
+        config
+    }
+
+    /// Returns the extra time that two elections take, so that a split vote is no failure.
+    fn election_allowance(&self) -> Duration {
+        let timeout_max = 2 * self.election_timeout.unwrap_or_default();
+        2 * timeout_max.saturating_sub(ELECTION_TIMEOUT_MAX_USUAL)
+    }
+}
+
+fn election_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = wire::text::duration_in(text, Duration::from_millis(1))?;
+    match (100..=5_000).contains(&timeout.as_millis()) {
+        true => Ok(timeout),
+        false => Err("it is 100ms to 5s".into()),
+    }
 }
 
 fn minutes(text: &str) -> Result<f64, String> {
@@ -162,20 +198,18 @@ fn seconds(text: &str) -> Result<Duration, String> {
 /// Runs `tercet-bench chaos`, and returns the number of violations detected.
 pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u64, Failure> {
     let interrupted = interrupts();
-    let data_dir = create_data_dir(arguments.place.data_dir.clone())?;
+    let data_dir = create_data_dir(arguments.node.data_dir.clone())?;
     let mut report = ChaosReport::new(flags);
     if arguments.minutes > 0.0 {
         let all = Fault::ALL.to_vec();
         let faults = if arguments.faults.is_empty() { all } else { arguments.faults.clone() };
         let config = RunConfig {
-            nodes: arguments.nodes,
+            cluster: arguments.cluster(&data_dir),
+            election_allowance: arguments.election_allowance(),
             length: Duration::from_secs_f64(arguments.minutes * 60.0),
             seed: arguments.seed,
             faults,
             hold: arguments.hold,
-            tercetd: arguments.place.tercetd.clone(),
-            data_dir: data_dir.clone(),
-            keep: arguments.place.keep(),
             resp_layout: arguments.resp_layout,
             is_secure: arguments.tls,
         };
@@ -189,11 +223,9 @@ pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u6
     }
     if arguments.kills > 0 {
         let config = KillsConfig {
-            nodes: arguments.nodes,
+            cluster: arguments.cluster(&data_dir.join("kills")),
             trials: arguments.kills,
             seed: arguments.seed,
-            tercetd: arguments.place.tercetd.clone(),
-            data_dir: data_dir.join("kills"),
             is_secure: arguments.tls,
         };
         let bar = bar("kills of the leader");

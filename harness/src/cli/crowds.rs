@@ -1,6 +1,6 @@
 //! `tercet-bench crowds`: very many waiters, locks, sessions or near caches at once.
 
-use super::bench::{cluster_config, data_dir};
+use super::cluster::{cluster_config, data_dir};
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::crowds::{CrowdError, Figure, deadlocks, many, near_caches, silence, wait_queue};

@@ -367,7 +367,7 @@ mod tests {
         let Command::Run(run) = arguments.command else { panic!("it is a run") };
         assert_eq!(run.scenario, [Scenario::Locks, Scenario::CachePut]);
         assert_eq!(run.cluster.pin, Pin::Cpus(vec![0, 1]));
-        assert_eq!(run.cluster.node_flag, ["--log=debug"]);
+        assert_eq!(run.cluster.node.node_flag, ["--log=debug"]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! `tercet-bench nodes`: starts a cluster for manual experiments.
 
-use super::bench::{cluster_config, data_dir, interrupts};
+use super::bench::interrupts;
+use super::cluster::{cluster_config, data_dir};
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::cluster::resp::layout_flag;
@@ -65,7 +66,7 @@ pub(super) fn nodes(arguments: &NodesArguments) -> Result<u64, Failure> {
     }
     println!(
         "\nCtrl-C stops them{}.",
-        if arguments.cluster.place.keep { "" } else { " and removes their data" }
+        if arguments.cluster.node.keep { "" } else { " and removes their data" }
     );
     while !interrupted.load(Ordering::Relaxed) {
         for node in 1..=arguments.cluster.nodes {

@@ -1,7 +1,7 @@
 //! `tercet-bench restarts` measures how a rolling restart affects clients, and
 //! `tercet-bench watchers` measures how HTTP monitoring affects them.
 
-use super::bench::{cluster_config, data_dir};
+use super::cluster::{cluster_config, data_dir};
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::crowds::restarts::{self, RestartLimits};

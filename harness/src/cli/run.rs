@@ -43,6 +43,7 @@ pub(super) struct RunArguments {
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT[,...]")]
     #[arg(conflicts_with_all = [
         "docker", "nodes", "cores", "shards", "pin", "wal", "reads", "tercetd", "data_dir", "keep", "node_flag", "tls",
+        "volume", "cgroup",
     ])]
     servers: Vec<String>,
     /// Have the local nodes require TLS and tokens.
@@ -80,7 +81,7 @@ pub(super) struct RunArguments {
     json: Option<PathBuf>,
     /// Run each node in a container of this image, on a dedicated Docker network. The load
     /// generator runs on this machine.
-    #[arg(long, value_name = "IMAGE", num_args = 0..=1, conflicts_with = "tercetd")]
+    #[arg(long, value_name = "IMAGE", num_args = 0..=1, conflicts_with_all = ["tercetd", "volume"])]
     #[arg(default_missing_value = "tercet:latest")]
     docker: Option<String>,
 }

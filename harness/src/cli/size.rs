@@ -4,7 +4,7 @@
 //! The two take turns under the same load, until the large one has made three snapshots of every
 //! replica.
 
-use super::bench::{cluster_config, create_data_dir};
+use super::cluster::{cluster_config, create_data_dir};
 use super::restarts::print_figures;
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
@@ -25,7 +25,7 @@ struct Side(Cluster, u64);
 
 /// Runs the benchmark, and returns the number of figures that missed their limit.
 pub(super) fn size(arguments: &ClusterArguments) -> Result<u64, Failure> {
-    let dir = create_data_dir(arguments.place.data_dir.clone())?;
+    let dir = create_data_dir(arguments.node.data_dir.clone())?;
     let start = |name: &str, keys| {
         let (mut config, _) = cluster_config(arguments, &create_data_dir(Some(dir.join(name)))?);
         config.flags.extend(["--cache-size".into(), "400MiB".into()]);

@@ -1,12 +1,11 @@
 //! `tercet-bench soak`.
 
 use super::Failure;
-use super::bench::{create_data_dir, interrupts};
-use super::cluster::PlaceArguments;
+use super::bench::interrupts;
+use super::cluster::{NodeArguments, create_data_dir};
 use super::restarts::print_figures;
 use crate::soak::{self, Plan};
 use clap::{Args, value_parser};
-use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(Args, Debug)]
@@ -18,27 +17,23 @@ pub(super) struct SoakArguments {
     /// The length of the run [default: 10; 30 with --large].
     #[arg(long, value_parser = value_parser!(u32).range(1..))]
     minutes: Option<u32>,
-    /// The cgroup under which to limit the nodes. With cgroup v2, it must have no process, and
-    /// delegate the memory controller [default: this process's].
-    #[arg(long, value_name = "DIR")]
-    cgroup: Option<PathBuf>,
     #[command(flatten)]
-    place: PlaceArguments,
+    node: NodeArguments,
 }
 
 /// Runs the soak test, and returns the number of figures that missed their limit.
 pub(super) fn soak(arguments: &SoakArguments) -> Result<u64, Failure> {
     let mut plan = if arguments.large { Plan::LARGE } else { Plan::SMALL };
     plan.length = arguments.minutes.map_or(plan.length, |it| Duration::from_secs(60) * it);
-    let (place, cgroup) = (&arguments.place, arguments.cgroup.as_deref());
-    let dir = create_data_dir(place.data_dir.clone())?;
+    let node = &arguments.node;
+    let dir = create_data_dir(node.data_dir.clone())?;
     eprintln!(
         "the nodes' logs and volumes are in {}, and stay there if the run fails",
         dir.display()
     );
-    let figures = soak::run(&plan, &dir, place.tercetd.clone(), cgroup, &interrupts());
+    let figures = soak::run(&plan, node.config(soak::NODES, &dir), &interrupts());
     let missed = print_figures(&figures.map_err(|why| Failure::Soak(why.to_string()))?);
-    if missed == 0 && !place.keep && place.data_dir.is_none() {
+    if missed == 0 && !node.keep && node.data_dir.is_none() {
         std::fs::remove_dir_all(&dir).map_err(|why| Failure::File { path: dir, why })?;
     }
     Ok(missed)

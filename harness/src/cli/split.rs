@@ -1,6 +1,6 @@
 //! `tercet-bench split`: measures how long writes pause during a shard split.
 
-use super::bench::{cluster_config, data_dir};
+use super::cluster::{cluster_config, data_dir};
 use super::restarts::print_figures;
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;

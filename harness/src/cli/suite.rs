@@ -126,6 +126,7 @@ const BY_CLIENTS_LENGTH: Length = Length(500, 2_000);
 const FURTHER_FLOOR: Duration = Duration::from_millis(700);
 
 #[derive(Args, Debug)]
+#[command(args_override_self = true)]
 pub(super) struct SuiteArguments {
     #[command(flatten)]
     cluster: ClusterArguments,

@@ -87,10 +87,12 @@ impl Page {
         table::violations(report).iter().for_each(|line| self.element("p", "bad", line));
         let machine = &origin.machine;
         let gib = machine.memory_bytes as f64 / f64::from(1 << 30);
+        let shared = format!("{} on {}", disk.file_system, disk.device);
+        let disks = cluster.volume.as_ref().map_or(shared, |it| format!("for each node, {it}"));
         let setup = [
             format!("{} at commit {}, {}: {}", origin.tool, origin.commit, origin.date, origin.flags.join(" ")),
             format!("Host: {} CPUs of {}, {gib:.1} GiB, Linux {}, TCP {}", machine.cpus, machine.cpu, machine.kernel, machine.tcp),
-            format!("Disk: {} on {}; WAL writer: {}", disk.file_system, disk.device, cluster.wal),
+            format!("Disk: {disks}; WAL writer: {}", cluster.wal),
             format!("Nodes: {}, data threads on each: {}, shards: {}; {}", cluster.nodes, cluster.cores, cluster.shards, cluster.placement),
             "The nodes and the load share this host. Writes are durable on a majority, and reads are linearizable.".into(),
         ];

@@ -78,6 +78,8 @@ pub struct ClusterReport {
     pub placement: String,
     /// The WAL writer. With "auto", each node chooses one and logs its choice.
     pub wal: String,
+    /// A description of each node's volume, if the nodes do not share the host's disk.
+    pub volume: Option<String>,
     /// Each node's time from start to readiness, in milliseconds.
     pub startup_ms: Vec<f64>,
     /// The time from the last node's start until every shard had a leader, in milliseconds.

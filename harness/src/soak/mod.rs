@@ -6,24 +6,20 @@
 //! killed. Once, a node's disk is wiped, and once the shards split. Node 1 is never restarted, so
 //! that a leak shows.
 
-mod cgroups;
 mod floods;
 mod ports;
 mod usage;
 mod witnesses;
 
-use crate::chaos::disks::{Disks, Kind};
 use crate::cluster::ask::{http_get, http_status};
 use crate::cluster::launch::sibling_program;
 use crate::cluster::{Cluster, ClusterConfig, Keep};
 use crate::crowds::Figure;
 use crate::crowds::stock::{self, Stock};
-use cgroups::Cgroups;
 use client::namespaces::{OnFull, Policy};
 use node::host::environment::{disk_bytes, disk_free_bytes};
 use ports::Ports;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -32,7 +28,8 @@ use witnesses::Witnesses;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-const NODES: u32 = 3;
+/// The number of nodes.
+pub const NODES: u32 = 3;
 const SAMPLE_EVERY: Duration = Duration::from_millis(200);
 const DOWN_FOR: Duration = Duration::from_secs(5);
 /// The time in which an operator's command must succeed, under the floods.
@@ -45,7 +42,7 @@ pub struct Plan {
     memory_mib: u64,
     disk_mib: u64,
     stock: Stock,
-    flags: &'static [&'static str],
+    flags: &'static [(&'static str, &'static str)],
 }
 
 impl Plan {
@@ -63,8 +60,21 @@ impl Plan {
         memory_mib: 2_048,
         disk_mib: 4_096,
         stock: Stock::LARGE,
-        flags: &["--cache-size", "310MiB"],
+        flags: &[("--cache-size", "310MiB")],
     };
+
+    /// Adds the plan's limits and flags to a configuration.
+    fn applied_to(&self, mut config: ClusterConfig) -> Result<ClusterConfig> {
+        let volume = config.limits.volume.get_or_insert_default();
+        if volume.size_bytes.is_some() {
+            return Err("it chooses the size of its volumes. Remove size= from --volume".into());
+        }
+        volume.size_bytes = Some(self.disk_mib << 20);
+        config.limits.memory_bytes = Some(self.memory_mib << 20);
+
+        config.add_default_flags(self.flags);
+        Ok(ClusterConfig { shards: Some(3), resp: true, keep: Keep::Data, ..config })
+    }
 }
 
 struct Run<'a> {
@@ -76,36 +86,13 @@ struct Run<'a> {
     interrupted: &'a AtomicBool,
 }
 
-/// Runs the test, and returns its figures.
+/// Runs the test on the [`NODES`] nodes that `config` describes, and returns its figures.
 ///
 /// # Errors
 /// If the limits cannot be set up, a node ends by itself, or an operation does not finish.
-pub fn run(
-    plan: &Plan,
-    dir: &Path,
-    tercetd: Option<PathBuf>,
-    cgroup: Option<&Path>,
-    interrupted: &AtomicBool,
-) -> Result<Vec<Figure>> {
-    let cgroups = Cgroups::create(cgroup, NODES, plan.memory_mib << 20)?;
-    let _disks = Disks::mount_as(Kind::Ext4, dir, NODES, plan.disk_mib)?;
-    let tercetd = tercetd.or_else(|| sibling_program("tercetd")).ok_or("tercetd is not built")?;
-    cgroups.write_wrapper(&dir.join("tercetd"), &tercetd)?;
-    let cluster = Cluster::start(ClusterConfig {
-        nodes: NODES,
-        cores: 1,
-        shards: Some(3),
-        tercetd: Some(dir.join("tercetd")),
-        first_port: None,
-        resp: true,
-        data_dir: dir.into(),
-        keep: Keep::Data,
-        flags: plan.flags.iter().map(ToString::to_string).collect(),
-        cpus: Vec::new(),
-        homes: Vec::new(),
-        files_max: None,
-        secret: None,
-    })?;
+pub fn run(plan: &Plan, config: ClusterConfig, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
+    assert_eq!(config.nodes, NODES);
+    let cluster = Cluster::start(plan.applied_to(config)?)?;
     cluster.wait_level(engine::level::Level::LENDING.0)?;
     let ports = Ports::of(&cluster);
     let client = ports.client(Duration::from_secs(60))?;
@@ -176,12 +163,8 @@ impl Run<'_> {
     }
 
     fn wipe(&mut self, node: u32) -> Result<()> {
-        let process = &self.cluster.nodes()[node as usize - 1];
-        let address = process.address.to_string();
-        for file in process.data_dir.read_dir()? {
-            let path = file?.path();
-            if path.is_dir() { std::fs::remove_dir_all(path)? } else { std::fs::remove_file(path)? }
-        }
+        let address = self.cluster.nodes()[node as usize - 1].address.to_string();
+        self.cluster.lose_disk(node)?;
         // The other nodes usually choose the direct writer. This one depends on the page cache,
         // which the limit includes.
         self.cluster.spawn(node, &["--wal", "mapped"])?;

@@ -5,6 +5,8 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitStatus;
+use std::time::Duration;
+use volumes::Limits;
 
 /// The configuration of a local cluster.
 #[derive(Clone, Debug)]
@@ -36,12 +38,53 @@ pub struct ClusterConfig {
     pub homes: Vec<Home>,
     /// Each node's limit on open files. `None` inherits this process's limit.
     pub files_max: Option<u64>,
+    /// Each node's volume and memory limit.
+    pub limits: Limits,
     /// The node secret, which makes the nodes require TLS and credentials. `None` starts a cluster
     /// without security.
     pub secret: Option<Secret>,
 }
 
 impl ClusterConfig {
+    /// Describes unpinned nodes with one data thread each, on free loopback ports, without security
+    /// or limits. Their data is removed at the end.
+    pub fn new(nodes: u32, data_dir: PathBuf) -> ClusterConfig {
+        ClusterConfig {
+            nodes,
+            cores: 1,
+            shards: None,
+            tercetd: None,
+            first_port: None,
+            resp: false,
+            data_dir,
+            keep: Keep::Nothing,
+            flags: Vec::new(),
+            cpus: Vec::new(),
+            homes: Vec::new(),
+            files_max: None,
+            limits: Limits::default(),
+            secret: None,
+        }
+    }
+
+    /// Adds flags with their values, except those that `self.flags` has already.
+    pub fn add_default_flags(&mut self, defaults: &[(&str, &str)]) {
+        for (name, value) in defaults {
+            if !self.flags.iter().any(|flag| super::name_of(flag) == *name) {
+                self.flags.extend([name.to_string(), value.to_string()]);
+            }
+        }
+    }
+
+    /// Makes the election timeouts range from `lowest` to twice that, unless `self.flags` set them.
+    pub fn set_election_timeout(&mut self, lowest: Duration) {
+        let lowest_ms = lowest.as_millis();
+        self.add_default_flags(&[
+            ("--election-timeout-min-ms", &lowest_ms.to_string()),
+            ("--election-timeout-max-ms", &(2 * lowest_ms).to_string()),
+        ]);
+    }
+
     /// Generates a node secret, writes it into the data directory, and returns a configuration that
     /// uses the secret.
     ///

@@ -64,6 +64,8 @@ impl Containers {
     /// [`ClusterError`] if the data directory cannot be prepared or the cluster does not start.
     pub fn start(&self, mut config: ClusterConfig) -> Result<Cluster, ClusterError> {
         let io = |why| ClusterError::Io { what: "preparing the nodes' directory".into(), why };
+        // The limits would apply to `docker run`, and not to the container.
+        assert!(config.limits.volume.is_none(), "--docker conflicts with --volume");
         config.data_dir = config.data_dir.canonicalize().map_err(io)?;
         let seccomp = config.data_dir.join("seccomp.json");
         std::fs::write(&seccomp, SECCOMP).map_err(io)?;

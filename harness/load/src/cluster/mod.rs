@@ -6,6 +6,9 @@
 //! node has its own data directory and log under a common directory. A node is ready when
 //! `GET /readyz` returns 200. The cluster is ready when every shard has a leader.
 //!
+//! With [`ClusterConfig::limits`], each node's data directory is a volume of its own, and the node
+//! runs in a cgroup. Both last as long as the cluster, so they survive the node's restarts.
+//!
 //! A cluster with a [`Secret`] requires TLS and credentials. The methods of `Cluster` then
 //! authenticate as the administrator.
 //!
@@ -53,6 +56,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use system::{addresses, addresses_at, resp_address, with_files_max};
 use usage::{Usage, disk_bytes};
+use volumes::Confinement;
 use wire::cache::redis::KeyLayout;
 
 /// The time limit for a node to start, and for a cluster to elect its leaders.
@@ -88,6 +92,8 @@ pub struct Process {
     /// `docker run` process, not the server.
     server: Option<u32>,
     started: Instant,
+    /// The node's volume and cgroup, once they are set up.
+    confinement: Option<Confinement>,
 }
 
 impl Process {
@@ -103,6 +109,7 @@ impl Process {
             child: None,
             server: None,
             started: Instant::now(),
+            confinement: None,
         }
     }
 
@@ -176,6 +183,10 @@ impl Cluster {
             ready_poll,
             leaders_ms: 0.0,
         };
+        // Set up all volumes first, so that no node's startup time includes that.
+        for node in 1..=cluster.config.nodes {
+            cluster.confine(node)?;
+        }
         for node in 1..=cluster.config.nodes {
             cluster.spawn(node, &[])?;
         }
@@ -227,6 +238,11 @@ impl Cluster {
     /// Returns the directory that contains the nodes' data and logs.
     pub fn data_dir(&self) -> &Path {
         &self.config.data_dir
+    }
+
+    /// Returns true if each node's data directory is a volume of its own.
+    pub fn has_volumes(&self) -> bool {
+        self.config.limits.volume.is_some()
     }
 
     /// Keeps the data and logs when the cluster is dropped, overriding `ClusterConfig::keep`.
@@ -339,14 +355,17 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Removes the data directory of a stopped node.
+    /// Removes the data directory of a stopped node. A volume is emptied, and stays mounted.
     ///
     /// # Errors
     /// [`ClusterError::Io`] if the directory cannot be removed.
     pub fn lose_disk(&mut self, node: u32) -> Result<(), ClusterError> {
         assert!(self.process(node).child.is_none(), "node {node} runs");
         let io = |why| ClusterError::Io { what: format!("removing node {node}'s data"), why };
-        fs::remove_dir_all(&self.process(node).data_dir).map_err(io)
+        match fs::remove_dir_all(&self.process(node).data_dir) {
+            Err(why) if why.kind() == std::io::ErrorKind::ResourceBusy => Ok(()),
+            removed => removed.map_err(io),
+        }
     }
 
     /// Starts a node without waiting for it to become ready.
@@ -355,6 +374,7 @@ impl Cluster {
     /// [`ClusterError::Io`] if the node's process cannot be set up or started.
     pub fn spawn(&mut self, node: u32, flags: &[&str]) -> Result<(), ClusterError> {
         let io = |what: &str, why| ClusterError::Io { what: format!("{what} of node {node}"), why };
+        self.confine(node)?;
         let process = &mut self.nodes[node as usize - 1];
         if self.config.resp && process.resp.is_none() {
             let address = resp_address(process.address, &self.config, &mut self.reserved);
@@ -364,7 +384,9 @@ impl Cluster {
         let dir = &process.data_dir;
         fs::create_dir_all(dir).map_err(|why| io("making the data directory", why))?;
         let home = self.config.homes.get(node as usize - 1);
-        let mut words = self.config.files_max.map_or_else(Vec::new, with_files_max);
+        // The cgroup comes first, because entering a network namespace hides the cgroups.
+        let mut words = process.confinement.as_ref().map_or_else(Vec::new, Confinement::prefix);
+        words.extend(self.config.files_max.map_or_else(Vec::new, with_files_max));
         words.extend(home.map_or_else(Vec::new, |home| home.enter.clone()));
         words.push(self.tercetd.to_string_lossy().into_owned());
         words.extend(self.arguments(process, flags));
@@ -380,6 +402,25 @@ impl Cluster {
         let process = self.process_mut(node);
         process.child = Some(child);
         process.started = started;
+        Ok(())
+    }
+
+    /// Sets up a node's volume and cgroup, unless it has them already.
+    fn confine(&mut self, node: u32) -> Result<(), ClusterError> {
+        let process = &mut self.nodes[node as usize - 1];
+        if process.confinement.is_some() {
+            return Ok(());
+        }
+
+        let dirs = std::slice::from_ref(&process.data_dir);
+        let mut confinement = Confinement::new(&self.config.limits, dirs)
+            .map_err(|why| ClusterError::Io { what: format!("limiting node {node}"), why })?;
+
+        // Do this now, because `drop` does not run if this process is killed.
+        if self.config.keep == Keep::Data {
+            confinement.keep_data();
+        }
+        process.confinement = Some(confinement);
         Ok(())
     }
 
@@ -648,20 +689,24 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         // A failure can be ignored: the kernel stops the remaining nodes when this process exits.
         let _ = self.stop();
-        if std::thread::panicking() {
-            // Keep the data and logs, to help diagnose the failed test.
-            return;
-        }
-        for process in &self.nodes {
-            if self.config.keep == Keep::Nothing {
-                let _ = fs::remove_dir_all(&process.data_dir);
-                let _ = fs::remove_file(&process.log);
+
+        // After a panic, the data and logs help to diagnose the failed test.
+        let is_kept = self.config.keep == Keep::Data || std::thread::panicking();
+        for mut confinement in self.nodes.iter_mut().filter_map(|it| it.confinement.take()) {
+            if is_kept {
+                confinement.keep_data();
             }
         }
-        if self.config.keep == Keep::Nothing {
-            let _ = fs::remove_file(self.config.data_dir.join(secret::FILE_NAME));
-            let _ = fs::remove_dir(&self.config.data_dir);
+        if is_kept {
+            return;
         }
+
+        for process in &self.nodes {
+            let _ = fs::remove_dir_all(&process.data_dir);
+            let _ = fs::remove_file(&process.log);
+        }
+        let _ = fs::remove_file(self.config.data_dir.join(secret::FILE_NAME));
+        let _ = fs::remove_dir(&self.config.data_dir);
     }
 }
 

@@ -2,33 +2,14 @@ use super::*;
 
 fn cluster() -> Cluster {
     let config = ClusterConfig {
-        nodes: 2,
-        cores: 1,
         shards: Some(3),
-        tercetd: None,
-        first_port: None,
-        resp: false,
-        data_dir: PathBuf::from("nowhere"),
         keep: Keep::Data,
         flags: ["--wal", "direct", "--log=debug"].map(String::from).to_vec(),
         cpus: vec![vec![0], vec![1]],
-        homes: Vec::new(),
-        files_max: None,
-        secret: None,
+        ..ClusterConfig::new(2, PathBuf::from("nowhere"))
     };
     let address = SocketAddr::from(([127, 0, 0, 1], 1));
-    let node = |node| Process {
-        node,
-        address,
-        http: address,
-        resp: None,
-        data_dir: PathBuf::from("nowhere"),
-        log: PathBuf::from("nowhere.log"),
-        startup_ms: 0.0,
-        child: None,
-        server: None,
-        started: Instant::now(),
-    };
+    let node = |node| Process::new(Path::new("nowhere"), node, address, address);
     let (tercetd, peers, nodes) = (PathBuf::new(), "1=a,2=b".into(), vec![node(1), node(2)]);
     Cluster {
         config,

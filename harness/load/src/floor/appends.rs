@@ -3,7 +3,7 @@
 use node::bench::appends;
 use node::storage::wal::Writer;
 use std::io;
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The measured rate and latency of concurrent appends to disk.
@@ -17,25 +17,24 @@ pub struct Appends {
     pub p99_us: f64,
 }
 
-/// Measures durable appends for the duration `length`, with `count` threads that each write their
-/// own WAL under `dir`. Each append writes `bytes` bytes after a `pause`.
+/// Measures durable appends for the duration `length`, with a thread for each of `dirs` that writes
+/// a WAL there. Each append writes `bytes` bytes after a `pause`.
 ///
 /// # Errors
 /// When an I/O ring or the disk fails.
 pub fn measure(
-    dir: &Path,
-    count: u32,
+    dirs: &[PathBuf],
     writer: Writer,
     bytes: usize,
     pause: Duration,
     length: Duration,
 ) -> io::Result<Appends> {
     let results: Vec<io::Result<Vec<Duration>>> = std::thread::scope(|scope| {
-        let one = |number: u32| {
-            let dir = dir.join(format!("append-{number}"));
-            move || appends::measure(&dir, writer, bytes, pause, length)
+        let start = |dir: &PathBuf| {
+            let dir = dir.clone();
+            scope.spawn(move || appends::measure(&dir, writer, bytes, pause, length))
         };
-        let threads: Vec<_> = (0..count).map(|number| scope.spawn(one(number))).collect();
+        let threads: Vec<_> = dirs.iter().map(start).collect();
         let joined = threads.into_iter().map(|thread| thread.join());
         joined.map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
     });

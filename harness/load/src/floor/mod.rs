@@ -9,7 +9,7 @@
 //!   scenario's connections and depth, and the p50 with one request at a time.
 //! - **Append** ([`appends`]): one appender per node writes to the nodes' disk concurrently, with
 //!   the real WAL writer. The p50 is that of one record. The rate is that of the largest possible
-//!   sync: one record for every request in flight.
+//!   sync: one record for every request in flight. If the nodes have volumes, so do the appenders.
 //!
 //! A write goes to the leader, then to a follower, then to a disk. So its floor p50 is echo +
 //! (echo + append), and its floor rate is the smaller of the two rates. A read's floor is the echo.
@@ -32,12 +32,14 @@ use crate::scenario::{DELIVERY_PAUSE, Scenario, Step};
 use appends::Appends;
 use echo::{Echo, EchoConfig};
 use node::storage::wal::Writer;
+use node::storage::wal::trial::{self, trial};
 use serde::Serialize;
 use stalls::Stalls;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use volumes::{Confinement, Limits};
 use wire::HEADER_BYTES;
 use wire::message::{
     CacheGet, CachePut, Delivery, Done, LockAcquire, LockAcquireFor, LockRelease, QueueAck,
@@ -81,10 +83,12 @@ const APPEND_BYTES_BUSY: usize = 64 << 10;
 
 /// Measures and caches floors: the best rate and latency that the hardware allows for a scenario.
 pub struct FloorMeter {
-    /// The directory to which the appenders write. It must be on the nodes' disk.
-    pub dir: PathBuf,
-    /// The number of concurrent appenders.
-    pub nodes: u32,
+    /// The directory that contains `appenders`. It must be on the nodes' disk.
+    dir: PathBuf,
+    /// The directory of each appender.
+    appenders: Vec<PathBuf>,
+    /// The appenders' volumes, and the cgroup that limits this process's writes to them.
+    confinement: Confinement,
     /// The kind of WAL writer.
     pub writer: Writer,
     /// The duration of each measurement.
@@ -94,9 +98,43 @@ pub struct FloorMeter {
 }
 
 impl FloorMeter {
-    /// Creates a meter with no measurements.
-    pub fn new(dir: PathBuf, nodes: u32, writer: Writer, length: Duration) -> FloorMeter {
-        FloorMeter { dir, nodes, writer, length, echoes: BTreeMap::new(), appends: BTreeMap::new() }
+    /// Creates a meter with no measurements, and an appender under `dir` for each of `nodes`. Each
+    /// appender gets the volume that `limits` gives a node. The writer is the mapped one at first.
+    ///
+    /// # Errors
+    /// If a directory or a volume cannot be created.
+    pub fn new(
+        dir: PathBuf,
+        nodes: u32,
+        limits: &Limits,
+        length: Duration,
+    ) -> io::Result<FloorMeter> {
+        let appenders = (0..nodes).map(|number| dir.join(format!("append-{number}"))).collect();
+        let mut meter = FloorMeter {
+            dir,
+            appenders,
+            confinement: Confinement::default(),
+            writer: Writer::Mapped,
+            length,
+            echoes: BTreeMap::new(),
+            appends: BTreeMap::new(),
+        };
+
+        meter.appenders.iter().try_for_each(std::fs::create_dir_all)?;
+        let limits = Limits { memory_bytes: None, ..limits.clone() };
+        meter.confinement = Confinement::new(&limits, &meter.appenders)?;
+        meter.confinement.enter()?;
+        Ok(meter)
+    }
+
+    /// Selects the WAL writer by the trial that a node runs, and returns the trial's results.
+    ///
+    /// # Errors
+    /// When neither writer works.
+    pub fn choose_writer(&mut self) -> io::Result<trial::Report> {
+        let (writer, report) = trial(&self.appenders[0])?;
+        self.writer = writer;
+        Ok(report)
     }
 
     /// Discards the cached measurements, and sets the duration of each new measurement to `length`.
@@ -150,9 +188,9 @@ impl FloorMeter {
     /// # Errors
     /// When the I/O ring or the disk fails.
     pub fn stalls(&self, processors: usize) -> io::Result<Stalls> {
-        let (FloorMeter { dir, nodes, writer, length, .. }, begun) = (self, Instant::now());
+        let (FloorMeter { appenders, writer, length, .. }, begun) = (self, Instant::now());
         let append =
-            || appends::measure(dir, *nodes, *writer, APPEND_BYTES_BUSY, Duration::ZERO, *length);
+            || appends::measure(appenders, *writer, APPEND_BYTES_BUSY, Duration::ZERO, *length);
         let (appended, stalls) = stalls::measure_during(processors, || begun.elapsed(), append);
         appended.map(|_| stalls)
     }
@@ -165,8 +203,7 @@ impl FloorMeter {
         let config =
             EchoConfig { connections, depth, request_bytes, reply_bytes, pause, warmup, length };
         let echo_us = echo::measure(&config)?.p50_us;
-        let append =
-            appends::measure(&self.dir, self.nodes, self.writer, request_bytes, pause, length)?;
+        let append = appends::measure(&self.appenders, self.writer, request_bytes, pause, length)?;
         Ok(echo_us + (echo_us + append.p50_us))
     }
 
@@ -205,14 +242,8 @@ impl FloorMeter {
             return Ok(*known);
         }
         let bytes = pages * node::storage::wal::PAGE_BYTES;
-        let measured = appends::measure(
-            &self.dir,
-            self.nodes,
-            self.writer,
-            bytes,
-            Duration::ZERO,
-            self.length,
-        )?;
+        let measured =
+            appends::measure(&self.appenders, self.writer, bytes, Duration::ZERO, self.length)?;
         self.appends.insert(pages, measured);
         Ok(measured)
     }
@@ -220,6 +251,8 @@ impl FloorMeter {
 
 impl Drop for FloorMeter {
     fn drop(&mut self) {
+        drop(std::mem::take(&mut self.confinement));
+
         // Cleanup is best effort. The parent directory is removed only if it is empty.
         let _ = std::fs::remove_dir_all(&self.dir);
         let _ = self.dir.parent().map(std::fs::remove_dir);

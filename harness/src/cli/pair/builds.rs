@@ -6,7 +6,7 @@
 //! start are reduced to their median, which counts as one round in the printed comparison.
 
 use super::{NODES_CPU, Sampler, cpu_seconds};
-use crate::cli::bench::{cluster_config, data_dir};
+use crate::cli::cluster::{cluster_config, data_dir};
 use crate::cli::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::load::{Access, LoadConfig, Owners};

@@ -10,7 +10,7 @@
 //! A failed request fails the run.
 
 use super::{NODES_CPU, Sampler, cpu_seconds, rounds};
-use crate::cli::bench::{cluster_config, data_dir};
+use crate::cli::cluster::{cluster_config, data_dir};
 use crate::cli::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::load::clients::library::write_keys;

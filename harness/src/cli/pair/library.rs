@@ -3,7 +3,7 @@
 //! rounds. The report has the ratios of their results.
 
 use super::{Sampler, rounds};
-use crate::cli::bench::{cluster_config, data_dir};
+use crate::cli::cluster::{cluster_config, data_dir};
 use crate::cli::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::cluster::usage::Usage;
@@ -122,7 +122,8 @@ pub(in crate::cli) fn library(arguments: &LibraryArguments) -> Result<u64, Failu
     }
     println!("{}", ratios::render(&table, &["client CPU us/op"]));
     if let Some(threads) = threads {
-        let ClusterArguments { nodes, cores, .. } = arguments.cluster;
+        let nodes = arguments.cluster.nodes;
+        let cores = arguments.cluster.node.cores.unwrap_or(1);
         let verdict = if threads <= THREADS_MAX { "met" } else { "missed" };
         println!("threads, {nodes} x {cores} engines: {threads} ({verdict}: <= {THREADS_MAX})");
     }

@@ -2,7 +2,7 @@
 //! reports the ratios.
 
 use crate::chaos::kills;
-use crate::cli::bench::{cluster_config, data_dir};
+use crate::cli::cluster::{cluster_config, data_dir};
 use crate::cli::{ClusterArguments, Failure};
 use crate::cluster::{Cluster, ClusterConfig};
 use crate::load::clients::near::{self, Mix};

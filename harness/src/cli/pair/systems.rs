@@ -4,16 +4,17 @@
 
 use super::program::{Program, find, version};
 use crate::cli::Failure;
-use crate::cli::bench::create_data_dir;
+use crate::cli::cluster::{NodeArguments, create_data_dir};
 use crate::cluster::launch::{sibling_program, usable_cpus};
 use crate::cluster::resp::{Reply, Resp, layout_flag};
 use crate::cluster::usage::Usage;
-use crate::cluster::{Cluster, ClusterConfig, ClusterError, Credentials, Keep, reserve};
-use clap::{Args, value_parser};
+use crate::cluster::{Cluster, ClusterConfig, ClusterError, Credentials, reserve};
+use clap::Args;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+use volumes::Confinement;
 use wire::cache::redis::KeyLayout;
 
 /// The time limit for a server to start or reply, and for a sample to overrun its expected length.
@@ -27,17 +28,10 @@ const QUIET_WAIT_MAX: Duration = Duration::from_secs(2);
 #[derive(Args, Debug)]
 pub(super) struct SystemsArguments {
     /// The directory that contains tercetd [default: this program's directory]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", conflicts_with = "tercetd")]
     programs: Option<PathBuf>,
-    /// The place for temporary data, on a disk [default: target/tercet-bench]
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
-    /// The number of data threads of each Tercet node.
-    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=256))]
-    cores: u32,
-    /// A further flag for every node, such as --node-flag=--shards=1; may be repeated.
-    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
-    node_flag: Vec<String>,
+    #[command(flatten)]
+    node: NodeArguments,
 }
 
 /// The running servers. A `side` argument selects among them: 0 is Valkey, and `n` is
@@ -48,6 +42,7 @@ pub(super) struct Systems {
     /// The servers' versions and settings.
     pub description: String,
     valkey: Program,
+    _valkey_volume: Confinement,
     // This field is last, so that the servers stop before their directory is removed.
     dir: TemporaryDir,
 }
@@ -59,7 +54,10 @@ pub(super) enum Port {
     Redis(KeyLayout),
 }
 
-struct TemporaryDir(PathBuf);
+struct TemporaryDir {
+    path: PathBuf,
+    is_kept: bool,
+}
 
 /// Parses a node count. Only 1 and 3 are accepted, because goals are defined only for those sizes.
 pub(super) fn nodes(text: &str) -> Result<u32, &'static str> {
@@ -74,34 +72,30 @@ impl Systems {
         sizes: &[u32],
         port: Port,
     ) -> Result<Systems, Failure> {
-        let SystemsArguments { programs, data_dir, cores, node_flag } = arguments;
-        let tercetd =
-            programs.as_ref().map(|dir| dir.join("tercetd")).or_else(|| sibling_program("tercetd"));
+        let SystemsArguments { programs, node } = arguments;
+        let tercetd = programs.as_ref().map(|dir| dir.join("tercetd")).or(node.tercetd.clone());
+        let tercetd = tercetd.or_else(|| sibling_program("tercetd"));
         let missing =
             "cannot find tercetd. Run `make release`, or name its directory with --programs";
         let tercetd = tercetd.filter(|it| it.is_file()).ok_or(Failure::Compared(missing.into()))?;
         let (server, name) = (find("server")?, format!("pair-{}", std::process::id()));
-        let dir = TemporaryDir(create_data_dir(data_dir.as_ref().map(|dir| dir.join(name)))?);
-        let (valkey, valkey_address) = start_valkey(&server, &dir.0)?;
+        let path = create_data_dir(node.data_dir.as_ref().map(|dir| dir.join(name)))?;
+        let dir = TemporaryDir { path, is_kept: node.keep };
+
+        let valkey_dir = create_data_dir(Some(dir.path.join("valkey")))?;
+        let volume = Confinement::new(&node.limits(), std::slice::from_ref(&valkey_dir))
+            .map_err(|why| ClusterError::Io { what: "limiting Valkey".into(), why })?;
+        let (valkey, valkey_address) = start_valkey(&server, &valkey_dir, &volume)?;
+
         let layout = if let Port::Redis(layout) = port { layout } else { KeyLayout::default() };
-        let node_flag = Vec::from_iter(node_flag.iter().cloned().chain(layout_flag(layout)));
+        let mut config = node.config(1, &dir.path);
+        config.tercetd = Some(tercetd.clone());
+        config.resp = port != Port::Native;
+        config.flags.extend(layout_flag(layout));
         let mut clusters = Vec::new();
         for (number, &nodes) in sizes.iter().enumerate() {
-            let cluster = Cluster::start(ClusterConfig {
-                nodes,
-                cores: *cores,
-                shards: None,
-                tercetd: Some(tercetd.clone()),
-                first_port: None,
-                resp: port != Port::Native,
-                data_dir: dir.0.join(format!("tercet-{number}")),
-                keep: Keep::Nothing,
-                flags: node_flag.clone(),
-                cpus: Vec::new(),
-                homes: Vec::new(),
-                files_max: None,
-                secret: None,
-            })?;
+            let data_dir = dir.path.join(format!("tercet-{number}"));
+            let cluster = Cluster::start(ClusterConfig { nodes, data_dir, ..config.clone() })?;
             let level = cluster.status(1).and_then(|status| status["level_max"].as_u64());
             let level =
                 level.ok_or(Failure::Compared("node 1 did not report its feature level".into()))?;
@@ -109,16 +103,17 @@ impl Systems {
             cluster.wait_resp_layout(layout)?;
             clusters.push(cluster);
         }
-        let flags = [&[format!("--cores {cores}")], &node_flag[..]].concat().join(" ");
+        let flags = [&[format!("--cores {}", config.cores)], &config.flags[..]].concat().join(" ");
         let (ours, theirs, cpus) = (version(&tercetd), version(&server), usable_cpus().len());
-        let description = format!(
+        let mut description = format!(
             "{ours} ({flags}), {theirs} (appendfsync always) and the client share {cpus} CPUs."
         );
-        Ok(Systems { clusters, valkey_address, description, valkey, dir })
+        description.extend(node.volume.map(|it| format!(" Each server has {it}.")));
+        Ok(Systems { clusters, valkey_address, description, valkey, _valkey_volume: volume, dir })
     }
 
     pub fn dir(&self) -> &Path {
-        &self.dir.0
+        &self.dir.path
     }
 
     /// Returns the CPU time of the servers on one side of the comparison. For Valkey, this includes
@@ -155,14 +150,21 @@ impl Systems {
     }
 }
 
-fn start_valkey(server: &Path, dir: &Path) -> Result<(Program, SocketAddr), Failure> {
+fn start_valkey(
+    server: &Path,
+    dir: &Path,
+    volume: &Confinement,
+) -> Result<(Program, SocketAddr), Failure> {
     let mut reserved = Vec::new();
     let io = |why| ClusterError::Io { what: "binding Valkey's port".into(), why };
     let address = reserve(0, &mut reserved).map_err(io)?;
     let (port, data) = (address.port().to_string(), dir.to_string_lossy());
     let place = ["--bind", "127.0.0.1", "--port", &port, "--dir", &data];
     let durable = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
-    let mut valkey = Program::start(server, &[place, durable].concat(), dir.join("valkey.log"))?;
+    let mut command = volume.prefix();
+    command.push(server.to_string_lossy().into_owned());
+    let words = Vec::from_iter(command.iter().map(String::as_str).chain(place).chain(durable));
+    let mut valkey = Program::start(Path::new(words[0]), &words[1..], dir.with_extension("log"))?;
     let ping = || Resp::connect(address, Credentials::none(), TIMEOUT)?.call(&["PING"]);
     let begun = Instant::now();
     while !matches!(ping(), Ok(Reply::Text(_))) {
@@ -176,7 +178,9 @@ fn start_valkey(server: &Path, dir: &Path) -> Result<(Program, SocketAddr), Fail
 
 impl Drop for TemporaryDir {
     fn drop(&mut self) {
-        // Ignore errors, because a leftover directory only takes disk space.
-        let _ = std::fs::remove_dir_all(&self.0);
+        if !self.is_kept {
+            // Ignore errors, because a leftover directory only takes disk space.
+            let _ = std::fs::remove_dir_all(&self.path);
+        }
     }
 }

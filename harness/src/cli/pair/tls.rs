@@ -11,7 +11,7 @@
 //! its latency while another tenant sends far more than its quota to the same engine.
 
 use super::{NODES_CPU, Sampler, cpu_seconds, rounds};
-use crate::cli::bench::{cluster_config, data_dir};
+use crate::cli::cluster::{cluster_config, data_dir};
 use crate::cli::{ClusterArguments, Failure};
 use crate::cluster::{Cluster, Servers};
 use crate::load::clients::library::write_keys;
