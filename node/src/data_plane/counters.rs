@@ -4,7 +4,9 @@
 //! Each [`Count`] has a single writer, so an increment is a load and a store, not a locked
 //! instruction.
 
+use crate::storage::budget::WalWrites;
 use engine::timing::{Timing, Trace};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use wire::request::Family;
@@ -156,6 +158,17 @@ pub struct Counters {
     pub requests_slow: Count,
     /// Spans that were dropped, because the control plane did not keep up.
     pub spans_dropped: Count,
+}
+
+/// Sums the WAL writes that these data threads have made since their start.
+pub fn wal_writes(threads: &[Arc<Counters>]) -> WalWrites {
+    let mut total = WalWrites::default();
+    for counters in threads {
+        total.count += counters.sync_us.count();
+        total.bytes += counters.write_bytes.sum.get();
+        total.duration += Duration::from_micros(counters.sync_us.sum.get());
+    }
+    total
 }
 
 /// The index in [`FAMILIES`] of a frame kind. A kind that is neither a request nor a peer message

@@ -4,6 +4,7 @@
 //! The `engine` crate defines the WAL format and the contents of snapshots and pages. This module
 //! decides where the bytes go and how they become durable.
 
+pub mod budget;
 pub mod conflicts;
 pub mod data_dir;
 pub mod files;

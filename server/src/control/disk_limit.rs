@@ -1,11 +1,11 @@
 //! Notices that the disk has become the limit of a node whose engines each sync their own WAL.
 
 use super::State;
-use node::data_plane::counters::Counters;
+use node::data_plane::counters::wal_writes;
 use node::io::executor;
+use node::storage::budget::WalWrites;
 use node::storage::wal::journal::Limits;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The period over which the WAL writes are judged.
@@ -15,50 +15,22 @@ const SLOW_WRITE: Duration = Duration::from_millis(1);
 /// The average number of writes in flight from which grouping them would save many.
 const WRITES_IN_FLIGHT_MIN: f64 = 1.5;
 
-/// Totals over the WAL writes of all engines.
-#[derive(Clone, Copy, Default)]
-struct Writes {
-    count: u64,
-    bytes: u64,
-    duration: Duration,
-}
+/// Returns advice if group commit would have sped up the `writes` of one `period`.
+fn advice(writes: WalWrites, period: Duration) -> Option<String> {
+    let average_bytes = writes.bytes.checked_div(writes.count)?;
+    let average_time = writes.average_time()?;
+    let in_flight = writes.duration.div_duration_f64(period);
 
-impl Writes {
-    fn since_start(threads: &[Arc<Counters>]) -> Writes {
-        let mut total = Writes::default();
-        for counters in threads {
-            total.count += counters.sync_us.count();
-            total.bytes += counters.write_bytes.sum.get();
-            total.duration += Duration::from_micros(counters.sync_us.sum.get());
-        }
-        total
-    }
-
-    fn since(self, earlier: Writes) -> Writes {
-        Writes {
-            count: self.count.saturating_sub(earlier.count),
-            bytes: self.bytes.saturating_sub(earlier.bytes),
-            duration: self.duration.saturating_sub(earlier.duration),
-        }
-    }
-
-    /// Returns advice if group commit would have sped up these writes of one `period`.
-    fn advice(self, period: Duration) -> Option<String> {
-        let average_bytes = self.bytes.checked_div(self.count)?;
-        let average_time = self.duration.div_f64(self.count as f64);
-        let in_flight = self.duration.div_duration_f64(period);
-
-        let would_gain = average_bytes <= Limits::NODE.batch_bytes_max as u64
-            && average_time >= SLOW_WRITE
-            && in_flight >= WRITES_IN_FLIGHT_MIN;
-        would_gain.then(|| {
-            let rate = self.count as f64 / period.as_secs_f64();
-            let millis = average_time.as_secs_f64() * 1e3;
-            format!(
-                "its engines wait for the disk, which syncs {rate:.0} small writes a second in {millis:.1} ms each. Raise the volume's IOPS, or restart the node with --group-commit on"
-            )
-        })
-    }
+    let would_gain = average_bytes <= Limits::NODE.batch_bytes_max as u64
+        && average_time >= SLOW_WRITE
+        && in_flight >= WRITES_IN_FLIGHT_MIN;
+    would_gain.then(|| {
+        let rate = writes.count as f64 / period.as_secs_f64();
+        let millis = average_time.as_secs_f64() * 1e3;
+        format!(
+            "its engines wait for the disk, which syncs {rate:.0} small writes a second in {millis:.1} ms each. Raise the volume's IOPS, or restart the node with --group-commit on"
+        )
+    })
 }
 
 /// Keeps `State::disk_advice` up to date.
@@ -69,11 +41,11 @@ pub(super) async fn watch(state: Rc<State>) {
 
     loop {
         let began = Instant::now();
-        let before = Writes::since_start(&state.data_plane.counters());
+        let before = wal_writes(&state.data_plane.counters());
         executor::sleep(PERIOD).await;
 
-        let writes = Writes::since_start(&state.data_plane.counters()).since(before);
-        state.disk_advice.replace(writes.advice(began.elapsed()));
+        let writes = wal_writes(&state.data_plane.counters()).since(before);
+        state.disk_advice.replace(advice(writes, began.elapsed()));
     }
 }
 
@@ -84,7 +56,8 @@ mod tests {
     /// The advice after a second with `count` writes.
     fn advice(count: u64, kib_each: u64, micros_each: u64) -> Option<String> {
         let duration = Duration::from_micros(count * micros_each);
-        Writes { count, bytes: (count * kib_each) << 10, duration }.advice(Duration::from_secs(1))
+        let writes = WalWrites { count, bytes: (count * kib_each) << 10, duration };
+        super::advice(writes, Duration::from_secs(1))
     }
 
     #[test]

@@ -43,10 +43,11 @@ use futures_lite::AsyncReadExt;
 use leaders::Leaders;
 use node::bootstrap::{Prober, RollCalls};
 use node::data_plane::DataPlane;
-use node::data_plane::counters::Counters;
+use node::data_plane::counters::{Counters, wal_writes};
 use node::fatal::Fatal;
 use node::io::executor::{self, Async};
 use node::mailbox::{Inbox, Post, ToControl, ToCore};
+use node::storage::budget::WriteBudget;
 use node::storage::data_dir::{DataDir, Manifest};
 use pages::PageWorkers;
 use queries::Queries;
@@ -292,17 +293,19 @@ impl FileThreads {
         state: &State,
     ) -> Result<FileThreads, Fatal> {
         let data_plane = &state.data_plane;
+        let counters = data_plane.counters();
+        let budget = Arc::new(WriteBudget::new(move || wal_writes(&counters)));
 
         let segment_writers = Writers::new(dir.path(), &manifest, &state.facts, segments_max)
-            .start_segments(data_plane, Arc::clone(&state.segments_made))
+            .start_segments(data_plane, Arc::clone(&budget), Arc::clone(&state.segments_made))
             .map_err(|e| Fatal::WalWrite(format!("cannot start the segment threads: {e}")))?;
         let (manifest_updates, manifest_writer) =
             writers::start_manifest(Arc::clone(dir), manifest, check_every, state).map_err(
                 |e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")),
             )?;
-        let page_workers = PageWorkers::start(dir.path(), data_plane)
+        let page_workers = PageWorkers::start(dir.path(), data_plane, &budget)
             .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
-        let snapshot_writers = SnapshotWriters::start(dir.path(), data_plane)
+        let snapshot_writers = SnapshotWriters::start(dir.path(), data_plane, budget)
             .map_err(|e| Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}")))?;
 
         Ok(FileThreads {

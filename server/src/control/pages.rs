@@ -8,11 +8,13 @@ use engine::ids::GroupId;
 use engine::limits::PAGES_AT_ONCE_MAX;
 use node::fatal::Fatal;
 use node::mailbox::ToCore;
+use node::storage::budget::WriteBudget;
 use node::storage::pages;
 use node::storage::wal::segments::engine_dir;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::Path;
+use std::sync::Arc;
 
 /// The page writer and page reader threads.
 pub struct PageWorkers {
@@ -21,11 +23,16 @@ pub struct PageWorkers {
 }
 
 impl PageWorkers {
-    pub fn start(data_dir: &Path, data_plane: &WeakDataPlane) -> io::Result<PageWorkers> {
+    pub fn start(
+        data_dir: &Path,
+        data_plane: &WeakDataPlane,
+        budget: &Arc<WriteBudget>,
+    ) -> io::Result<PageWorkers> {
         let start = |name| {
             let dir = data_dir.to_owned();
+            let budget = Arc::clone(budget);
             Workers::start(name, data_plane, move |jobs, data_plane| {
-                if let Err((engine, why)) = run_page_jobs(&dir, jobs, data_plane) {
+                if let Err((engine, why)) = run_page_jobs(&dir, jobs, data_plane, &budget) {
                     data_plane.fail(engine, fatal(&dir, &why));
                 }
             })
@@ -54,6 +61,7 @@ fn run_page_jobs(
     data_dir: &Path,
     jobs: &Jobs<PageJob>,
     data_plane: &WeakDataPlane,
+    budget: &WriteBudget,
 ) -> Result<(), (u32, io::Error)> {
     let mut logged_failures = BTreeSet::new();
     for first in jobs {
@@ -63,6 +71,10 @@ fn run_page_jobs(
             let dir = engine_dir(data_dir, engine);
             match job {
                 PageJob::Save { group, page, file } => {
+                    // A stopping node has no WAL writes to protect, and waits for these jobs.
+                    if !data_plane.is_stopping() {
+                        budget.wait_for(file.len());
+                    }
                     let written = pages::save(&dir, group, page, &file);
                     data_plane.ignore_error_if_files_lost(written).map_err(|why| (engine, why))?;
                     save_reports.push((engine, ToCore::PageSaved { engine, group, page }));

@@ -7,6 +7,7 @@ use engine::effects::{FileJob, PieceRead, SnapshotPart, SnapshotRead};
 use engine::ids::{GroupId, Index, NodeId};
 use node::fatal::Fatal;
 use node::mailbox::ToCore;
+use node::storage::budget::WriteBudget;
 use node::storage::snapshots::{self, Writing};
 use node::storage::wal::segments;
 use node::storage::{conflicts, files};
@@ -38,7 +39,11 @@ pub struct SnapshotWriters {
 }
 
 impl SnapshotWriters {
-    pub fn start(data_dir: &Path, data_plane: &WeakDataPlane) -> io::Result<SnapshotWriters> {
+    pub fn start(
+        data_dir: &Path,
+        data_plane: &WeakDataPlane,
+        budget: Arc<WriteBudget>,
+    ) -> io::Result<SnapshotWriters> {
         let scrubber = Scrubber::start(data_dir, data_plane)?;
 
         let data_dir = data_dir.to_owned();
@@ -48,6 +53,7 @@ impl SnapshotWriters {
             Writer {
                 data_dir,
                 data_plane: data_plane.clone(),
+                budget,
                 is_stopping,
                 unfinished: BTreeMap::new(),
             }
@@ -82,6 +88,7 @@ impl SnapshotWriters {
 struct Writer {
     data_dir: PathBuf,
     data_plane: WeakDataPlane,
+    budget: Arc<WriteBudget>,
     is_stopping: Arc<AtomicBool>,
     /// The files whose last part has not arrived.
     unfinished: BTreeMap<(GroupId, Index), Writing>,
@@ -186,6 +193,7 @@ impl Writer {
             _ => self.unfinished.remove(&name).ok_or(io::ErrorKind::NotFound)?,
         };
 
+        self.budget.wait_for(part.bytes.len());
         file.add(&part.bytes)?;
         if part.last {
             return file.finish();

@@ -6,14 +6,15 @@ use crate::telemetry::status::Facts;
 use crossbeam::channel::{RecvTimeoutError, Sender};
 use node::fatal::Fatal;
 use node::mailbox::ToCore;
+use node::storage::budget::WriteBudget;
 use node::storage::data_dir::{DataDir, Manifest};
 use node::storage::files;
 use node::storage::wal::segments::{Need, Pace, WalActivity};
 use node::storage::wal::{self, Writer, segments};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -41,8 +42,6 @@ pub struct Writers {
     segment_bytes: u64,
     segments_max: u32,
     has_group_commit: bool,
-    /// The node's turn to write zeros.
-    zeroing_turn: Arc<Mutex<()>>,
 }
 
 impl Writers {
@@ -53,7 +52,6 @@ impl Writers {
             segment_bytes: manifest.segment_bytes,
             segments_max,
             has_group_commit: facts.has_group_commit,
-            zeroing_turn: Arc::default(),
         }
     }
 
@@ -62,10 +60,11 @@ impl Writers {
     pub fn start_segments(
         self,
         data_plane: &WeakDataPlane,
+        budget: Arc<WriteBudget>,
         segments_made: Arc<AtomicU64>,
     ) -> io::Result<Workers<SegmentJob>> {
         Workers::start("tercet-segments", data_plane, move |jobs, data_plane| {
-            self.run_segment_jobs(jobs, data_plane, &segments_made)
+            self.run_segment_jobs(jobs, data_plane, &budget, &segments_made)
         })
     }
 
@@ -76,6 +75,7 @@ impl Writers {
         &self,
         jobs: &Jobs<SegmentJob>,
         data_plane: &WeakDataPlane,
+        budget: &WriteBudget,
         segments_made: &AtomicU64,
     ) {
         for (engine, job) in jobs {
@@ -98,7 +98,7 @@ impl Writers {
                     self.need_for_zeros(slot, jobs)
                 },
             };
-            let pace = Pace::Background { observe: &observe, turn: &self.zeroing_turn };
+            let pace = Pace::Background { observe: &observe, budget };
 
             let prepare = || segments::prepare(&path, self.segment_bytes, self.writer, pace);
             match files::retry_for_descriptor("a segment", prepare) {
@@ -225,7 +225,6 @@ mod tests {
             segment_bytes: 1 << 20,
             segments_max: 12,
             has_group_commit: false,
-            zeroing_turn: Arc::default(),
         };
         let (requests, jobs) = crossbeam::channel::bounded(1);
         assert_eq!(writers.need_for_zeros(10, &jobs), Need::Later);

@@ -2,14 +2,14 @@
 //!
 //! A write to blocks that are only allocated must also sync the file's metadata, so zeros make
 //! small WAL writes faster. But they double the bytes written, and a sync waits for the zeros that
-//! the disk has accepted before it. Filling therefore stays only a little ahead of the WAL, takes
-//! turns with the node's other fills, and ends early where it does not pay. The rest of the file
-//! then reads as zeros all the same.
+//! the disk has accepted before it. Filling therefore stays only a little ahead of the WAL, keeps
+//! within the node's [budget](crate::storage::budget), and ends early where it does not pay. The
+//! rest of the file then reads as zeros all the same.
 
+use crate::storage::budget::WriteBudget;
 use std::io;
-use std::sync::Mutex;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The size of one write of zeros, in bytes. Fewer, larger pieces delay fewer WAL writes.
 pub(super) const PIECE_BYTES: u64 = 1 << 20;
@@ -19,10 +19,10 @@ const CHECK_EVERY: Duration = Duration::from_millis(4);
 const IDLE_BYTES_PER_CHECK: u64 = 4 << 10;
 /// WAL writes of this average size lose more by the zeros than by the syncs of metadata.
 const LARGE_WRITE_BYTES: u64 = 64 << 10;
-/// The number of WAL writes whose average size is judged.
-const WRITES_JUDGED_MIN: u64 = 16;
-/// A fill that falls this far behind ends, so that the WAL never waits for its segment.
-const LAG_BYTES_MAX: u64 = 16 << 20;
+/// The number of checks for which a fill pauses after large writes.
+const PAUSE_CHECKS: u32 = 25;
+/// A fill that falls behind by `1 / LAG_PART` of a segment ends, so that the WAL never waits for it.
+const LAG_PART: u64 = 4;
 
 /// The speed at which a segment is zero-filled.
 #[derive(Clone, Copy)]
@@ -33,8 +33,8 @@ pub enum Pace<'a> {
     Background {
         /// Returns the present state of the WAL.
         observe: &'a dyn Fn() -> WalActivity,
-        /// The node's turn to write zeros, which all of its fills share.
-        turn: &'a Mutex<()>,
+        /// The node's budget for background writes.
+        budget: &'a WriteBudget,
     },
 }
 
@@ -70,28 +70,19 @@ impl Pace<'_> {
     ) -> io::Result<()> {
         let mut pieces = (0..bytes).step_by(PIECE_BYTES as usize);
         let mut write_piece = |offset: u64| write(offset, PIECE_BYTES.min(bytes - offset) as usize);
-        let Pace::Background { observe, turn } = self else {
+        let Pace::Background { observe, budget } = self else {
             return pieces.try_for_each(write_piece);
         };
 
-        let mut throttle = Throttle { start: observe(), idle_credit: 0 };
+        let mut throttle = Throttle::new(observe(), bytes);
         let mut offset = 0;
         while offset < bytes {
             match throttle.next_step(offset, observe()) {
                 Step::End => break,
                 Step::Wait => sleep(CHECK_EVERY),
                 Step::Write => {
-                    // A fill that waits for the turn must still notice when it should end.
-                    let Ok(_turn) = turn.try_lock() else {
-                        sleep(CHECK_EVERY);
-                        continue;
-                    };
-
-                    // Keep the turn for twice the write's time, so that zeros leave at least half
-                    // of the disk's time to the WALs.
-                    let began = Instant::now();
+                    budget.wait_for(PIECE_BYTES as usize);
                     write_piece(offset)?;
-                    sleep(began.elapsed());
                     offset += PIECE_BYTES;
                 }
             }
@@ -110,21 +101,40 @@ enum Step {
 
 /// Decides the steps of one fill in the background.
 struct Throttle {
-    /// The state of the WAL when the fill began.
+    /// The state of the WAL when the fill began, and at the last step.
     start: WalActivity,
+    last: WalActivity,
+    lag_bytes_max: u64,
     /// The bytes that have become due merely by waiting.
     idle_credit: u64,
+    /// The number of steps for which the fill still pauses.
+    pause_left: u32,
 }
 
 impl Throttle {
+    fn new(start: WalActivity, segment_bytes: u64) -> Throttle {
+        let lag_bytes_max = segment_bytes / LAG_PART;
+        Throttle { start, last: start, lag_bytes_max, idle_credit: 0, pause_left: 0 }
+    }
+
     /// Returns the next step of a fill that has written `filled` bytes.
     fn next_step(&mut self, filled: u64, wal: WalActivity) -> Step {
-        let writes = wal.writes - self.start.writes;
         let written = wal.bytes - self.start.bytes;
-        let are_writes_large = writes >= WRITES_JUDGED_MIN && written / writes >= LARGE_WRITE_BYTES;
-        let has_fallen_behind = written > filled + LAG_BYTES_MAX;
-        if wal.need == Need::Never || are_writes_large || has_fallen_behind {
+        let has_fallen_behind = written > filled + self.lag_bytes_max;
+        if wal.need == Need::Never || has_fallen_behind {
             return Step::End;
+        }
+
+        // Large writes only pause the fill, because small ones may follow a short burst. If they
+        // last, the fill falls behind, and ends.
+        let last = std::mem::replace(&mut self.last, wal);
+        let average_bytes = (wal.bytes - last.bytes).checked_div(wal.writes - last.writes);
+        if average_bytes.is_some_and(|bytes| bytes >= LARGE_WRITE_BYTES) {
+            self.pause_left = PAUSE_CHECKS;
+        }
+        if self.pause_left > 0 {
+            self.pause_left -= 1;
+            return Step::Wait;
         }
 
         // Unless the segment is needed next, fill at 1.5 times the speed of the WAL.
@@ -142,11 +152,13 @@ impl Throttle {
 mod tests {
     use super::*;
 
+    const SEGMENT_BYTES: u64 = 64 << 20;
+
     /// Runs 1,000 steps, in each of which the WAL makes one write of `write_kib`. Returns the MiB
     /// of zeros, and the step at which the fill has ended, if any.
     fn run(write_kib: u64, need: Need) -> (u64, Option<u64>) {
         let mut wal = WalActivity { writes: 77, bytes: 1 << 40, need };
-        let mut throttle = Throttle { start: wal, idle_credit: 0 };
+        let mut throttle = Throttle::new(wal, SEGMENT_BYTES);
         let mut filled = 0;
         for step in 0..1_000 {
             match throttle.next_step(filled, wal) {
@@ -169,15 +181,26 @@ mod tests {
 
     #[test]
     fn filling_ends_where_zeros_do_not_pay() {
-        assert_eq!(run(64, Need::Next), (16, Some(WRITES_JUDGED_MIN)));
+        assert_eq!(run(64, Need::Next), (1, Some(273)));
         assert_eq!(run(4, Need::Never), (0, Some(0)));
+    }
+
+    #[test]
+    fn filling_goes_on_after_a_burst_of_large_writes() {
+        let start = WalActivity { writes: 0, bytes: 0, need: Need::Next };
+        let after_burst = WalActivity { writes: 16, bytes: 4 << 20, ..start };
+        let mut throttle = Throttle::new(start, SEGMENT_BYTES);
+        for _ in 0..PAUSE_CHECKS {
+            assert_eq!(throttle.next_step(0, after_burst), Step::Wait);
+        }
+        assert_eq!(throttle.next_step(0, after_burst), Step::Write);
     }
 
     #[test]
     fn filling_ends_before_the_wal_would_wait_for_it() {
         let start = WalActivity { writes: 0, bytes: 0, need: Need::Next };
         let far_ahead = WalActivity { writes: 10_000, bytes: 40 << 20, ..start };
-        let mut throttle = Throttle { start, idle_credit: 0 };
+        let mut throttle = Throttle::new(start, SEGMENT_BYTES);
         assert_eq!(throttle.next_step(30 << 20, far_ahead), Step::Write);
         assert_eq!(throttle.next_step(20 << 20, far_ahead), Step::End);
     }
