@@ -302,9 +302,10 @@ docs: ### Regenerate the reference tables, the raw client's tables and the golde
 	TERCET_WRITE=1 $(CARGO) test --quiet $(WORKSPACE) --test main docs::
 
 .PHONY: golden
-golden: debug-programs ### Have this build write harness/compat/stored/level-N.tar.xz (PROGRAMS=DIR: the build in DIR does)
+golden: debug-programs ### Have this build write its archives in harness/compat/stored (PROGRAMS=DIR: the build in DIR does)
 	$(call need,python3)
 	python3 -B -m harness.compat.tools.stored "$(TESTED)"
+	python3 -B -m harness.compat.tools.crashed "$(TESTED)"
 
 .PHONY: record-release
 record-release: ### Record a release's APIs, flags, JSON, routes, metrics, Redis replies and Celery state in harness/compat/releases (RELEASE=commit)
