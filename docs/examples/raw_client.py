@@ -214,6 +214,8 @@ MESSAGES = {
     "CacheUsage": (0x7E, "databases:u32"),
     "CacheAskOwner": (0x62, "key:bytes"),
     "CacheReport": (0x63, "agent:id modified:bytes"),
+    "CacheSetAutoEviction": (0x64, CALL + "bytes_max:u64 ttl_ms:u32 jitter_ms:u32 sharing:u8 namespace:bytes"),
+    "CacheAutoEvicting": (0x65, "reserved:u32"),
     "Status": (0x04, "reserved:u32"),
     "NodeAdd": (0x50, "incarnation:id node:u32 engines:u32 replaces:u8 address:bytes"),
     "NodeDrain": (0x51, "node:u32"),

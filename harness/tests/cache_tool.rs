@@ -25,6 +25,12 @@ fn a_policy_changes_only_in_what_is_named() {
     tool.text("namespace set back --ttl 40d", 2);
     tool.text("namespace set back/ --ttl 1m", 2);
     assert!(tool.text("namespace ls", 0).starts_with(set.trim_end()));
+
+    tool.text("namespace set back --eviction auto", 0);
+    tool.text("namespace set back --ttl 2m", 0);
+    assert_eq!(tool.json("namespace ls")[0]["eviction"], "auto");
+    tool.text("namespace set back --eviction s3fifo", 0);
+    assert_eq!(tool.json("namespace ls")[0]["eviction"], "s3fifo");
 }
 
 #[test]

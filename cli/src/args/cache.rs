@@ -4,15 +4,15 @@ use super::parse_duration;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args as Group, Subcommand, value_parser};
 use client::cache::Position;
-use client::namespaces::{Eviction, NearCacheMode, OnFull};
+use client::namespaces::{EvictionPolicy, NearCacheMode};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Names of the [`NearCacheMode`] values, indexed by number.
 pub const SHARINGS: [&str; 3] = ["write-through", "write-back", "none"];
-/// Names of the [`Eviction`] values, indexed by number, followed by the name for no eviction.
-pub const EVICTIONS: [&str; 3] = ["s3fifo", "lru", "never"];
+/// Names of the eviction policies, in the order of [`EvictionPolicy::ALL`].
+const EVICTIONS: [&str; 4] = ["s3fifo", "lru", "auto", "never"];
 
 #[derive(Subcommand, Debug)]
 pub enum Cache {
@@ -219,10 +219,11 @@ pub struct PolicyChange {
     /// not removed
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     pub budget: Option<u64>,
-    /// Eviction policy when the budget is full; `never` refuses writes that would grow the
-    /// namespace; `lru` and `never` need a budget
+    /// Eviction policy when the budget is full; `auto` uses whichever of `s3fifo` and `lru` has
+    /// more hits; `never` refuses writes that would grow the namespace; all but `s3fifo` need a
+    /// budget
     #[arg(long, value_parser = choice(&EVICTIONS, eviction))]
-    pub eviction: Option<(Eviction, OnFull)>,
+    pub eviction: Option<EvictionPolicy>,
 }
 
 #[derive(Group, Debug)]
@@ -247,11 +248,9 @@ impl Rounds {
     }
 }
 
-/// Converts an index into `EVICTIONS` to an eviction algorithm and the behaviour of a full
-/// namespace.
-fn eviction(number: u8) -> Option<(Eviction, OnFull)> {
-    let evicts = Eviction::from_number(number).map(|eviction| (eviction, OnFull::Evict));
-    evicts.or(Some((Eviction::S3Fifo, OnFull::Refuse)))
+/// Converts an index into `EVICTIONS` to an eviction policy.
+fn eviction(number: u8) -> Option<EvictionPolicy> {
+    EvictionPolicy::ALL.get(usize::from(number)).copied()
 }
 
 /// Returns a parser that accepts one of `names`, and converts that name's index to a value with

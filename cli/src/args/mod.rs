@@ -15,7 +15,7 @@ mod top;
 pub mod subscription;
 pub mod topic;
 
-pub use cache::{Cache, EVICTIONS, Namespace, PolicyChange, Rounds, SHARINGS};
+pub use cache::{Cache, Namespace, PolicyChange, Rounds, SHARINGS};
 pub use servers::Source;
 pub use top::Top;
 

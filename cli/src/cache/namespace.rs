@@ -1,9 +1,9 @@
 //! `tercet cache namespace`.
 
 use crate::Done;
-use crate::args::{self, Common, EVICTIONS, PolicyChange, SHARINGS};
+use crate::args::{self, Common, PolicyChange, SHARINGS};
 use crate::output::{Output, name};
-use client::namespaces::{Namespace, NearCacheMode, OnFull, Policy};
+use client::namespaces::{EvictionPolicy, Namespace, NearCacheMode, Policy};
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
@@ -14,28 +14,26 @@ use wire::text::Readable;
 pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> Done {
     let client = common.connect()?;
     let namespaces = client.cache().namespaces();
-    let all = namespaces.list_with_on_full().wait()?;
+    let all = namespaces.list_with_eviction().wait()?;
 
     let rows = match command {
         args::Namespace::Ls => all.iter().map(usage_row).collect(),
         args::Namespace::Set { name, change } => {
             let existing = all.iter().find(|(it, _)| it.name == name.as_bytes());
-            let (old_policy, old_on_full) = match existing {
-                Some((namespace, on_full)) => (namespace.policy, *on_full),
-                None => (Policy::DEFAULT, OnFull::Evict),
+            let (old_policy, old_eviction) = match existing {
+                Some((namespace, eviction)) => (namespace.policy, *eviction),
+                None => (Policy::DEFAULT, EvictionPolicy::S3Fifo),
             };
             let policy = apply_change(old_policy, &change);
-            let on_full = change.eviction.map_or(old_on_full, |(_, on_full)| on_full);
+            let eviction = change.eviction.unwrap_or(old_eviction);
 
-            // `set_with` also sets the action for a full budget, but needs feature level 14. So use
-            // `set` if that action is the default and stays so.
-            let keeps_default_action = old_on_full == OnFull::Evict && on_full == OnFull::Evict;
-            if keeps_default_action {
+            // `set` works at every feature level, but can express only an algorithm.
+            if old_eviction.is_algorithm() && eviction.is_algorithm() {
                 namespaces.set(name.as_bytes(), policy).wait()?;
             } else {
-                namespaces.set_with(name.as_bytes(), policy, on_full).wait()?;
+                namespaces.set_with_eviction(name.as_bytes(), policy, eviction).wait()?;
             }
-            vec![policy_row(name.as_bytes(), policy, on_full)]
+            vec![policy_row(name.as_bytes(), policy, eviction)]
         }
     };
 
@@ -44,9 +42,9 @@ pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> 
     Ok(ExitCode::SUCCESS)
 }
 
-fn usage_row((namespace, on_full): &(Namespace, OnFull)) -> (Value, String) {
+fn usage_row((namespace, eviction): &(Namespace, EvictionPolicy)) -> (Value, String) {
     let &Namespace { policy, shards_apart, bytes, hits, misses, .. } = namespace;
-    let (mut document, mut text) = policy_row(&namespace.name, policy, *on_full);
+    let (mut document, mut text) = policy_row(&namespace.name, policy, *eviction);
     document["hits"] = json!(hits);
     document["misses"] = json!(misses);
     document["bytes"] = json!(bytes);
@@ -67,7 +65,7 @@ fn apply_change(before: Policy, change: &PolicyChange) -> Policy {
         ttl_ms: change.ttl.unwrap_or(before.ttl_ms),
         jitter_ms: change.jitter.unwrap_or(before.jitter_ms),
         sharing: change.sharing.unwrap_or(before.sharing),
-        eviction: change.eviction.map_or(before.eviction, |(eviction, _)| eviction),
+        eviction: change.eviction.map_or(before.eviction, EvictionPolicy::algorithm),
     }
 }
 
@@ -80,14 +78,14 @@ pub fn json_name(sharing: NearCacheMode) -> &'static str {
 }
 
 /// Formats a namespace's policy, as JSON and as text. The text omits a TTL, jitter or budget of 0.
-fn policy_row(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
+fn policy_row(namespace: &[u8], policy: Policy, eviction: EvictionPolicy) -> (Value, String) {
     let document = json!({
         "namespace": name(namespace),
         "sharing": json_name(policy.sharing),
         "ttl_ms": policy.ttl_ms,
         "jitter_ms": policy.jitter_ms,
         "budget_bytes": policy.bytes_max,
-        "eviction": eviction_name(policy, on_full),
+        "eviction": eviction.name(),
     });
 
     let sharing = match policy.sharing {
@@ -101,34 +99,23 @@ fn policy_row(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, Stri
         }
     }
 
-    if let Some(eviction) = describe_eviction(namespace, policy, on_full) {
+    if let Some(eviction) = describe_eviction(namespace, policy, eviction) {
         text += &format!(", {eviction}");
     }
 
     (document, text)
 }
 
-/// Returns the name of a namespace's eviction setting, as the command line spells it.
-fn eviction_name(policy: Policy, on_full: OnFull) -> &'static str {
-    let [.., no_eviction] = EVICTIONS;
-    match on_full {
-        OnFull::Evict => EVICTIONS[usize::from(policy.eviction.number())],
-        OnFull::Refuse => no_eviction,
-    }
-}
-
 /// Describes a namespace's eviction and budget. Returns `None` for an ordinary namespace that
 /// evicts and has no budget, which is the default.
-fn describe_eviction(namespace: &[u8], policy: Policy, on_full: OnFull) -> Option<String> {
-    let eviction = match on_full {
-        OnFull::Evict => eviction_name(policy, on_full),
-        OnFull::Refuse => "no eviction",
-    };
+fn describe_eviction(namespace: &[u8], policy: Policy, eviction: EvictionPolicy) -> Option<String> {
+    let evicts = eviction != EvictionPolicy::Never;
+    let eviction = if evicts { eviction.name() } else { "no eviction" };
     if policy.bytes_max > 0 {
         return Some(format!("{eviction} within {} bytes per shard", policy.bytes_max));
     }
 
     // Unlike other namespaces, a Redis database does not evict by default.
-    let is_default = on_full == OnFull::Evict && !wire::cache::redis::is_database(namespace);
+    let is_default = evicts && !wire::cache::redis::is_database(namespace);
     (!is_default).then(|| eviction.to_owned())
 }

@@ -8,9 +8,9 @@ use crate::runtime::operation::Operation;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-pub use wire::cache::namespaces::Policy;
+pub use wire::cache::namespaces::{EvictionPolicy, Policy};
 use wire::limits::{CACHE_TTL_MS_MAX, LEASE_MS_MAX};
-use wire::message::{CacheNamespaces, CacheNeverEvicting};
+use wire::message::{CacheAutoEvicting, CacheNamespaces, CacheNeverEvicting};
 pub use wire::message::{Eviction, NearCacheMode, OnFull};
 // An alias for the name that earlier releases exported.
 #[doc(hidden)]
@@ -63,13 +63,14 @@ impl Namespaces {
     /// Sets a namespace's policy. Passing [`Policy::DEFAULT`] removes the policy. The policy's TTL
     /// is a default for later writes. From feature level 14 on, existing keys also count towards
     /// the policy's memory budget (`bytes_max`). This call does not change the namespace's
-    /// [`OnFull`] setting.
+    /// [`OnFull`] setting, and ends [`EvictionPolicy::Auto`] only if `policy` asks for LRU.
     ///
     /// Shards are updated one at a time, so repeat the call after a failure. Fails with the code
     /// `BudgetUnfit` if the shards cannot provide the budget, and with `StateFull` if 128 other
     /// namespaces have a policy.
     pub fn set(&self, namespace: impl AsRef<[u8]>, policy: Policy) -> Operation<()> {
-        self.configure(namespace.as_ref(), policy, None)
+        let name = namespace.as_ref();
+        self.configure(name, policy, move |name| Op::new(policy.request(Call::NONE, name)))
     }
 
     /// Like [`Namespaces::set`], but also sets the behaviour when the budget is full. Needs feature
@@ -94,12 +95,45 @@ impl Namespaces {
         policy: Policy,
         on_full: OnFull,
     ) -> Operation<()> {
-        self.configure(namespace.as_ref(), policy, Some(on_full))
+        let request = move |name: &[u8]| Op::new(policy.request_with(on_full, Call::NONE, name));
+        self.configure(namespace.as_ref(), policy, request)
     }
 
-    /// Sets a namespace's policy in each shard in turn. If `on_full` is `None`, that setting is
-    /// left unchanged.
-    fn configure(&self, name: &[u8], policy: Policy, on_full: Option<OnFull>) -> Operation<()> {
+    /// Like [`Namespaces::set_with`], but `eviction` replaces both `policy.eviction` and the
+    /// behaviour when the budget is full. [`EvictionPolicy::Auto`] needs a budget, and feature
+    /// level 24.
+    ///
+    /// ```no_run
+    /// use client::namespaces::{EvictionPolicy, Policy};
+    /// # fn main() -> Result<(), client::Error> {
+    /// # let client = client::Client::connect(["127.0.0.1:7400"])?;
+    /// let policy = Policy { bytes_max: 16 << 20, ..Policy::DEFAULT };
+    /// client.cache().namespaces().set_with_eviction("pages", policy, EvictionPolicy::Auto).wait()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn set_with_eviction(
+        &self,
+        namespace: impl AsRef<[u8]>,
+        policy: Policy,
+        eviction: EvictionPolicy,
+    ) -> Operation<()> {
+        let policy = Policy { eviction: eviction.algorithm(), ..policy };
+        if eviction != EvictionPolicy::Auto {
+            return self.set_with(namespace, policy, eviction.on_full());
+        }
+
+        let request = move |name: &[u8]| Op::new(policy.request_auto(Call::NONE, name));
+        self.configure(namespace.as_ref(), policy, request)
+    }
+
+    /// Checks a policy, and sends each shard in turn the request that sets it.
+    fn configure(
+        &self,
+        name: &[u8],
+        policy: Policy,
+        request: impl Fn(&[u8]) -> Op + Send + 'static,
+    ) -> Operation<()> {
         let handle = Arc::clone(&self.handle);
         let name = name.to_vec();
 
@@ -117,10 +151,7 @@ impl Namespaces {
             // Read the shard count again after each reply, because the shard may have split before
             // it answered.
             for shard in (0..).take_while(|shard| *shard < handle.shards()) {
-                let op = match on_full {
-                    Some(on_full) => Op::new(policy.request_with(on_full, Call::NONE, &name)),
-                    None => Op::new(policy.request(Call::NONE, &name)),
-                };
+                let op = request(&name);
                 handle
                     .call_shard(op, shard, Duration::ZERO, |_, outcome| outcome.map(drop))
                     .await?;
@@ -145,14 +176,8 @@ impl Namespaces {
         let handle = Arc::clone(&self.handle);
         Operation::new(async move {
             let all = list(Arc::clone(&handle), Op::new(CacheNamespaces { reserved: 0 })).await?;
-
-            // If a node is too old to know `CacheNeverEvicting`, the cluster is below feature level
-            // 14. No namespace can have `OnFull::Refuse` below that level, so the list is empty.
             let op = Op::new(CacheNeverEvicting { reserved: 0 });
-            let never_evicting = match list(handle, op).await {
-                Err(Error::Refused { code: Code::UnknownKind, .. }) => Vec::new(),
-                listed => listed?,
-            };
+            let never_evicting = list_if_supported(handle, op).await?;
 
             let with_on_full = |listed: Listed| {
                 let name = &listed.namespace.name;
@@ -163,6 +188,38 @@ impl Namespaces {
             };
             Ok(all.into_iter().map(with_on_full).collect())
         })
+    }
+
+    /// Like [`Namespaces::list_with_on_full`], but includes each namespace's whole eviction policy.
+    /// If only some shards have [`EvictionPolicy::Auto`], the others count towards `shards_apart`.
+    pub fn list_with_eviction(&self) -> Operation<Vec<(Namespace, EvictionPolicy)>> {
+        let handle = Arc::clone(&self.handle);
+        let all = self.list_with_on_full();
+        Operation::new(async move {
+            let all = all.await?;
+            let op = Op::new(CacheAutoEvicting { reserved: 0 });
+            let automatic = list_if_supported(handle, op).await?;
+
+            let with_eviction = |(mut namespace, on_full): (Namespace, OnFull)| {
+                let fixed = EvictionPolicy::fixed(namespace.policy.eviction, on_full);
+                let auto = automatic.iter().find(|it| it.namespace.name == namespace.name);
+                let Some(auto) = auto.filter(|_| on_full == OnFull::Evict) else {
+                    return (namespace, fixed);
+                };
+                namespace.shards_apart = namespace.shards_apart.max(auto.shards_apart());
+                (namespace, EvictionPolicy::Auto)
+            };
+            Ok(all.into_iter().map(with_eviction).collect())
+        })
+    }
+}
+
+/// Like [`list`], for the namespaces with one setting. If the cluster is too old for the request,
+/// no namespace can have that setting.
+async fn list_if_supported(handle: Arc<Handle>, op: Op) -> Result<Vec<Listed>, Error> {
+    match list(handle, op.without_level_retries()).await {
+        Err(Error::Refused { code: Code::UnknownKind | Code::LevelTooLow, .. }) => Ok(Vec::new()),
+        listed => listed,
     }
 }
 

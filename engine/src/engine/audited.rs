@@ -4,6 +4,7 @@
 use crate::ids::GroupId;
 use alloc::format;
 use alloc::string::{String, ToString};
+use wire::cache::namespaces::EvictionPolicy;
 use wire::command::{CacheOp, Configure, LockOp, Op, QueueOp};
 use wire::message::{AdminRequest, LockTake, QueueChange};
 use wire::queues::{Action, Policy, PolicyAction, Quota, Row, SubQueue};
@@ -66,11 +67,13 @@ pub(super) fn target_of_write(op: &Op<'_>) -> Option<String> {
             [] => (it.namespace, "remove".into()),
             row => (it.namespace, limits_of(&Quota::only(row).ok()?)),
         },
-        Op::Cache(CacheOp::Configure(Configure { namespace, policy, on_full, .. })) => {
-            match on_full {
-                None => (*namespace, format!("set {policy:?}")),
-                Some(on_full) => (*namespace, format!("set {policy:?}, when full: {on_full:?}")),
-            }
+        Op::Cache(CacheOp::Configure(Configure { namespace, policy, eviction, .. })) => {
+            let change = match eviction {
+                None => format!("set {policy:?}"),
+                Some(EvictionPolicy::Auto) => format!("set {policy:?}, with automatic eviction"),
+                Some(fixed) => format!("set {policy:?}, when full: {:?}", fixed.on_full()),
+            };
+            (*namespace, change)
         }
         _ => return None,
     };

@@ -386,7 +386,7 @@ impl Machine {
             },
             Read::Keys(it) => cache.list(registry, it, at),
             Read::Changes(it) => cache.watch(registry, it),
-            Read::Namespaces { on_full } => cache.list_namespaces(*on_full),
+            Read::Namespaces { only } => cache.list_namespaces(*only),
             Read::Usage { databases } => cache.report_usage(registry, *databases, at.clock),
 
             Read::LockValue { name } => locks.value(name),

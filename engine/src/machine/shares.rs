@@ -199,7 +199,7 @@ impl Machine {
     /// of the cache.
     fn pins_without_budget(&self, change: &Configure<'_>) -> bool {
         let before = self.cache.on_full(change.namespace);
-        let after = change.on_full.unwrap_or(before);
+        let after = change.eviction.map_or(before, |eviction| eviction.on_full());
         let budget = self.cache.namespace_budget(change.namespace);
         let had_budget = budget.is_some_and(|(bytes, _)| bytes > 0);
         change.policy.bytes_max == 0 && after == OnFull::Refuse && (had_budget || before != after)

@@ -111,6 +111,11 @@ class Opened:
                 self.assertEqual(retry.token("CachePut", key, value=b"once"), facts["remembered"])
             self.assertEqual(self.visitor.ask("CacheGet", key), {"version": facts["remembered"], "value": b"once"})
 
+    def test_a_namespace_keeps_the_eviction_policy_auto(self):
+        for copy, facts in self.each("auto_eviction"):
+            (row,) = (it for it in self.build.rows("cache namespace ls") if it["namespace"] == f"{copy}-auto")
+            self.assert_contains(row, facts | {"eviction": "auto"})
+
     def test_every_call_of_a_run_is_applied(self):
         for copy, facts in self.each("runs"):
             self.assertEqual(self.visitor.ask("CacheGet", f"{copy}/run"), facts | {"value": b"abcde"})

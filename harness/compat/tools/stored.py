@@ -354,6 +354,11 @@ def subscriptions(build: Build, copy: str) -> Facts:
     return {"name": name}
 
 
+def auto_eviction(build: Build, copy: str) -> Facts:
+    """Leaves a namespace that chooses its eviction algorithm."""
+    return build.tool(f"{ADMIN} cache namespace set {copy}-auto --budget 4KiB --eviction auto")
+
+
 KINDS = {
     growth: 17,
     layouts: 22,
@@ -373,6 +378,7 @@ KINDS = {
     lending: 20,
     runs: 21,
     subscriptions: 23,
+    auto_eviction: 24,
 }
 """Each kind of state, and the level from which it exists."""
 

@@ -2,7 +2,7 @@
 
 use super::Failure;
 use crate::report::picture;
-use crate::traces::machine::{tercet, tercet_lru};
+use crate::traces::machine::{tercet, tercet_auto, tercet_lru};
 use crate::traces::{Synthetic, distinct, policies, read};
 use clap::Args;
 use std::path::PathBuf;
@@ -18,10 +18,11 @@ const REQUESTS: usize = 1_000_000;
 type Policy = fn(&[u32], usize) -> usize;
 
 /// The measured policies. The engine's default is first.
-const POLICIES: [(&str, Policy); 6] = [
+const POLICIES: [(&str, Policy); 7] = [
     ("tercet", tercet),
     ("lru", policies::lru),
     ("our lru", tercet_lru),
+    ("auto", tercet_auto),
     ("s3-fifo", policies::s3_fifo),
     ("fifo", policies::fifo),
     ("optimum", policies::belady),

@@ -149,6 +149,8 @@ fn a_full_namespace_that_never_evicts_refuses_writes() {
     let (_cluster, any) = &one_node();
     let set = "PUT /v1/cache/-/namespaces/kept\nContent-Type: application/json";
     any.fails(422, "budget-unfit", set, r#"{"eviction": "lru"}"#);
+    any.is(200, set, r#"{"eviction": "auto", "budget_bytes": "200"}"#);
+    assert_eq!(any.is(200, "GET /v1/cache/-/namespaces/kept", "").text("/eviction"), "auto");
     any.is(200, set, r#"{"eviction": "never", "budget_bytes": "200"}"#);
     assert_eq!(any.is(200, set, r#"{"ttl": "1h"}"#).text("/eviction"), "never");
     any.is(200, "PUT /v1/cache/kept%2F%7Bk%7D1", "x");

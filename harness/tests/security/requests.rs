@@ -61,8 +61,9 @@ fn expectation(name: &str) -> Expectation {
         "CachePut" | "CacheDelete" | "CacheTouch" | "CacheIncrement" | "CacheAppend" | "CacheBatch" | "CacheOwn" | "CacheWriteBack"
         | "CacheUpdate" | "CacheOnce" | "CacheApply" => Needs(&[CacheWrite]),
         "CacheExecute" | "CacheHold" => Needs(&[CacheRead, CacheWrite]),
-        "CacheConfigure" | "CacheSetPolicy" => Needs(&[CacheManage]),
-        "CacheFollow" | "CacheAnnounce" | "CacheReport" | "CacheNamespaces" | "CacheNeverEvicting" => Filtered(&[CacheRead]),
+        "CacheConfigure" | "CacheSetPolicy" | "CacheSetAutoEviction" => Needs(&[CacheManage]),
+        "CacheFollow" | "CacheAnnounce" | "CacheReport" | "CacheNamespaces" | "CacheNeverEvicting"
+        | "CacheAutoEvicting" => Filtered(&[CacheRead]),
         "ClusterConfigure" | "ClusterSplit" | "ClusterPreview" | "SplitPause" => Needs(&[ClusterAdmin]),
         "Status" | "ClusterRead" | "ClientList" => Needs(&[ClusterRead]),
         "BackupBegin" | "BackupRead" => Needs(&[ClusterBackup]),

@@ -4,7 +4,7 @@ use super::route::{Document, Json, Plain, RequestContext, Route};
 use super::values::{Decimal, Name, Prefix, Span, choice, millis};
 use crate::gateway::Problem;
 use crate::security::Access;
-use client::namespaces::{self, OnFull};
+use client::namespaces::{self, EvictionPolicy};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -57,7 +57,26 @@ choice!(Sharing = namespaces::Sharing { WriteThrough, WriteBack, Uncopied });
 enum Eviction {
     S3Fifo,
     Lru,
+    Auto,
     Never,
+}
+
+impl From<Eviction> for EvictionPolicy {
+    fn from(eviction: Eviction) -> EvictionPolicy {
+        match eviction {
+            Eviction::S3Fifo => EvictionPolicy::S3Fifo,
+            Eviction::Lru => EvictionPolicy::Lru,
+            Eviction::Auto => EvictionPolicy::Auto,
+            Eviction::Never => EvictionPolicy::Never,
+        }
+    }
+}
+
+impl Eviction {
+    fn of(policy: EvictionPolicy) -> Option<Eviction> {
+        let all = [Eviction::S3Fifo, Eviction::Lru, Eviction::Auto, Eviction::Never];
+        all.into_iter().find(|it| EvictionPolicy::from(*it) == policy)
+    }
 }
 
 /// The policy of a cache namespace.
@@ -75,49 +94,45 @@ struct NamespacePolicy {
     /// The namespace's memory budget per shard, in bytes. With 0, its keys share the common budget.
     /// A budget can be changed, but not removed.
     budget_bytes: Option<Decimal>,
-    /// The eviction policy for a full budget. With `never`, writes that would grow the namespace
-    /// are refused. `lru` and `never` need a budget.
+    /// The eviction policy for a full budget. `auto` uses whichever of `s3fifo` and `lru` has more
+    /// hits. With `never`, writes that would grow the namespace are refused. All but `s3fifo` need a
+    /// budget.
     eviction: Option<Eviction>,
 }
 
 impl Document for NamespacePolicy {}
 
 impl NamespacePolicy {
-    fn of(policy: namespaces::Policy, on_full: OnFull) -> NamespacePolicy {
+    fn of(policy: namespaces::Policy, eviction: EvictionPolicy) -> NamespacePolicy {
         let span = |ms: u32| Some(Span(Duration::from_millis(ms.into())));
         NamespacePolicy {
             sharing: Some(policy.sharing.into()),
             ttl: span(policy.ttl_ms),
             jitter: span(policy.jitter_ms),
             budget_bytes: Some(Decimal(policy.bytes_max)),
-            eviction: Some(match (on_full, policy.eviction) {
-                (OnFull::Refuse, _) => Eviction::Never,
-                (OnFull::Evict, namespaces::Eviction::S3Fifo) => Eviction::S3Fifo,
-                (OnFull::Evict, namespaces::Eviction::Lru) => Eviction::Lru,
-            }),
+            eviction: Eviction::of(eviction),
         }
     }
 
     /// Returns the policy `before`, overridden by the fields that are set.
-    fn apply(self, before: namespaces::Policy, was: OnFull) -> (namespaces::Policy, OnFull) {
+    fn apply(
+        self,
+        before: namespaces::Policy,
+        was: EvictionPolicy,
+    ) -> (namespaces::Policy, EvictionPolicy) {
         // Clamp an overlong duration to `u32::MAX`. That is outside the range that a policy allows,
         // so it is still refused.
         let ms = |span: Span| u32::try_from(millis(span.0)).unwrap_or(u32::MAX);
-        let (eviction, on_full) = match self.eviction {
-            None => (before.eviction, was),
-            Some(Eviction::S3Fifo) => (namespaces::Eviction::S3Fifo, OnFull::Evict),
-            Some(Eviction::Lru) => (namespaces::Eviction::Lru, OnFull::Evict),
-            Some(Eviction::Never) => (namespaces::Eviction::S3Fifo, OnFull::Refuse),
-        };
+        let eviction = self.eviction.map_or(was, Into::into);
 
         let policy = namespaces::Policy {
             bytes_max: self.budget_bytes.map_or(before.bytes_max, |it| it.0),
             ttl_ms: self.ttl.map_or(before.ttl_ms, ms),
             jitter_ms: self.jitter.map_or(before.jitter_ms, ms),
             sharing: self.sharing.map_or(before.sharing, Into::into),
-            eviction,
+            eviction: eviction.algorithm(),
         };
-        (policy, on_full)
+        (policy, eviction)
     }
 }
 
@@ -141,10 +156,10 @@ struct Namespaces {
 impl Document for Namespaces {}
 
 async fn list(ctx: RequestContext, _: Plain, (): ()) -> Result<Namespaces, Problem> {
-    let all = ctx.gateway.client().await?.cache().namespaces().list_with_on_full().await?;
-    let listed = all.into_iter().map(|(namespace, on_full)| Namespace {
+    let all = ctx.gateway.client().await?.cache().namespaces().list_with_eviction().await?;
+    let listed = all.into_iter().map(|(namespace, eviction)| Namespace {
         namespace: Prefix::of(&namespace.name),
-        policy: NamespacePolicy::of(namespace.policy, on_full),
+        policy: NamespacePolicy::of(namespace.policy, eviction),
         bytes: namespace.bytes,
         shards_apart: namespace.shards_apart,
     });
@@ -161,18 +176,18 @@ struct Which {
 async fn policy_of(
     ctx: &RequestContext,
     namespace: &Name,
-) -> Result<(namespaces::Policy, OnFull), Problem> {
+) -> Result<(namespaces::Policy, EvictionPolicy), Problem> {
     // Check the permission first. Otherwise a namespace hidden from the caller would appear to have
     // the default policy.
     let names = [&namespace.0[..], b"/"].concat();
     let need = Need { verbs: CACHE_VISIBLE, scope: Scope::Listing(&names) };
     ctx.gateway.guard().require(ctx.gateway.principal(), need)?;
 
-    let all = ctx.gateway.client().await?.cache().namespaces().list_with_on_full().await?;
+    let all = ctx.gateway.client().await?.cache().namespaces().list_with_eviction().await?;
     let found = all.into_iter().find(|(it, _)| it.name == namespace.0);
     Ok(match found {
-        Some((found, on_full)) => (found.policy, on_full),
-        None => (namespaces::Policy::DEFAULT, OnFull::Evict),
+        Some((found, eviction)) => (found.policy, eviction),
+        None => (namespaces::Policy::DEFAULT, EvictionPolicy::S3Fifo),
     })
 }
 
@@ -181,8 +196,8 @@ async fn show(
     Which { namespace }: Which,
     (): (),
 ) -> Result<NamespacePolicy, Problem> {
-    let (policy, on_full) = policy_of(&ctx, &namespace).await?;
-    Ok(NamespacePolicy::of(policy, on_full))
+    let (policy, eviction) = policy_of(&ctx, &namespace).await?;
+    Ok(NamespacePolicy::of(policy, eviction))
 }
 
 async fn reset(ctx: RequestContext, Which { namespace }: Which, (): ()) -> Result<(), Problem> {
@@ -197,13 +212,13 @@ async fn configure(
 ) -> Result<NamespacePolicy, Problem> {
     let namespaces = ctx.gateway.client().await?.cache().namespaces();
     let (before, was) = policy_of(&ctx, &namespace).await?;
-    let (policy, on_full) = change.apply(before, was);
+    let (policy, eviction) = change.apply(before, was);
 
-    match (was, on_full) {
-        // Use `set` when `OnFull::Refuse` is not involved, because `set_with` needs feature
-        // level 14.
-        (OnFull::Evict, OnFull::Evict) => namespaces.set(&namespace.0, policy).await?,
-        _ => namespaces.set_with(&namespace.0, policy, on_full).await?,
+    // `set` works at every feature level, but can express only an algorithm.
+    if was.is_algorithm() && eviction.is_algorithm() {
+        namespaces.set(&namespace.0, policy).await?;
+    } else {
+        namespaces.set_with_eviction(&namespace.0, policy, eviction).await?;
     }
-    Ok(NamespacePolicy::of(policy, on_full))
+    Ok(NamespacePolicy::of(policy, eviction))
 }

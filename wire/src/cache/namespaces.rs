@@ -8,7 +8,7 @@
 
 use super::put_key;
 use crate::bytes::{Put, Reader};
-use crate::choices::{Eviction, NearCacheMode};
+use crate::choices::{Eviction, NearCacheMode, OnFull};
 use crate::error::WireError;
 use alloc::vec::Vec;
 
@@ -26,6 +26,59 @@ pub struct Policy {
     pub sharing: NearCacheMode,
     /// The eviction algorithm within the namespace's own budget.
     pub eviction: Eviction,
+}
+
+/// The way in which a full namespace makes room.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum EvictionPolicy {
+    /// It evicts by [`Eviction::S3Fifo`].
+    S3Fifo,
+    /// It evicts by [`Eviction::Lru`].
+    Lru,
+    /// It evicts by whichever of the two has lately had more hits. Needs feature level 24.
+    Auto,
+    /// It never evicts, as with [`OnFull::Refuse`].
+    Never,
+}
+
+impl EvictionPolicy {
+    /// All policies.
+    pub const ALL: &[EvictionPolicy] = &[Self::S3Fifo, Self::Lru, Self::Auto, Self::Never];
+
+    /// Returns the policy of a namespace that does not choose its algorithm by itself.
+    pub fn fixed(eviction: Eviction, on_full: OnFull) -> EvictionPolicy {
+        match (on_full, eviction) {
+            (OnFull::Refuse, _) => EvictionPolicy::Never,
+            (OnFull::Evict, Eviction::S3Fifo) => EvictionPolicy::S3Fifo,
+            (OnFull::Evict, Eviction::Lru) => EvictionPolicy::Lru,
+        }
+    }
+
+    /// Returns the value of [`Policy::eviction`] that goes with this policy.
+    pub fn algorithm(self) -> Eviction {
+        if self == EvictionPolicy::Lru { Eviction::Lru } else { Eviction::S3Fifo }
+    }
+
+    /// Returns whether [`Policy::eviction`] alone expresses this policy.
+    pub fn is_algorithm(self) -> bool {
+        matches!(self, EvictionPolicy::S3Fifo | EvictionPolicy::Lru)
+    }
+
+    /// Returns the behaviour of a full namespace under this policy.
+    pub fn on_full(self) -> OnFull {
+        if self == EvictionPolicy::Never { OnFull::Refuse } else { OnFull::Evict }
+    }
+
+    /// Returns the policy's name, as the command line and HTTP spell it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            EvictionPolicy::S3Fifo => "s3fifo",
+            EvictionPolicy::Lru => "lru",
+            EvictionPolicy::Auto => "auto",
+            EvictionPolicy::Never => "never",
+        }
+    }
 }
 
 /// A namespace in a listing.

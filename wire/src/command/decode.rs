@@ -1,7 +1,7 @@
 //! Turns each kind of request into its operation. A kind that is missing here does not compile.
 
 use super::*;
-use crate::cache::namespaces::Policy;
+use crate::cache::namespaces::{EvictionPolicy, Policy};
 use crate::cache::redis::Epoch;
 use crate::message::*;
 use crate::request::Route;
@@ -162,7 +162,11 @@ operations! {
         CacheWriteBack<'a>: |it| CacheOp::WriteBack(it),
         CacheConfigure<'a>: |it| configure(it.call, it.namespace, Policy::of(&it), None),
         CacheSetPolicy<'a>: |it| {
-            configure(it.call, it.namespace, Policy::set_by(&it), Some(it.on_full))
+            let eviction = EvictionPolicy::fixed(it.eviction, it.on_full);
+            configure(it.call, it.namespace, Policy::set_by(&it), Some(eviction))
+        },
+        CacheSetAutoEviction<'a>: |it| {
+            configure(it.call, it.namespace, Policy::set_by_auto(&it), Some(EvictionPolicy::Auto))
         },
         CacheApply<'a>: |CacheApply { ops, .. }| {
             CacheOp::Execute(Execute { ops, conditions: &[], epoch: None, after: 0 })
@@ -192,8 +196,9 @@ operations! {
         },
         CacheList<'a>: |it| Read::Keys(it),
         CacheWatch<'a>: |it| Read::Changes(it),
-        CacheNamespaces: |_| Read::Namespaces { on_full: None },
-        CacheNeverEvicting: |_| Read::Namespaces { on_full: Some(OnFull::Refuse) },
+        CacheNamespaces: |_| Read::Namespaces { only: None },
+        CacheNeverEvicting: |_| Read::Namespaces { only: Some(EvictionPolicy::Never) },
+        CacheAutoEvicting: |_| Read::Namespaces { only: Some(EvictionPolicy::Auto) },
         CacheUsage: |it| Read::Usage { databases: it.databases },
         CacheFollow: |it| Read::Directory(DirectoryRead::Follow(it)),
         CacheAnnounce: |it| Read::Directory(DirectoryRead::Announce(it)),
@@ -254,6 +259,11 @@ fn release<'a>(name: &'a [u8], fence: u64, value: Option<&'a [u8]>) -> LockOp<'a
     LockOp::Release(Release { name, fence, value, scope: ReleaseScope::Acquire })
 }
 
-fn configure(call: Call, namespace: &[u8], policy: Policy, on_full: Option<OnFull>) -> CacheOp<'_> {
-    CacheOp::Configure(Configure { call, namespace, policy, on_full })
+fn configure(
+    call: Call,
+    namespace: &[u8],
+    policy: Policy,
+    eviction: Option<EvictionPolicy>,
+) -> CacheOp<'_> {
+    CacheOp::Configure(Configure { call, namespace, policy, eviction })
 }

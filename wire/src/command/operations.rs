@@ -1,7 +1,7 @@
 //! The operations. Where one kind of request is the general form of an operation, its struct
 //! serves as the operands.
 
-use crate::cache::namespaces::Policy;
+use crate::cache::namespaces::{EvictionPolicy, Policy};
 use crate::cache::redis::Epoch;
 use crate::message::*;
 use crate::{Call, Kind};
@@ -177,8 +177,9 @@ pub struct Configure<'a> {
     pub namespace: &'a [u8],
     /// The new policy.
     pub policy: Policy,
-    /// The behaviour of a full namespace; `None` = leave it as it is.
-    pub on_full: Option<OnFull>,
+    /// The way in which the namespace makes room. With `None`, the request cannot express `Never`
+    /// or `Auto`, and leaves them as they are.
+    pub eviction: Option<EvictionPolicy>,
 }
 
 /// A list of cache operations, as in [`CacheExecute`].
@@ -211,8 +212,8 @@ pub enum Read<'a> {
     Keys(CacheList<'a>),
     /// The changes of cache keys.
     Changes(CacheWatch<'a>),
-    /// The policies of all cache namespaces, or of those with one behaviour when full.
-    Namespaces { on_full: Option<OnFull> },
+    /// The policies of all cache namespaces, or of those with one eviction policy.
+    Namespaces { only: Option<EvictionPolicy> },
     /// The sizes of Redis databases.
     Usage { databases: u32 },
     /// A read of the leader's directory of near caches.

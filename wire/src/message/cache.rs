@@ -445,6 +445,32 @@ macro_rules! requests_first { ([$($first:tt)*]) => { super::admin::requests_befo
             /// with seed 0, as a u64.
             modified: bytes = &crate::cache::key_digest(b"user/1"),
         }
+
+        /// Sets a namespace's policy like [`CacheSetPolicy`], with the eviction policy `auto`: the
+        /// shard evicts by S3-FIFO or LRU, whichever has lately had more hits. The namespace is
+        /// listed with S3-FIFO. A later [`CacheSetPolicy`] ends `auto`, and so does a
+        /// [`CacheConfigure`] with LRU. Answered with [`Done`], whose token is 0.
+        0x64 CacheSetAutoEviction<'a> "set namespace policy": level 24 -> Done {
+            /// The identity of this call, which makes retries safe.
+            call: call = call(35, 34),
+            /// The namespace's budget in bytes, as in [`CacheConfigure`].
+            bytes_max: u64 = 1 << 20,
+            /// The default TTL in milliseconds, as in [`CacheConfigure`].
+            ttl_ms: u32 in (0..=CACHE_TTL_MS_MAX) = 60_000,
+            /// The maximum TTL jitter in milliseconds, as in [`CacheConfigure`].
+            jitter_ms: u32 in (0..=LEASE_MS_MAX) = 5_000,
+            /// The near cache mode, as in [`CacheConfigure`].
+            sharing: NearCacheMode = NearCacheMode::WriteThrough,
+            /// The namespace: the part of a key before the first `/`.
+            namespace: bytes in (0..=NAME_BYTES_MAX) = b"pages",
+        }
+
+        /// Lists a shard's namespaces with the eviction policy `auto`. The header selects the
+        /// shard. Answered with [`CachePolicies`].
+        0x65 CacheAutoEvicting "list namespaces with automatic eviction": level 24, reads -> CachePolicies {
+            /// Reserved; must be 0.
+            reserved: u32 in (0..=0) = 0,
+        }
     }
 ]}}}
 pub(super) use requests_first;

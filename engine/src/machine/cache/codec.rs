@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! entry:      version u64 | deadline u64 | key | value [ | charge u8 ]
-//! namespace:  policy | since u64 | pool u8 | pooled above u64 | name [ | on full u8 | adopts u8 [ | the principal that set the budget u32 [ | divisor u32 ] ] ]
+//! namespace:  policy | since u64 | pool u8 | pooled above u64 | name [ | on full u8 | adopts u8 [ | the principal that set the budget u32 [ | divisor u32 [ | auto u8 ] ] ] ]
 //! owner:      near cache 16 | version u64 | number u64 | deadline u64 | key [ | the entry's deadline u64 ]
 //! ```
 //!
 //! Fields in brackets are omitted when they have their default values, as they always do below
-//! level 14. A principal is stored from level 19 on, and a divisor from level 20 on.
+//! level 14. A principal is stored from level 19 on, a divisor from level 20 on, and the
+//! eviction policy `auto` from level 24 on.
 
 use super::entry::cost::Charge;
 use super::namespaces::Namespace;
@@ -155,12 +156,14 @@ impl Cache {
         let setter =
             if from.left() > 0 { Setter(PrincipalId(from.u32()?)) } else { Setter::OTHERS };
         let divisor = if from.left() > 0 { from.u32()? } else { 1 };
+        let is_auto = from.left() > 0 && from.u8()? > 0;
 
         self.add_namespace(Namespace {
             name,
             policy,
             setter,
             on_full,
+            is_auto,
             since,
             pool,
             pooled_above,
@@ -182,7 +185,7 @@ pub(super) fn put_namespace(out: &mut Vec<u8>, namespace: &Namespace) {
 
     // An optional field is also written if a later one is, because a reader finds each field by its
     // position.
-    let writes_divisor = namespace.divisor > 1;
+    let writes_divisor = namespace.divisor > 1 || namespace.is_auto;
     let writes_setter = namespace.setter != Setter::OTHERS || writes_divisor;
     let writes_on_full = namespace.on_full != OnFull::Evict || namespace.adopts || writes_setter;
 
@@ -195,6 +198,9 @@ pub(super) fn put_namespace(out: &mut Vec<u8>, namespace: &Namespace) {
     }
     if writes_divisor {
         out.put_u32(namespace.divisor);
+    }
+    if namespace.is_auto {
+        out.put_u8(1);
     }
 }
 

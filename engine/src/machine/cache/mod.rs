@@ -461,9 +461,9 @@ impl Cache {
                 registry.shortage = shortage;
                 outcome
             }
-            CacheOp::Configure(Configure { call, namespace, policy, on_full }) => {
+            CacheOp::Configure(Configure { call, namespace, policy, eviction }) => {
                 let setter = registry.setter(*call);
-                self.configure(registry, namespace, *policy, *on_full, setter)
+                self.configure(registry, namespace, *policy, *eviction, setter)
             }
             CacheOp::Hold(it) => return self.step_hold(registry, it),
             // `Execute` is a list of operations, which `apply/request.rs` runs itself.

@@ -27,7 +27,7 @@ use crate::time::Elapsed;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use wire::auth::{Need, Rights, Scope, Verb};
-use wire::cache::namespaces::{self, Policy};
+use wire::cache::namespaces::{self, EvictionPolicy, Policy};
 use wire::cache::redis;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::message::{CachePolicies, Eviction, NearCacheMode, OnFull};
@@ -43,6 +43,8 @@ pub(super) struct Namespace {
     /// The principal that set the namespace's budget, if there is a budget.
     pub setter: Setter,
     pub on_full: OnFull,
+    /// True if the leader chooses the eviction algorithm. `policy` then names S3-FIFO.
+    pub is_auto: bool,
     /// The time at which the policy was set.
     pub since: Elapsed,
     /// The index of the pool for the namespace's entries with versions above `pooled_above`. Older
@@ -75,6 +77,14 @@ impl Namespace {
     /// True if the namespace has a pool to itself, and false if it shares the common pool.
     pub(super) fn has_own_pool(&self) -> bool {
         self.pool != COMMON
+    }
+
+    fn eviction(&self) -> EvictionPolicy {
+        if self.is_auto {
+            EvictionPolicy::Auto
+        } else {
+            EvictionPolicy::fixed(self.policy.eviction, self.on_full)
+        }
     }
 
     fn has_budget(&self) -> bool {
@@ -225,25 +235,30 @@ impl Cache {
         Some(&self.namespaces[slot])
     }
 
-    /// Sets a namespace's policy. If `requested_on_full` is `None`, the namespace keeps its current
-    /// `OnFull` setting. Older clients cannot send that setting, and must not reset it.
+    /// Sets a namespace's policy. If `eviction` is `None`, a namespace that never evicts stays
+    /// so, and `auto` stays unless `policy` asks for LRU. Older clients do not know these
+    /// settings, and must not reset them.
     #[cold]
     pub(super) fn configure(
         &mut self,
         registry: &mut SessionRegistry,
         name: &[u8],
         policy: Policy,
-        requested_on_full: Option<OnFull>,
+        eviction: Option<EvictionPolicy>,
         setter: Setter,
     ) -> Outcome {
         let found = self.namespaces.find(name);
-        let present_on_full = found.map_or(OnFull::Evict, |slot| self.namespaces[slot].on_full);
-        let on_full = requested_on_full.unwrap_or(present_on_full);
+        let present = found.map_or(EvictionPolicy::S3Fifo, |slot| self.namespaces[slot].eviction());
+        let requested_on_full = eviction.map(EvictionPolicy::on_full);
+        let eviction = eviction.unwrap_or(match present {
+            EvictionPolicy::Auto if policy.eviction == Eviction::S3Fifo => EvictionPolicy::Auto,
+            _ => EvictionPolicy::fixed(policy.eviction, present.on_full()),
+        });
 
         // A namespace gets a pool of its own if it has a budget, and some requests force one.
         let forces_pool = forces_own_pool(registry, name, requested_on_full);
         let needs_own_pool = policy.bytes_max > 0 || forces_pool;
-        if let Err(code) = self.validate_policy(name, policy, on_full, found, forces_pool) {
+        if let Err(code) = self.validate_policy(name, policy, eviction, found, forces_pool) {
             return Outcome::refused(code);
         }
 
@@ -267,7 +282,8 @@ impl Cache {
                 name: name.into(),
                 policy,
                 setter,
-                on_full,
+                on_full: eviction.on_full(),
+                is_auto: eviction == EvictionPolicy::Auto,
                 since: registry.clock(),
                 pool,
                 pooled_above,
@@ -328,7 +344,8 @@ impl Cache {
         let policy = Policy { bytes_max, ..before.unwrap_or(Policy::DEFAULT) };
         assert!(before.is_none_or(|it| it.bytes_max == 0), "an operator's budget stays");
 
-        let outcome = self.configure(registry, name, policy, Some(OnFull::Refuse), Setter::NOBODY);
+        let outcome =
+            self.configure(registry, name, policy, Some(EvictionPolicy::Never), Setter::NOBODY);
         outcome == Outcome::Done { token: 0 }
     }
 
@@ -376,7 +393,7 @@ impl Cache {
         &self,
         name: &[u8],
         policy: Policy,
-        on_full: OnFull,
+        eviction: EvictionPolicy,
         found: Option<u32>,
         forces_pool: bool,
     ) -> Result<(), Code> {
@@ -410,7 +427,7 @@ impl Cache {
         }
 
         // The namespace shares the common pool, which always evicts, by S3-FIFO.
-        require(policy.eviction == Eviction::S3Fifo && evicts(on_full))
+        require(eviction == EvictionPolicy::S3Fifo)
     }
 
     /// The largest budget that may replace a namespace's `old_budget`. A budget may grow into what
@@ -422,7 +439,8 @@ impl Cache {
 
     /// Inserts a namespace, and configures its pool from its policy.
     pub(super) fn add_namespace(&mut self, namespace: Namespace) {
-        let Namespace { policy, on_full, pool, adopts, .. } = namespace;
+        let Namespace { on_full, pool, adopts, .. } = namespace;
+        let eviction = namespace.eviction();
         self.namespaces.insert(namespace);
         if pool == COMMON {
             return;
@@ -432,7 +450,7 @@ impl Cache {
         self.pools.resize_with(self.pools.len().max(pool + 1), || Pool::new(0));
         self.pools[pool].evicts = evicts(on_full);
         self.pools[pool].adopts = adopts;
-        self.pools[pool].replacement.set_policy(policy.eviction);
+        self.pools[pool].replacement.set_policy(eviction);
         self.size_pools();
     }
 
@@ -520,12 +538,15 @@ impl Cache {
         self.size_pools();
     }
 
-    /// Lists the namespaces that have a policy, optionally only those with the given `OnFull`
-    /// setting.
-    pub(in crate::machine) fn list_namespaces(&self, only: Option<OnFull>) -> View<'static> {
+    /// Lists the namespaces that have a policy, optionally only those with the given eviction
+    /// policy.
+    pub(in crate::machine) fn list_namespaces(
+        &self,
+        only: Option<EvictionPolicy>,
+    ) -> View<'static> {
         let mut rows = Vec::new();
         let all =
-            self.namespaces.iter().filter(|(_, it)| only.is_none_or(|only| only == it.on_full));
+            self.namespaces.iter().filter(|(_, it)| only.is_none_or(|only| only == it.eviction()));
         for (_, Namespace { name, policy, pool, reads, .. }) in all {
             let bytes = if *pool == COMMON { 0 } else { self.pools[*pool].bytes };
             let hits = reads.hits.get();

@@ -23,6 +23,8 @@
 //!   ones. So it always finds a victim.
 //! - Under [`Eviction::Lru`], no entry is evicted young, and the hand never pauses. It evicts by
 //!   [age](super::ages), and a copy in a near cache counts as a use.
+//! - Under [`EvictionPolicy::Auto`], a pool begins with S3-FIFO, and changes to the other algorithm
+//!   whenever the [shadow](super::shadow) has had clearly more hits.
 //! - Each pool has its own hand and ghosts.
 //!
 //! None of this is replicated or stored in a snapshot. A leader that has seen no reads evicts the
@@ -50,6 +52,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use wire::bytes::{Put, Reader, Short};
+use wire::cache::namespaces::EvictionPolicy;
 use wire::cache::put_key;
 use wire::message::Eviction;
 
@@ -167,6 +170,8 @@ pub(super) struct Replacement {
     /// True if the policy is [`Eviction::Lru`], and false for S3-FIFO. Only S3-FIFO evicts a new
     /// entry early if it has not been read.
     pub(super) is_lru: bool,
+    /// True if `is_lru` follows the shadow.
+    is_auto: bool,
     /// The highest version that counts as old. Entries with higher versions are young: they were
     /// written recently, and have not yet been considered for eviction.
     last_old_version: u64,
@@ -224,13 +229,27 @@ impl Replacement {
 
     /// Stops tracking entries for eviction, and discards all state except the choice of policy.
     fn forget(&mut self) {
-        *self = Replacement { is_lru: self.is_lru, ..Replacement::default() };
+        *self =
+            Replacement { is_lru: self.is_lru, is_auto: self.is_auto, ..Replacement::default() };
     }
 
     /// Sets the eviction policy, and discards the replacement state collected so far.
-    pub(super) fn set_policy(&mut self, eviction: Eviction) {
-        self.is_lru = eviction == Eviction::Lru;
+    pub(super) fn set_policy(&mut self, eviction: EvictionPolicy) {
+        // `auto` goes on with the algorithm that is in use.
+        self.is_auto = eviction == EvictionPolicy::Auto;
+        if !self.is_auto {
+            self.is_lru = eviction == EvictionPolicy::Lru;
+        }
         self.forget();
+    }
+
+    /// Under the policy `auto`, changes to the shadow's algorithm if that has proved better.
+    fn follow_shadow(&mut self) {
+        let is_outdone = self.shadow.as_ref().is_some_and(|shadow| shadow.borrow().is_better());
+        if self.is_auto && is_outdone {
+            self.is_lru = !self.is_lru;
+            self.forget();
+        }
     }
 
     /// Adds the pool's newest entry to the young (recently written) entries.
@@ -393,7 +412,9 @@ impl Pool {
 
     /// Brings the replacement state up to date for a round of eviction.
     fn prepare_round(&mut self, entries: &EntryTable) {
-        // Tracking starts when the pool first runs out of room.
+        self.replacement.follow_shadow();
+
+        // Tracking starts when the pool first runs out of room, or has changed its algorithm.
         if !self.replacement.is_on() {
             let newest = self.by_version.last().map_or(0, |slot| entries[slot].version);
             self.replacement.begin(self.by_version.len(), newest, self.limit);

@@ -6,6 +6,10 @@
 //! but misses in the shadow, the shadow inserts the entry, because a client would write the entry
 //! after a real miss. None of this is replicated.
 //!
+//! For the policy `auto`, the shadow also keeps its *lead*: the running sum of its hits minus the
+//! pool's, which never falls below 0. A long period in which the shadow was worse therefore does not
+//! delay a change once it is better (a CUSUM test).
+//!
 //! # Sources
 //!
 //! Waldspurger, Saemundsson, Ahmad, Park: Cache modeling and optimization using miniature
@@ -25,6 +29,15 @@ const SAMPLE_ENTRIES: usize = 2048;
 /// become smaller.
 const SAMPLE_ENTRIES_MAX: usize = 4 * SAMPLE_ENTRIES;
 
+/// The value of one of the shadow's hits in its lead. A hit of the pool takes away 1 more, so the
+/// lead grows only while the shadow has over 0.5 % more hits.
+const LEAD_PER_HIT: u64 = 200;
+/// A change of policy discards what the pool knows of its entries' uses. That is taken to cost one
+/// hit for this many entries.
+const CHANGE_COST_PART: u64 = 10;
+/// The least cost of a change, in sampled hits, so that a small pool does not follow chance.
+const CHANGE_COST_MIN: u64 = 25;
+
 /// The indices of the three S3-FIFO queues.
 const NEW: usize = 0;
 const MAIN: usize = 1;
@@ -41,6 +54,9 @@ pub(super) struct Shadow {
     position: u64,
     was_full: bool,
     counts: ShadowStatus,
+    /// The hits that the shadow has lately gained over the pool, in units of `1 / LEAD_PER_HIT` of a
+    /// sampled hit.
+    lead: u64,
 }
 
 /// One of the S3-FIFO queues.
@@ -75,6 +91,7 @@ impl Shadow {
             position: 0,
             was_full: false,
             counts: ShadowStatus::default(),
+            lead: 0,
         }
     }
 
@@ -93,6 +110,10 @@ impl Shadow {
             if here.is_some() {
                 self.counts.other_hits += self.one_in;
             }
+
+            let gained = if here.is_some() { LEAD_PER_HIT } else { 0 };
+            let lost = if found.is_some() { LEAD_PER_HIT + 1 } else { 0 };
+            self.lead = (self.lead + gained).saturating_sub(lost);
         }
 
         if let Some(cost) = found.or(here) {
@@ -111,6 +132,12 @@ impl Shadow {
     /// Records a removal that would happen under any eviction policy, such as a deletion or expiry.
     pub fn on_ended(&mut self, key: &Probe) {
         self.take(key.number());
+    }
+
+    /// True if the shadow's policy has gained more hits than a change to it would cost.
+    pub fn is_better(&self) -> bool {
+        let cost_in_hits = (self.entries() as u64 / CHANGE_COST_PART).max(CHANGE_COST_MIN);
+        self.lead > cost_in_hits * LEAD_PER_HIT
     }
 
     /// Adds this shadow's counts to `all`.

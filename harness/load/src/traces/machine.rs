@@ -6,8 +6,8 @@ use engine::machine::{EvictionRound, Machine, MachineConfig, View, new_entry_cos
 use engine::secret::Secret;
 use engine::status::ShadowStatus;
 use engine::time::Elapsed;
-use wire::cache::namespaces::Policy;
-use wire::message::{CacheConfigure, CachePut, Eviction, Expect, SessionOpen};
+use wire::cache::namespaces::{EvictionPolicy, Policy};
+use wire::message::{CacheConfigure, CachePut, CacheSetAutoEviction, Expect, SessionOpen};
 use wire::request::Call;
 
 /// The number of requests between two checks for eviction. It models one loop iteration of a shard
@@ -19,18 +19,22 @@ const VALUE: [u8; 100] = [7; 100];
 /// Replays the trace on Tercet's cache with a capacity of `room` entries, and returns the number of
 /// hits.
 pub fn tercet(trace: &[u32], room: usize) -> usize {
-    serve(trace, room, Eviction::S3Fifo).0
+    serve(trace, room, EvictionPolicy::S3Fifo).0
 }
 
 /// Like [`tercet`], but replays the trace in a namespace whose eviction policy is LRU.
 pub fn tercet_lru(trace: &[u32], room: usize) -> usize {
-    serve(trace, room, Eviction::Lru).0
+    serve(trace, room, EvictionPolicy::Lru).0
 }
 
-/// Replays the trace with the given eviction policy (S3-FIFO or LRU) and a capacity of `room`
-/// entries. Returns the number of hits, and the state machine's estimate of how the other of the
-/// two policies would have done.
-pub(super) fn serve(trace: &[u32], room: usize, eviction: Eviction) -> (usize, ShadowStatus) {
+/// Like [`tercet`], but replays the trace in a namespace whose eviction policy is `auto`.
+pub fn tercet_auto(trace: &[u32], room: usize) -> usize {
+    serve(trace, room, EvictionPolicy::Auto).0
+}
+
+/// Replays the trace with the given eviction policy and a capacity of `room` entries. Returns the
+/// number of hits, and the state machine's estimate of how the other algorithm would have done.
+pub(super) fn serve(trace: &[u32], room: usize, eviction: EvictionPolicy) -> (usize, ShadowStatus) {
     let bytes_max = room as u64 * new_entry_cost(6 + VALUE.len());
     let secret = Secret::new([7; 16]);
     let config = MachineConfig { cluster: 1, cache_bytes_max: 2 * bytes_max, secret };
@@ -42,8 +46,14 @@ pub(super) fn serve(trace: &[u32], room: usize, eviction: Eviction) -> (usize, S
     let (mut hits, mut sequence) = (0, 1);
     let call = |sequence| Call { session: SESSION, sequence, answered_below: sequence };
     body.clear();
-    Policy { bytes_max, eviction, ..Policy::DEFAULT }.request(call(1), b"t").encode(&mut body);
-    machine.apply(now, CacheConfigure::KIND, &body, &mut wakes);
+    let policy = Policy { bytes_max, eviction: eviction.algorithm(), ..Policy::DEFAULT };
+    if eviction == EvictionPolicy::Auto {
+        policy.request_auto(call(1), b"t").encode(&mut body);
+        machine.apply(now, CacheSetAutoEviction::KIND, &body, &mut wakes);
+    } else {
+        policy.request(call(1), b"t").encode(&mut body);
+        machine.apply(now, CacheConfigure::KIND, &body, &mut wakes);
+    }
     for (at, key) in trace.iter().enumerate() {
         let key = &[&b"t/"[..], &key.to_le_bytes()].concat()[..];
         if matches!(machine.get(key, now), View::Entry { .. }) {

@@ -103,7 +103,7 @@ pub fn distinct(trace: &[u32]) -> usize {
 mod tests {
     use super::machine::{serve, tercet};
     use super::*;
-    use wire::message::Eviction;
+    use wire::cache::namespaces::EvictionPolicy;
 
     #[test]
     fn popular_keys_outlive_keys_that_are_read_once() {
@@ -122,7 +122,7 @@ mod tests {
         for synthetic in Synthetic::ALL {
             let trace = synthetic.keys(100_000);
             let exact = policies::lru(&trace, 1_000 * 15 / 16);
-            let ours = serve(&trace, 1_000, Eviction::Lru).0;
+            let ours = serve(&trace, 1_000, EvictionPolicy::Lru).0;
             assert!(
                 ours.abs_diff(exact) < trace.len() / 100,
                 "{}: {ours}, {exact}",
@@ -134,13 +134,25 @@ mod tests {
     #[test]
     fn a_shadow_says_what_the_other_policy_would_gain_or_lose() {
         let trace = Synthetic::Flat.keys(150_000);
-        let [fifo, lru] = [Eviction::S3Fifo, Eviction::Lru].map(|it| serve(&trace, 3_000, it));
+        let [fifo, lru] =
+            [EvictionPolicy::S3Fifo, EvictionPolicy::Lru].map(|it| serve(&trace, 3_000, it));
         let gain = (fifo.0 as f64 - lru.0 as f64) / trace.len() as f64;
         assert!(gain > 0.05, "the policies differ by {gain}");
         for (shadow, is) in [(fifo.1, -gain), (lru.1, gain)] {
             let estimate = (shadow.other_hits as f64 - shadow.hits as f64) / shadow.reads as f64;
             assert!((estimate - is).abs() < 0.025, "it says {estimate}, and it is {is}");
         }
+    }
+
+    #[test]
+    fn auto_follows_the_better_policy_when_the_workload_changes() {
+        // LRU is better while the popular keys drift, and S3-FIFO once they have settled.
+        let drifting = (0..60_000).map(|at| 1_000_000 + at / 4 + at * 7_919 % 800);
+        let trace = Vec::from_iter(drifting.chain(Synthetic::Flat.keys(60_000)));
+
+        let policies = [EvictionPolicy::S3Fifo, EvictionPolicy::Lru, EvictionPolicy::Auto];
+        let [fifo, lru, auto] = policies.map(|it| serve(&trace, 1_000, it).0);
+        assert!(auto > fifo.max(lru), "{auto} hits, against {fifo} and {lru}");
     }
 
     #[test]

@@ -13,12 +13,17 @@ use engine::time::Time;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::Kind;
 use wire::layout::Layout;
-use wire::message::{CacheConfigure, CacheHold, CacheSetPolicy};
+use wire::message::{CacheConfigure, CacheHold, CacheSetAutoEviction, CacheSetPolicy};
 
 /// The entries that reserve room in the cache. An adoption applies a namespace's new budget or
 /// policy to its existing keys.
-const RESERVATIONS: [Kind; 4] =
-    [CacheConfigure::KIND, CacheSetPolicy::KIND, kind::ADOPT, CacheHold::KIND];
+const RESERVATIONS: [Kind; 5] = [
+    CacheConfigure::KIND,
+    CacheSetPolicy::KIND,
+    CacheSetAutoEviction::KIND,
+    kind::ADOPT,
+    CacheHold::KIND,
+];
 
 /// The parts of a shard's cache that may take it past its limit.
 #[derive(Clone, Copy)]

@@ -404,7 +404,8 @@ impl Clients {
         }
         let Attempt { call, action, shard, session, sequence, invoked, opened, is_named } = asked;
         // A tenant may not set every policy. The access checker verifies each denial.
-        if matches!(action, Action::Configure { .. }) && seen == Seen::Refused(Code::NotAllowed) {
+        let sets_policy = matches!(action, Action::Configure { .. } | Action::ConfigureAuto { .. });
+        if sets_policy && seen == Seen::Refused(Code::NotAllowed) {
             return Ok(());
         }
         let was_unheard_of = |it: &Model| it.unheard_of().is_some_and(|(at, _)| at >= *invoked);

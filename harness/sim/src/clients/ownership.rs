@@ -32,13 +32,16 @@ impl Client {
         }
         if !std::mem::replace(&mut self.near_cache.as_mut()?.may_own, true) {
             let policy = Policy { sharing: NearCacheMode::WriteBack, ..self.policy() };
-            return Some(Action::Configure { policy, on_full: self.on_full() });
+            return Some(self.configure(policy));
         }
         let is_calm = !(now.0 / PERIOD_NANOS).is_multiple_of(3);
         let key =
             if is_calm { { POLICY_KEYS }.nth(self.id as usize)? } else { self.rng.u8(POLICY_KEYS) };
         Some(match self.rng.u32(..22) {
-            0 => Action::Configure { policy: self.policy(), on_full: self.on_full() },
+            0 => {
+                let policy = self.policy();
+                self.configure(policy)
+            }
             1..6 => self.claim_key(now, key, value)?,
             6..10 => {
                 let key = self.rng.u8(..KEYS);
@@ -55,8 +58,13 @@ impl Client {
         })
     }
 
-    fn on_full(&mut self) -> Option<OnFull> {
-        OnFull::ALL.get(self.rng.usize(..4)).copied()
+    /// Chooses one of the requests that set a policy.
+    fn configure(&mut self, policy: Policy) -> Action {
+        let choice = self.rng.usize(..4);
+        if choice == 3 && policy.eviction == Eviction::S3Fifo {
+            return Action::ConfigureAuto { policy };
+        }
+        Action::Configure { policy, on_full: OnFull::ALL.get(choice).copied() }
     }
 
     fn policy(&mut self) -> Policy {

@@ -79,6 +79,9 @@ impl Model {
             CacheRequest::CacheSetPolicy(m) => {
                 self.configure(m.namespace, Policy::set_by(&m), Some(m.on_full))
             }
+            CacheRequest::CacheSetAutoEviction(m) => {
+                self.configure_auto(m.namespace, Policy::set_by_auto(&m))
+            }
             // Reads never reach the log. A new kind of write must be added to this match before
             // clients use it.
             other => unreachable!("the model does not know how to {}", Request::Cache(other)),

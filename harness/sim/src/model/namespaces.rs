@@ -156,6 +156,17 @@ impl Model {
         }
     }
 
+    /// Sets the eviction policy `auto`, which needs a pool. The model allows any victims, so it
+    /// need not know the algorithm.
+    pub(super) fn configure_auto(&mut self, name: &[u8], policy: Policy) -> Answer {
+        let has_pool = self.budgets.divisors.contains_key(name);
+        let gets_pool = policy.bytes_max > 0 || is_database(name);
+        if !has_pool && !gets_pool && !name.contains(&b'/') {
+            return Answer::Refused(Code::BudgetUnfit, None);
+        }
+        self.configure(name, policy, Some(OnFull::Evict))
+    }
+
     pub(super) fn configure(
         &mut self,
         name: &[u8],

@@ -156,6 +156,8 @@ pub enum Action {
     Read { key: u8, at_least: u64, since: Time },
     /// Set the policy of [`NAMESPACE`].
     Configure { policy: Policy, on_full: Option<wire::message::OnFull> },
+    /// Set the policy of [`NAMESPACE`], with the eviction policy `auto`.
+    ConfigureAuto { policy: Policy },
     /// Listed the policies in the shard of [`POLICY_KEYS`].
     Policies,
     /// Inspected a key's version and ownership.
@@ -369,7 +371,9 @@ impl Action {
             | Action::Read { key, .. }
             | Action::Delete { key, .. } => key_name(*key),
             Action::Count { count, .. } | Action::Append { count } => count_name(*count),
-            Action::Configure { .. } | Action::Policies => key_name(POLICY_KEYS.start),
+            Action::Configure { .. } | Action::ConfigureAuto { .. } | Action::Policies => {
+                key_name(POLICY_KEYS.start)
+            }
             Action::Batch { pair, .. } => pair_name(*pair, false),
             Action::Apply { ops, .. } => operations(ops).next().expect("it has one").key.to_vec(),
             Action::Fetch { keys, .. } => keys[0].clone(),
@@ -571,6 +575,9 @@ impl Action {
                 policy.request_with(on_full, call, NAMESPACE.as_bytes()).into()
             }
             Action::Configure { policy, .. } => policy.request(call, NAMESPACE.as_bytes()).into(),
+            Action::ConfigureAuto { policy } => {
+                policy.request_auto(call, NAMESPACE.as_bytes()).into()
+            }
             Action::Append { .. } => CacheAppend { call, key: name, value: b"1" }.into(),
             _ => unreachable!("{self:?} is not a cache call"),
         }

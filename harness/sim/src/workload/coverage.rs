@@ -54,6 +54,7 @@ const CLIENTS: &[(&str, &[&str])] = &[
     ("read at one moment", &["line"]),
     ("read from any replica", &["line"]),
     ("configure", &["done", "budget-unfit"]),
+    ("configure automatic eviction", &["done", "budget-unfit"]),
     ("append", &["done"]),
     ("delete", &["done", "key-unknown"]),
     ("delete a version", &["done", "version-mismatch", "key-unknown"]),
@@ -491,6 +492,7 @@ fn cache_row(action: &Action) -> &'static str {
             with(at_least > 0, "read from any replica", "read at one moment")
         }
         Action::Configure { .. } => "configure",
+        Action::ConfigureAuto { .. } => "configure automatic eviction",
         Action::Append { .. } => "append",
         Action::GetPaired { .. } => "read a line of two",
         Action::Changes { .. } => "watch keys",

@@ -11,7 +11,8 @@ use crate::machine::{
 use std::collections::BTreeSet;
 use wire::cache::namespaces::{Policy, read_rows};
 use wire::message::{
-    CacheAppend, CacheIncrement, CacheNeverEvicting, CachePolicies, CacheTouch, Eviction, OnFull,
+    CacheAppend, CacheAutoEvicting, CacheIncrement, CacheNeverEvicting, CachePolicies, CacheTouch,
+    Eviction, OnFull,
 };
 use wire::{Call, Code};
 
@@ -281,6 +282,34 @@ fn a_client_that_does_not_know_the_policy_does_not_undo_it() {
     assert_eq!(listed(&kit), 1);
     set(&mut kit, "n", 10, OnFull::Evict);
     assert_eq!(listed(&kit), 0);
+}
+
+#[test]
+fn auto_needs_a_budget_and_lasts_until_another_policy_is_named() {
+    let mut kit = kit_for(100, Level::NEWEST);
+    let is_auto = |kit: &Kit| {
+        let (kind, asked) =
+            body(CacheAutoEvicting::KIND, |b| CacheAutoEvicting { reserved: 0 }.encode(b));
+        let View::Answer { body, .. } = kit.machine.ask(kind, &asked) else { panic!("no list") };
+        !read_rows(CachePolicies::decode(&body).unwrap().rows).unwrap().is_empty()
+    };
+    assert_eq!(kit.ask(Policy::DEFAULT.request_auto(CALL, b"n")), refused(Code::BudgetUnfit));
+
+    let policy = Policy { bytes_max: 10 * SMALL, ..Policy::DEFAULT };
+    kit.ask(policy.request_auto(CALL, b"n"));
+    kit.ask(Policy { ttl_ms: 5, ..policy }.request(CALL, b"n"));
+    restart(&mut kit);
+    assert!(is_auto(&kit));
+
+    kit.ask(Policy { eviction: Eviction::Lru, ..policy }.request(CALL, b"n"));
+    assert!(!is_auto(&kit));
+
+    for on_full in [OnFull::Evict, OnFull::Refuse] {
+        kit.ask(policy.request_auto(CALL, b"n"));
+        assert!(is_auto(&kit));
+        set(&mut kit, "n", 10, on_full);
+        assert!(!is_auto(&kit), "{on_full:?}");
+    }
 }
 
 #[test]

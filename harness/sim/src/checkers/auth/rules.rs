@@ -151,6 +151,7 @@ impl<'p> Subject<'p> {
             }
             Request::Queue(Q::QueueQuota(QueueQuota { namespace, .. }))
             | Request::Cache(C::CacheConfigure(CacheConfigure { namespace, .. }))
+            | Request::Cache(C::CacheSetAutoEviction(CacheSetAutoEviction { namespace, .. }))
             | Request::Cache(C::CacheSetPolicy(CacheSetPolicy { namespace, .. })) => {
                 self.may(verbs, &[namespace, b"/"].concat())
             }
@@ -204,7 +205,9 @@ fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
         (Family::Queue, _) => &[Verb::QueuePop],
         (_, CacheCheck::KIND) => &[Verb::CacheRead, Verb::CacheWrite],
         (_, CacheShow::KIND | CacheAskOwner::KIND) => &[Verb::CacheRead, Verb::CacheManage],
-        (_, CacheConfigure::KIND | CacheSetPolicy::KIND) => &[Verb::CacheManage],
+        (_, CacheConfigure::KIND | CacheSetPolicy::KIND | CacheSetAutoEviction::KIND) => {
+            &[Verb::CacheManage]
+        }
         (_, CacheFollow::KIND | CacheAnnounce::KIND | CacheReport::KIND) => ANY_CACHE,
         _ if lists_namespaces(request) => ANY_CACHE,
         (Family::Cache, _) if facts.reads => &[Verb::CacheRead],
