@@ -65,9 +65,9 @@ fn beside_other_data(setup: Setup, run: impl FnOnce(&Nodes, &Client, &Contents))
 fn a_run_on_an_existing_cluster_leaves_it_as_it_was() {
     beside_other_data(Setup::replicated(3), |cluster, client, before| {
         for flags in [
-            "--scenario locks,multilock,queue,queue-push,queue-groups,cache-get",
-            "--scenario mixed,cache-get --via library --depth 2",
-            "--scenario mixed,cache-get --via http",
+            "--scenario locks,multilock,queue,queue-push,topic,queue-groups,ycsb-f",
+            "--scenario mixed,topic,ycsb-f --via library --depth 2",
+            "--scenario mixed,topic,ycsb-f --via http",
         ] {
             let ran = bench(cluster, &format!("{flags} --seconds 0.2")).output().expect("it runs");
             let printed = String::from_utf8_lossy(&ran.stderr);
@@ -84,12 +84,15 @@ fn a_run_on_an_existing_cluster_leaves_it_as_it_was() {
 #[test]
 fn an_evicted_key_is_a_miss_and_no_violation() {
     let cluster = Setup::one_node().flags(&["--cache-size", "1MiB"]).start();
-    let flags = "--scenario cache-get --payload 20000 --seconds 1";
+    for via in ["wire", "library", "http"] {
+        let flags = format!("--scenario cache-get --payload 20kB --seconds 300ms --via {via}");
 
-    let ran = bench(&cluster, flags).output().expect("it runs");
+        let ran = bench(&cluster, &flags).output().expect("it runs");
 
-    let printed = String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.success() && printed.contains("the cache has evicted keys"), "{printed}");
+        let printed = String::from_utf8_lossy(&ran.stderr);
+        assert!(ran.status.success(), "{via}: {printed}");
+        assert!(printed.contains("the cache has evicted keys"), "{via}: {printed}");
+    }
 }
 
 #[test]

@@ -181,9 +181,6 @@ fn kill(
 
 fn load_config(seed: u64) -> LoadConfig {
     LoadConfig {
-        scenario: Scenario::CachePut,
-        connections: 16,
-        depth: 1,
         measure: TRIAL,
         warmup: WARMUP,
         payload_bytes: 128,
@@ -194,5 +191,6 @@ fn load_config(seed: u64) -> LoadConfig {
         cpus: Vec::new(),
         seed,
         timeouts: Timeouts::default(),
+        ..LoadConfig::new(Scenario::CachePut, (16, 1))
     }
 }

@@ -296,9 +296,6 @@ fn cluster_config(config: &RunConfig, facilities: &Facilities) -> ClusterConfig 
 fn load_config(config: &RunConfig, load: (Scenario, usize, usize)) -> LoadConfig {
     let (scenario, connections, depth) = load;
     LoadConfig {
-        scenario,
-        connections,
-        depth,
         measure: config.length,
         warmup: Duration::ZERO,
         payload_bytes: PAYLOAD_BYTES,
@@ -313,6 +310,7 @@ fn load_config(config: &RunConfig, load: (Scenario, usize, usize)) -> LoadConfig
             heartbeat_every: Duration::from_millis(u64::from(SESSION_TTL_MS) / 6),
             silence_max: Duration::from_millis(u64::from(SESSION_TTL_MS) / 2),
         },
+        ..LoadConfig::new(scenario, (connections, depth))
     }
 }
 

@@ -3,12 +3,13 @@
 
 use super::bench::{interrupts, write};
 use super::cluster::{cluster_config, data_dir};
+use super::units;
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::crowds::backlog::{Size, backlog};
 use crate::crowds::{CrowdError, Figure};
 use crate::report::machine::{Disk, Origin};
-use clap::{Args, value_parser};
+use clap::Args;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -19,13 +20,13 @@ pub(super) struct BacklogArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
     /// The number of messages, each of 1 KiB. Every node stores all of them on disk.
-    #[arg(long, default_value_t = 10_000_000, value_name = "N", value_parser = value_parser!(u64).range(1..=1 << 30))]
+    #[arg(long, default_value_t = 10_000_000, value_name = "N", value_parser = units::within(units::count::<u64>, 1..=1 << 30))]
     messages: u64,
     /// The nodes' --queue-memory, in MiB.
-    #[arg(long, default_value_t = 1_024, value_name = "MIB")]
+    #[arg(long, default_value_t = 1_024, value_name = "MIB", value_parser = units::mebibytes::<u32>)]
     memory: u32,
     /// How long to keep producing and consuming once the backlog is full, in seconds.
-    #[arg(long, default_value_t = 20, value_name = "T", value_parser = value_parser!(u64).range(1..=500))]
+    #[arg(long, default_value_t = 20, value_name = "T", value_parser = units::within(units::whole_seconds, 1..=500))]
     seconds: u64,
     /// Write the results to this file as JSON.
     #[arg(long, value_name = "FILE")]

@@ -5,6 +5,7 @@
 use super::cluster::{WalChoice, cluster_config, data_dir};
 use super::existing::Existing;
 use super::{ClusterArguments, Failure};
+use crate::checks::{Evictions, Violations};
 use crate::cluster::containers::Containers;
 use crate::cluster::launch::usable_cpus;
 use crate::cluster::usage::Usage;
@@ -13,14 +14,16 @@ use crate::floor::{Floor, FloorMeter, frame_bytes};
 use crate::load::clients::library;
 use crate::load::names::Names;
 use crate::load::{self, Access, Go, LoadConfig, LoadError, LoadReport, Progress, Via};
-use crate::report::machine::{Disk, Origin};
+use crate::report::histograms::Histograms;
+use crate::report::machine::{Disk, Origin, since_epoch};
+use crate::report::server::Server;
 use crate::report::{ClusterReport, Latency, Report, ScenarioReport, distribution};
 use crate::scenario::Scenario;
 use indicatif::{ProgressBar, ProgressStyle};
 use node::storage::wal::Writer;
-use serde_json::Value;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
@@ -28,6 +31,8 @@ use std::time::{Duration, Instant};
 
 /// The number of steps in a full progress bar.
 const BAR_STEPS: f64 = 100.0;
+/// The number of parts into which a load without rounds is divided, as a measure of its noise.
+const INTERVALS: usize = 10;
 
 /// Returns a flag that is set on Ctrl-C or SIGTERM.
 pub(super) fn interrupts() -> Arc<AtomicBool> {
@@ -63,10 +68,13 @@ pub(super) struct Bench {
     cluster: Option<Cluster>,
     // This field follows `cluster`, so that the nodes stop gracefully before their containers are
     // dropped.
-    _containers: Option<Containers>,
+    containers: Option<Containers>,
     servers: Servers,
     prefix: String,
-    has_keys: bool,
+    /// The evictions up to [`Bench::write_keys`], if that was called.
+    keys_written: Option<EvictionMark>,
+    /// True if each load's report is to include its histograms.
+    pub keeps_histograms: bool,
     generator_cpus: Vec<usize>,
     pub report: ClusterReport,
     /// The peak total anonymous memory of all nodes, in bytes, sampled at the end of each
@@ -77,6 +85,12 @@ pub(super) struct Bench {
     flags: Vec<String>,
     pub scenarios: Vec<ScenarioReport>,
     pub notes: Vec<String>,
+}
+
+/// The cluster's eviction counters just before some keys were written.
+struct EvictionMark {
+    evictions: Evictions,
+    at: Instant,
 }
 
 impl Bench {
@@ -121,7 +135,7 @@ impl Bench {
         let stalls = floors.stalls(usable_cpus().len()).map_err(Failure::Floor)?;
         let notes = Vec::from_iter((!stalls.each.is_empty()).then(|| stalls.to_string()));
         notes.iter().for_each(|note| eprintln!("warning: {note}"));
-        let (cluster, _containers) = match runner {
+        let (cluster, containers) = match runner {
             Runner::Nothing => (None, None),
             Runner::Local => (Some(Cluster::start(config)?), None),
             Runner::Secure => (Some(Cluster::start(config.secured()?)?), None),
@@ -137,7 +151,7 @@ impl Bench {
         Ok(Bench {
             servers: cluster.as_ref().map(Cluster::servers).unwrap_or_default(),
             cluster,
-            _containers,
+            containers,
             floors: Some(floors),
             generator_cpus: placement.generator,
             disk,
@@ -166,10 +180,11 @@ impl Bench {
         Bench {
             floors: None,
             cluster: None,
-            _containers: None,
+            containers: None,
             servers: Servers::default(),
             prefix: Access::new(&[]).prefix.into(),
-            has_keys: false,
+            keys_written: None,
+            keeps_histograms: false,
             generator_cpus: Vec::new(),
             report,
             memory_bytes_max: 0,
@@ -197,10 +212,24 @@ impl Bench {
     /// same payload size.
     pub fn write_keys(&mut self, keys: usize, value_bytes: usize) -> Result<(), Failure> {
         let access = Access { prefix: &self.prefix, ..Access::of(&self.servers) };
+        let mark = EvictionMark::now(&self.servers);
         let written = library::write_keys(&access, keys, value_bytes);
         written.map_err(|why| self.failure(Scenario::CachePut, why))?;
-        self.has_keys = true;
+        self.keys_written = Some(mark);
         Ok(())
+    }
+
+    /// Deletes the keys of earlier loads. A load would take a value of another size for a torn one.
+    pub fn delete_keys(&mut self) -> Result<(), Failure> {
+        self.keys_written = None;
+        if self.servers.addresses.is_empty() {
+            return Ok(());
+        }
+
+        let access = Access { prefix: &self.prefix, ..Access::of(&self.servers) };
+        let deleted = library::delete_all(&access);
+        let failed = |why| Failure::CleanUp { prefix: self.prefix.clone(), why: Box::new(why) };
+        deleted.map(drop).map_err(failed)
     }
 
     /// Discards the cached floors (hardware limits). Each later echo or append measurement lasts
@@ -215,19 +244,22 @@ impl Bench {
     }
 
     /// Runs one load and adds it to the report. If the scenario is compared with a baseline
-    /// scenario, the baseline runs first, unless it has already run with the same connections and
-    /// depth.
+    /// scenario, the baseline runs first, unless it has already run with the same connections, depth
+    /// and payload.
     pub fn load_via(&mut self, via: Via, config: LoadConfig) -> Result<(), Failure> {
+        let baseline = config.scenario.facts().baseline;
         let is_baseline = |it: &ScenarioReport| {
-            Some(it.name.as_str()) == config.scenario.baseline().map(Scenario::name)
+            Some(it.name.as_str()) == baseline.map(Scenario::name)
                 && (it.connections, it.depth) == (config.connections, config.depth)
+                && it.payload_bytes == config.payload_bytes
         };
-        if let Some(scenario) = config.scenario.baseline()
+        if let Some(scenario) = baseline
             && !self.scenarios.iter().any(is_baseline)
         {
             self.load_via(via, LoadConfig { scenario, ..config.clone() })?;
         }
-        let mut report = self.measure(via, config.clone())?;
+        let mut report =
+            self.measure(via, LoadConfig { intervals: INTERVALS, ..config.clone() })?;
         if let Some(baseline) = self.scenarios.iter().find(|it| is_baseline(it)) {
             report.compare(baseline);
         }
@@ -244,14 +276,17 @@ impl Bench {
         let floors = self.floors.as_mut().filter(|_| !scenario.is_by_clients());
         let floor = floors.map(|it| it.of(scenario, connections, depth, payload_bytes));
         let floor = floor.transpose().map_err(Failure::Floor)?;
+        let floor = floor.map(|floor| floor_of_mix(floor, &config));
         if let Some(floor) = floor.filter(|_| scenario == Scenario::Floor) {
             return self.floor_report(&config, floor);
         }
         let sample_usage = || self.cluster.as_ref().map(Cluster::usages).unwrap_or_default();
         let (mut begun, mut ended, mut was_measuring) = (sample_usage(), None, false);
+        let mut started_at_ms = None;
         let loaded = self.run(via, &config, &mut |progress| {
             if (progress.phase == "measuring") != was_measuring {
                 was_measuring = !was_measuring;
+                started_at_ms.get_or_insert(since_epoch().as_millis() as u64);
                 if was_measuring { begun = sample_usage() } else { ended = Some(sample_usage()) }
             }
         });
@@ -261,7 +296,11 @@ impl Bench {
         let cost: Vec<_> = ended.iter().zip(&begun).map(|(end, begin)| end.since(begin)).collect();
         let memory_bytes = cost.iter().map(|it| it.rss_anon_bytes).sum();
         self.memory_bytes_max = self.memory_bytes_max.max(memory_bytes);
-        Ok(ScenarioReport::of(&config, &loaded, &cost, floor))
+        Ok(ScenarioReport {
+            started_at_ms,
+            histograms: self.keeps_histograms.then(|| Histograms::of(&loaded.record)),
+            ..ScenarioReport::of(&config, &loaded, &cost, floor)
+        })
     }
 
     /// Like [`Bench::measure`], but measures neither the hardware's limit (the floor) nor the
@@ -281,9 +320,12 @@ impl Bench {
         on_progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<LoadReport, LoadError> {
         let config = LoadConfig { cpus: self.generator_cpus.clone(), ..config.clone() };
-        let Bench { servers, prefix, has_keys, interrupted, .. } = self;
+        let Bench { servers, prefix, keys_written, interrupted, .. } = self;
+        let has_keys = keys_written.is_some();
+        let own_mark = (!has_keys).then(|| EvictionMark::now(servers));
+
         let bar = bar(via, &config);
-        let access = Access { via, prefix, has_keys: *has_keys, ..Access::of(servers) };
+        let access = Access { via, prefix, has_keys, ..Access::of(servers) };
         let loaded = load::run_with(&config, &access, &mut |progress| {
             on_progress(progress);
             bar.set_position((progress.done * BAR_STEPS) as u64);
@@ -293,11 +335,8 @@ impl Bench {
         bar.finish_and_clear();
 
         let mut loaded = loaded?;
-        if loaded.violations.keys_missing > 0 && has_evicted(servers) {
-            let misses = loaded.violations.excuse_missing_keys();
-            eprintln!(
-                "warning: {misses} reads missed, because the cache has evicted keys. To measure only hits, lower --keys or --payload"
-            );
+        if let Some(mark) = keys_written.as_ref().or(own_mark.as_ref()) {
+            mark.excuse_misses(servers, &mut loaded.violations);
         }
         Ok(loaded)
     }
@@ -400,8 +439,26 @@ impl Bench {
         report.snapshot_stall_ms_max = cluster.snapshot_stalls_ms();
     }
 
+    /// Records the build and the settings of each node.
+    fn record_servers(&mut self) {
+        let statuses = library::statuses(&self.servers);
+        self.report.id = statuses.iter().find_map(|it| it["cluster"].as_str()).map(String::from);
+        self.report.servers = statuses.iter().map(Server::of).collect();
+        self.report.prefixes = vec![self.prefix.clone()];
+
+        let Some(cluster) = self.cluster.as_ref().filter(|_| self.containers.is_none()) else {
+            return;
+        };
+        for server in &mut self.report.servers {
+            if let Some(build) = cluster.pid(server.node as u32).and_then(build_of) {
+                server.build = build;
+            }
+        }
+    }
+
     /// Stops the cluster and returns the report.
     pub fn finish(mut self) -> Result<Report, Failure> {
+        self.record_servers();
         if let Some(cluster) = &mut self.cluster {
             self.report.killed_at_stop = cluster.stop()?;
             for node in &self.report.killed_at_stop {
@@ -418,6 +475,33 @@ impl Bench {
             service_levels: Vec::new(),
             notes: self.notes,
         })
+    }
+}
+
+impl EvictionMark {
+    fn now(servers: &Servers) -> EvictionMark {
+        EvictionMark { at: Instant::now(), evictions: Evictions::of(&library::statuses(servers)) }
+    }
+
+    /// Withdraws the reads of missing keys from `violations`, if evictions since this mark can
+    /// explain them.
+    fn excuse_misses(&self, servers: &Servers, violations: &mut Violations) {
+        let (misses, keys) = (violations.misses, violations.keys_missing());
+        if misses == 0 {
+            return;
+        }
+
+        let now = EvictionMark::now(servers);
+        let evictions = now.evictions.since(&self.evictions, now.at - self.at);
+        let is_excused = violations.excuse_misses(evictions);
+        if is_excused {
+            eprintln!(
+                "warning: {misses} reads missed, because the cache has evicted keys. To measure \
+                 only hits, lower --keys or --payload"
+            );
+        } else {
+            eprintln!("{keys} keys are missing, but the nodes report only {evictions} evictions");
+        }
     }
 }
 
@@ -461,17 +545,28 @@ fn print_summary(report: &ScenarioReport) {
     }
 }
 
-/// True if a node reports that one of its replicas has evicted a key.
-fn has_evicted(servers: &Servers) -> bool {
-    let Ok(client) = library::connect(servers) else { return false };
-    let (nodes, _) = client.topology();
+/// Adjusts a floor to a load that mixes reads and writes. The disk limits only its writes.
+fn floor_of_mix(floor: Floor, config: &LoadConfig) -> Floor {
+    let Some(read_ratio) = config.read_ratio() else { return floor };
 
-    nodes.iter().any(|node| {
-        let status = client.transport().probe(&node.address).ok().and_then(|probe| probe.status);
-        let status: Value = serde_json::from_str(&status.unwrap_or_default()).unwrap_or_default();
-        let mut replicas = status["groups"].as_array().into_iter().flatten();
-        replicas.any(|replica| replica["machine"]["evictions"].as_u64() > Some(0))
-    })
+    // Find the share of all requests that are writes.
+    let mut writes = 1.0 - read_ratio;
+    if config.scenario.writes_what_it_read() {
+        writes /= 1.0 + writes;
+    }
+
+    Floor {
+        ops_per_s: floor.echo_ops_per_s.min(floor.append_ops_per_s / writes),
+        p50_us: if writes < 0.5 { floor.echo_p50_us } else { floor.p50_us },
+        ..floor
+    }
+}
+
+/// Returns the version and the commit of a running `tercetd`. A node's status has only the version.
+fn build_of(pid: u32) -> Option<String> {
+    let output = Command::new(format!("/proc/{pid}/exe")).arg("--version").output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    text.trim().strip_prefix("tercetd ").map(String::from)
 }
 
 /// Creates a progress bar, which is only drawn on a terminal.

@@ -1,6 +1,7 @@
 //! `tercet-bench crowds`: very many waiters, locks, sessions or near caches at once.
 
 use super::cluster::{cluster_config, data_dir};
+use super::units;
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::crowds::{CrowdError, Figure, deadlocks, many, near_caches, silence, wait_queue};
@@ -22,19 +23,19 @@ pub(super) struct CrowdsArguments {
     )]
     part: Vec<Part>,
     /// The number of waiters for one lock, for `--part line` and `--part deadlocks`.
-    #[arg(long, default_value_t = 10_000, value_name = "N")]
+    #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = units::count::<u64>)]
     waiters: u64,
     /// The number of deadlocks of each kind, for `--part deadlocks`.
-    #[arg(long, default_value_t = 2_000, value_name = "N")]
+    #[arg(long, default_value_t = 2_000, value_name = "N", value_parser = units::count::<u32>)]
     circles: u32,
     /// The number of near caches for `--part copies`.
-    #[arg(long, default_value_t = 1_000, value_name = "N")]
+    #[arg(long, default_value_t = 1_000, value_name = "N", value_parser = units::count::<usize>)]
     agents: usize,
     /// The number of sessions that expire together, for `--part silence`.
-    #[arg(long, default_value_t = 90_000, value_name = "N")]
+    #[arg(long, default_value_t = 90_000, value_name = "N", value_parser = units::count::<usize>)]
     sessions: usize,
     /// The number of held locks for `--part many`. Ten million take about 3 GB of memory per node.
-    #[arg(long, default_value_t = 10_000_000, value_name = "N")]
+    #[arg(long, default_value_t = 10_000_000, value_name = "N", value_parser = units::count::<u64>)]
     locks: u64,
 }
 

@@ -9,8 +9,8 @@ use super::Failure;
 use crate::cluster::ask::{Ask, Topology};
 use crate::cluster::{Credentials, Servers};
 use crate::load::clients::library::delete_all;
-use crate::load::{Access, LoadError, Via};
-use crate::scenario::Scenario;
+use crate::load::{Access, LoadError};
+use crate::scenario::{Interfaces, Scenario};
 use client::ConnectionString;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -59,9 +59,8 @@ impl Existing {
 
     /// Rejects a scenario whose names cannot be confined to the run's prefix, or that uses no
     /// cluster.
-    pub fn admit(scenario: Scenario, via: Via) -> Result<(), Failure> {
-        let has_fixed_names = scenario.is_by_clients() && via.of(scenario) != Via::Http;
-        if has_fixed_names || scenario == Scenario::Floor {
+    pub fn admit(scenario: Scenario) -> Result<(), Failure> {
+        if matches!(scenario.facts().interfaces, Interfaces::Library | Interfaces::None) {
             let why = "this scenario needs a cluster of its own. Run it without --servers";
             return Err(Failure::Load { scenario, why: LoadError::Config(why.into()) });
         }

@@ -5,16 +5,19 @@ mod bench;
 mod chaos;
 mod cluster;
 mod existing;
+mod help;
 mod nodes;
 mod crowds;
 mod pair;
 mod run;
 mod restarts;
+mod saved;
 mod size;
 mod soak;
 mod split;
 mod suite;
 mod traces;
+mod units;
 
 use crate::chaos::ChaosError;
 use crate::chaos::holder::{HOLD, hold};
@@ -33,104 +36,23 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+/// The exit code for flags that are unknown or malformed, as clap uses it.
+const EXIT_USAGE: u8 = 2;
 /// The exit code for a violated guarantee.
 const EXIT_VIOLATED: u8 = 3;
 /// The exit code if some requested faults cannot be injected on this host.
 const EXIT_NOT_RUN: u8 = 4;
-/// The exit code for a missed service-level target.
+/// The exit code for a missed service-level target, or a regression beyond the threshold.
 const EXIT_MISSED: u8 = 5;
+/// The exit code if a change beyond the threshold cannot be told from noise.
+const EXIT_UNDECIDED: u8 = 7;
 /// The exit code after Ctrl-C or SIGTERM.
 const EXIT_INTERRUPTED: u8 = 130;
 
-const HELP_AFTER: &str = "\
-SCENARIOS:
-  locks            acquire and release uncontended exclusive locks; each request counts
-  locks-contended  wait for and release a few contended locks (--names)
-  locks-shared     the same, with 90 % shared acquires
-  semaphore        wait for and release permits of a few semaphores (--names)
-  multilock        acquire three locks in one transaction, in a fixed order
-  deadlock         pairs of transactions acquire two locks in opposite orders
-  queue            push, pop and ack; each request counts
-  queue-push       only push; the queues are drained afterwards
-  queue-batch      send, receive and ack batches of 64 messages; `dwell` counts the messages
-  queue-priority   the same, with batches of 8 and eight priorities
-  queue-groups     the same, with batches of 8 and a message group for each request in flight
-  queue-push-delivery  send a message every 4 ms to a waiting consumer
-  queue-fair       tenants send every 10 ms, one of them 100 times as much. The baseline
-                   queue-fair-alone runs first, without that tenant
-  cache-put        write keys
-  cache-get        read preloaded keys, linearizably
-  cache-mixed      70 % reads and 30 % writes
-  near-cache       95 % reads and 5 % writes, from --connections clients with near caches and
-                   --depth threads each. The baseline near-cache-off runs first
-  invalidation     write one key that --connections near caches hold
-  watch            write keys that --connections clients watch, one at a time or at a --rate
-  mixed            a lock, a queue, a write and a read in turn
-  http             mixed, over HTTP
-  floor            the hardware's limits: loopback echo and durable append, without a cluster
-
-CHECKS:
-  A violation of any of these guarantees fails the run, whatever its speed:
-  - Exclusive grants never overlap, and fencing tokens increase.
-  - The youngest transaction of a deadlock cycle is its only victim.
-  - Every acknowledged push is delivered, and no message is delivered after its ack.
-  - No read is stale, even from a near cache.
-  - A watcher receives every change once, in order.
-
-EXAMPLES:
-  The benchmark, as `make bench` does it:
-      tercet-bench suite --out target/bench-reports
-
-  One scenario for ten seconds, with the results in a file:
-      tercet-bench run --scenario locks --connections 64 --depth 16 --seconds 10 --json locks.json
-
-  The same through the Rust library, from 64 threads, on an existing cluster:
-      tercet-bench run --scenario locks --via library --servers 10.0.0.1,10.0.0.2,10.0.0.3
-
-  The same on a secure cluster, and what TLS and quotas cost:
-      tercet-bench run --scenario locks --servers @admin.tercet
-      tercet-bench tls
-
-  The time from a release to the next grant, with all clients on one lock:
-      tercet-bench run --scenario locks-contended --names 1
-
-  An open loop at a fixed rate, latency counted from the intended send time:
-      tercet-bench run --scenario cache-put --connections 64 --depth 16 --rate 50000
-
-  The gain from near caches, and the write of a key that a thousand of them hold:
-      tercet-bench run --scenario near-cache
-      tercet-bench run --scenario invalidation --connections 1000
-
-  All queue scenarios:
-      tercet-bench run --queues
-      tercet-bench queue-backlog
-
-  The same with nodes in containers, after `make docker`:
-      tercet-bench run --docker --scenario locks
-
-  Two builds of the server against each other, in alternating rounds:
-      tercet-bench pair --before old/tercetd --after target/release/tercetd
-
-  Ten thousand waiters for one lock:
-      tercet-bench crowds --part line
-
-  Cache hit rates on your own trace, with one key per line:
-      tercet-bench traces keys.txt --picture rates.svg
-
-  Three nodes to play with:
-      tercet-bench nodes
-
-EXIT CODES:
-    0  the run finished, and every check passed
-    1  the cluster or the load could not run; the reason and the end of the node's log are shown
-    2  a flag is unknown or malformed
-    3  a check failed: a guarantee was violated
-    5  suite: a service-level target was missed
-  130  interrupted";
-
 /// Benchmarks Tercet, and checks its guarantees under load.
 #[derive(Parser, Debug)]
-#[command(name = "tercet-bench", version, after_long_help = HELP_AFTER, max_term_width = 100)]
+#[command(name = "tercet-bench", version, max_term_width = help::WIDTH.into())]
+#[command(after_long_help = help::after_commands())]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -139,7 +61,12 @@ struct Arguments {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Run load scenarios one after the other, against local nodes or an existing cluster.
+    #[command(after_long_help = help::scenarios())]
     Run(run::RunArguments),
+    /// Compare two saved runs, and tell a change from noise.
+    Diff(saved::DiffArguments),
+    /// Merge the reports of generators that loaded one cluster at the same time.
+    Merge(saved::MergeArguments),
     /// Measure locks, queues and the cache, check the results against the service-level targets,
     /// and write a report.
     Suite(suite::SuiteArguments),
@@ -264,6 +191,18 @@ enum Failure {
     /// The service-level targets that were missed.
     #[error("MISSED service-level targets: {0}")]
     Missed(String),
+    /// The flags of `run` do not fit together.
+    #[error("{0}")]
+    Flags(String),
+    /// Saved reports could not be read, compared or merged.
+    #[error("{0}")]
+    Saved(String),
+    /// The figures of a diff that got worse by more than the threshold.
+    #[error("REGRESSION: {0}")]
+    Regressed(String),
+    /// The figures of a diff that are beyond the threshold, but whose noise is unknown.
+    #[error("cannot tell these changes from noise. Give several runs for each side: {0}")]
+    Undecided(String),
     /// The command was interrupted by Ctrl-C or SIGTERM.
     #[error("interrupted")]
     Interrupted,
@@ -305,6 +244,8 @@ pub fn main() -> ExitCode {
     let words = words.into_iter().map(without_token).collect();
     let done = match &arguments.command {
         Command::Run(run) => run::run(run, words),
+        Command::Diff(arguments) => saved::diff(arguments),
+        Command::Merge(arguments) => saved::merge(arguments, words),
         Command::Suite(suite) => suite::suite(suite, words),
         Command::Pair(arguments) => builds::pair(arguments),
         Command::Library(arguments) => library::library(arguments),
@@ -338,7 +279,9 @@ pub fn main() -> ExitCode {
                 | Failure::Load { why: LoadError::Interrupted, .. } => {
                     ExitCode::from(EXIT_INTERRUPTED)
                 }
-                Failure::Missed(_) => ExitCode::from(EXIT_MISSED),
+                Failure::Flags(_) => ExitCode::from(EXIT_USAGE),
+                Failure::Missed(_) | Failure::Regressed(_) => ExitCode::from(EXIT_MISSED),
+                Failure::Undecided(_) => ExitCode::from(EXIT_UNDECIDED),
                 Failure::NotRun(_) => ExitCode::from(EXIT_NOT_RUN),
                 _ => ExitCode::FAILURE,
             }
@@ -366,8 +309,8 @@ mod tests {
         let arguments = Arguments::try_parse_from(line.split_whitespace()).unwrap();
         let Command::Run(run) = arguments.command else { panic!("it is a run") };
         assert_eq!(run.scenario, [Scenario::Locks, Scenario::CachePut]);
-        assert_eq!(run.cluster.pin, Pin::Cpus(vec![0, 1]));
-        assert_eq!(run.cluster.node.node_flag, ["--log=debug"]);
+        assert_eq!(run.clusters.0[0].pin, Pin::Cpus(vec![0, 1]));
+        assert_eq!(run.clusters.0[0].node.node_flag, ["--log=debug"]);
     }
 
     #[test]

@@ -2,11 +2,12 @@
 
 use super::cluster::{cluster_config, data_dir};
 use super::restarts::print_figures;
+use super::units;
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::crowds::CrowdError;
 use crate::crowds::split::{self, SHARDS, State};
-use clap::{Args, value_parser};
+use clap::Args;
 
 /// An upper bound on a cache entry's size excluding its value, in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 256;
@@ -17,10 +18,10 @@ pub(super) struct SplitArguments {
     cluster: ClusterArguments,
     /// Size of the cache values in the shard that is split, in MiB. Each node needs about three
     /// times as much memory.
-    #[arg(long, default_value_t = 256, value_name = "MIB", value_parser = value_parser!(u64).range(1..=1 << 16))]
+    #[arg(long, default_value_t = 256, value_name = "MIB", value_parser = units::within(units::mebibytes::<u64>, 1..=1 << 16))]
     state: u64,
     /// Size of each value.
-    #[arg(long, default_value_t = 1_024, value_name = "BYTES", value_parser = value_parser!(u32).range(16..=1 << 16))]
+    #[arg(long, default_value_t = 1_024, value_name = "BYTES", value_parser = units::within(units::bytes::<u32>, 16..=1 << 16))]
     payload: u32,
 }
 

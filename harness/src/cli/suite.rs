@@ -181,8 +181,9 @@ fn rows() -> Vec<(Scenario, Via, Shape)> {
     let mut rows = Vec::new();
     for scenario in service::SERVICES {
         rows.extend(VARIANTS.map(|(via, shape)| (scenario, via, shape)));
-        if scenario == Scenario::Queue {
-            rows.push((Scenario::QueuePush, Via::Wire, service::SHAPE));
+        if scenario == Scenario::Topic {
+            rows.push((Scenario::TopicSend, Via::Wire, service::SHAPE));
+            rows.push((Scenario::Queue, Via::Wire, PIPELINED));
         }
     }
     rows

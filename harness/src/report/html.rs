@@ -97,7 +97,12 @@ impl Page {
             "The nodes and the load share this host. Writes are durable on a majority, and reads are linearizable.".into(),
         ];
         self.0 += "<ul>\n";
-        setup.iter().chain(&report.notes).for_each(|line| self.element("li", "", line));
+        let servers = super::server::Server::describe_all(&cluster.servers);
+        setup
+            .iter()
+            .chain(&servers)
+            .chain(&report.notes)
+            .for_each(|line| self.element("li", "", line));
         self.0 += "</ul>\n";
     }
 

@@ -1,20 +1,22 @@
 //! The environment of a measurement: host, disk, date and commit.
 
 use crate::cluster::file_system;
-use serde::Serialize;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 /// The header of every report.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
 pub struct Origin {
     /// The program and its version.
     pub tool: String,
     /// The time of the report, in RFC 3339 format.
     pub date: String,
-    /// The commit that was measured.
+    /// The commit of the working directory, which need not be that of the servers.
     pub commit: String,
     /// The command line.
     pub flags: Vec<String>,
@@ -23,7 +25,8 @@ pub struct Origin {
 }
 
 /// The hardware and kernel of a host.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
 pub struct Machine {
     /// The CPU's model.
     pub cpu: String,
@@ -38,7 +41,8 @@ pub struct Machine {
 }
 
 /// A description of the disk that stores the nodes' data.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
 pub struct Disk {
     /// The file system's type, such as ext4.
     pub file_system: String,
@@ -122,37 +126,18 @@ fn commit() -> String {
 
 /// Returns the current UTC time in RFC 3339 format.
 fn date() -> String {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    rfc3339(since.map_or(0, |since| since.as_secs()))
+    let seconds = since_epoch().as_secs().cast_signed();
+    Timestamp::from_second(seconds).unwrap_or_default().to_string()
 }
 
-/// Formats seconds since the Unix epoch as an RFC 3339 date, using Howard Hinnant's
-/// `civil_from_days`.
-fn rfc3339(seconds: u64) -> String {
-    let (days, rest) = (seconds / 86_400, seconds % 86_400);
-    let z = days + 719_468;
-    let (era, day_of_era) = (z / 146_097, z % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    let (hour, minute, second) = (rest / 3_600, rest / 60 % 60, rest % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+/// Returns the time since the Unix epoch.
+pub fn since_epoch() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn dates_are_right_over_leap_years() {
-        assert_eq!(rfc3339(0), "1970-01-01T00:00:00Z");
-        assert_eq!(rfc3339(951_782_400), "2000-02-29T00:00:00Z");
-        assert_eq!(rfc3339(1_735_689_599), "2024-12-31T23:59:59Z");
-    }
 
     #[test]
     fn this_machine_has_a_cpu_and_a_kernel() {

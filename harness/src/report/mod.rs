@@ -8,11 +8,16 @@
 //! offered-load.svg   the page's picture of latency against offered load
 //! ```
 
+pub mod histograms;
 pub mod html;
+mod label;
 pub mod machine;
 pub mod picture;
 pub mod ratios;
 mod rounds;
+pub mod saved;
+pub mod scaling;
+pub mod server;
 pub mod service;
 pub mod sweep;
 pub mod table;
@@ -24,12 +29,15 @@ pub use rounds::Round;
 
 use crate::cluster::usage::Usage;
 use crate::floor::Floor;
-use crate::load::clients::near::{Hits, hit_rate_max};
+use crate::load::clients::near::{Hits, Mix};
 use crate::load::{LoadConfig, LoadReport, Via};
-use crate::scenario::{CONTENDED_NAMES, PAYLOAD_BYTES, Scenario, Span, Step};
-use hdrhistogram::Histogram;
+use crate::scenario::{PAYLOAD_BYTES, Span, Step};
+use hdrhistogram::{Counter, Histogram};
+use histograms::Histograms;
+use label::Label;
 use machine::{Disk, Origin};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use server::Server;
 use std::collections::BTreeMap;
 
 /// The quantiles at which a latency distribution is reported.
@@ -66,6 +74,12 @@ pub struct Report {
 /// `election_ms`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ClusterReport {
+    /// The cluster's id.
+    pub id: Option<String>,
+    /// The build and the settings of each node that reported its status.
+    pub servers: Vec<Server>,
+    /// The prefix of the names that the load used. A merged report has one for each generator.
+    pub prefixes: Vec<String>,
     /// The number of nodes.
     pub nodes: u32,
     /// The number of data-plane threads per node.
@@ -116,7 +130,8 @@ pub struct ClusterReport {
 }
 
 /// Latencies, in microseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
 pub struct Latency {
     /// The median.
     pub p50: f64,
@@ -153,6 +168,8 @@ pub struct ScenarioReport {
     /// The results of the individual rounds. This report's own rates and percentiles are the
     /// medians over these rounds. Empty for a load that is not measured in rounds.
     pub rounds: Vec<Round>,
+    /// The results of equal parts of the measurement. Empty for a load that is measured in rounds.
+    pub intervals: Vec<Round>,
     /// The number of contended locks, in a scenario that has any.
     pub names: Option<usize>,
     /// The number of connections.
@@ -164,14 +181,27 @@ pub struct ScenarioReport {
     pub r#loop: &'static str,
     /// The target rate of an open-loop load, in requests per second.
     pub rate: Option<f64>,
+    /// The start of the measurement, in milliseconds since the Unix epoch.
+    pub started_at_ms: Option<u64>,
     /// The duration of the measurement, in seconds.
     pub seconds: f64,
     /// The duration of the warm-up, in seconds.
     pub warmup_s: f64,
     /// The size of a message payload or cache value, in bytes.
     pub payload_bytes: usize,
+    /// True if the run has several payload sizes, so that every label shows its size.
+    #[serde(skip)]
+    pub is_payload_swept: bool,
+    /// The number of data threads per node, if the run has several such numbers.
+    pub cores: Option<u32>,
     /// The number of cache keys.
     pub keys: usize,
+    /// The fraction of operations that only read, in a scenario that mixes reads and writes.
+    pub read_ratio: Option<f64>,
+    /// The distribution of the keys, in a scenario that draws keys.
+    pub key_distribution: Option<String>,
+    /// True if the messages went through topics.
+    pub on_topics: bool,
     /// The number of successful operations per second.
     pub ops_per_s: f64,
     /// The number of successful operations during the measurement.
@@ -195,6 +225,9 @@ pub struct ScenarioReport {
     pub told_by_step: bool,
     /// The latency distribution, as pairs of quantile and microseconds.
     pub distribution: Vec<(f64, f64)>,
+    /// The complete latency histograms. Only `run` keeps them, because they are large.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub histograms: Option<Histograms>,
     /// The best rate and latency that the hardware allows.
     pub floor: Option<Floor>,
     /// The measured throughput divided by the highest that the hardware allows (`floor`).
@@ -244,7 +277,7 @@ pub struct ScenarioReport {
 
 impl Latency {
     /// Summarizes a histogram of latencies in nanoseconds.
-    pub fn of(histogram: &Histogram<u64>) -> Latency {
+    pub fn of<C: Counter>(histogram: &Histogram<C>) -> Latency {
         let at = |quantile| histogram.value_at_quantile(quantile) as f64 / 1e3;
         Latency {
             p50: at(0.5),
@@ -271,15 +304,20 @@ impl StepReport {
 }
 
 impl ScenarioReport {
-    /// Returns the scenario's name. A non-default number of contended locks or queue payload size
-    /// is appended.
+    /// Returns the scenario's label, followed by the settings that differ from its defaults.
     pub fn label(&self) -> String {
-        match self.names.filter(|names| *names != CONTENDED_NAMES) {
-            Some(names) => format!("{} on {names}", self.name),
-            None if self.name == Scenario::Queue.name() && self.payload_bytes != PAYLOAD_BYTES => {
-                format!("{} on {} B", self.name, self.payload_bytes)
-            }
-            None => self.name.clone(),
+        self.label_parts().to_string()
+    }
+
+    fn label_parts(&self) -> Label<'_> {
+        let shows_payload = self.is_payload_swept || self.payload_bytes != PAYLOAD_BYTES;
+        Label {
+            name: &self.name,
+            names: self.names,
+            payload_bytes: shows_payload.then_some(self.payload_bytes),
+            read_ratio: self.read_ratio,
+            key_distribution: self.key_distribution.as_deref(),
+            cores: self.cores,
         }
     }
 
@@ -342,20 +380,31 @@ impl ScenarioReport {
         let spans = Span::ALL.into_iter().filter(|span| !record.of_span(*span).is_empty());
         let per_op = |total: f64| if operations == 0 { 0.0 } else { total / operations as f64 };
         let sum = |part: fn(&Usage) -> f64| cost.iter().map(part).sum::<f64>();
+        let interval = |histogram: &Histogram<u32>| Round {
+            ops_per_s: histogram.len() as f64 * 1e9 / record.interval_ns.max(1) as f64,
+            latency_us: Latency::of(histogram),
+        };
         let latency_us = Latency::of(&all);
         ScenarioReport {
             name: config.scenario.name().into(),
             via: load.via,
             rounds: Vec::new(),
+            intervals: record.intervals.iter().map(interval).collect(),
             names: config.scenario.has_few_names().then_some(config.names),
             connections: config.connections,
             depth: config.depth,
             r#loop: if config.rate.is_some() { "open" } else { "closed" },
             rate: config.rate,
+            started_at_ms: None,
             seconds,
             warmup_s: config.warmup.as_secs_f64(),
             payload_bytes: config.payload_bytes,
+            is_payload_swept: false,
+            cores: None,
             keys: config.keys,
+            read_ratio: config.read_ratio(),
+            key_distribution: config.distribution().map(|it| it.to_string()),
+            on_topics: config.scenario.uses_topics(),
             ops_per_s,
             operations,
             errors_total: record.errors_total(),
@@ -367,11 +416,12 @@ impl ScenarioReport {
             spans: spans.map(|span| (span.name(), of(record.of_span(span)))).collect(),
             told_by_step: config.scenario.is_reported_by_step(),
             distribution: distribution(&all),
+            histograms: None,
             floor,
             ops_of_floor: floor.filter(|it| it.ops_per_s > 0.0).map(|it| ops_per_s / it.ops_per_s),
             p50_of_floor: floor.map(|floor| latency_us.p50 / floor.p50_us.max(1e-9)),
             hit_rate: load.hits.map(Hits::rate),
-            hit_rate_max: load.hits.map(|_| hit_rate_max(config.connections)),
+            hit_rate_max: load.hits.map(|_| Mix::of(config).hit_rate_max(config.connections)),
             ops_of_off: None,
             p99_of_alone: None,
             target: (),

@@ -7,13 +7,13 @@ use plotters::series::LineSeries;
 use std::path::Path;
 
 /// The picture's size, in pixels.
-const SIZE: (u32, u32) = (1100, 520);
+pub(super) const SIZE: (u32, u32) = (1100, 520);
 /// The right end of the percentile axis, as `1 / (1 - quantile)`. It corresponds to the 99.999th
 /// percentile.
 const RAREST: f64 = 100_000.0;
 
 /// A colour-blind-safe palette (Okabe and Ito, 2008).
-const COLORS: [RGBColor; 8] = [
+pub(super) const COLORS: [RGBColor; 8] = [
     RGBColor(0, 114, 178),
     RGBColor(230, 159, 0),
     RGBColor(0, 158, 115),
@@ -193,7 +193,7 @@ pub fn draw_rates(path: &Path, panels: &[RatesPanel<'_>]) -> Result<(), String> 
     root.present().map_err(text)
 }
 
-fn failed(error: DrawingAreaErrorKind<std::io::Error>) -> String {
+pub(super) fn failed(error: DrawingAreaErrorKind<std::io::Error>) -> String {
     format!("drawing a picture: {error}")
 }
 

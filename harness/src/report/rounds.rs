@@ -3,10 +3,10 @@
 use super::{Latency, ScenarioReport};
 use crate::floor::Floor;
 use paired::Spread;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-/// The throughput and latencies of one round.
-#[derive(Clone, Copy, Debug, Serialize)]
+/// The throughput and latencies of one round, or of one interval of a measurement.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct Round {
     /// The number of successful operations per second.
     pub ops_per_s: f64,

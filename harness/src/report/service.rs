@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// The scenarios on which the targets for locks, queues and the cache are judged.
 pub const SERVICES: [Scenario; 4] =
-    [Scenario::Locks, Scenario::Queue, Scenario::CachePut, Scenario::CacheGet];
+    [Scenario::Locks, Scenario::Topic, Scenario::CachePut, Scenario::CacheGet];
 /// The number of connections and the pipeline depth at which the services are checked against their
 /// targets.
 pub const SHAPE: (usize, usize) = (64, 1);
@@ -56,7 +56,7 @@ pub fn judge(report: &Report) -> Vec<Check> {
         rate("each service", &rows(&SERVICES), limits.ops_per_s),
         p95("each service", &rows(&SERVICES), limits.p95_us),
         p95("locks", &rows(&[Scenario::Locks]), limits.lock_p95_us),
-        rate("pushes", &rows(&[Scenario::QueuePush]), limits.pushes_per_s),
+        rate("pushes", &rows(&[Scenario::TopicSend]), limits.pushes_per_s),
         errors(report),
     ];
     if cluster.nodes <= 3 {

@@ -1,5 +1,6 @@
 //! The tables of a report, and their rendering on a terminal.
 
+use super::server::Server;
 use super::{Latency, Report, ScenarioReport, grouped, short, time};
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{Attribute, Cell, CellAlignment, Color, ContentArrangement, Table};
@@ -28,10 +29,14 @@ An operation is one request: a lock takes 2 and a message 3. 64x16 is 64 connect
 Figures are medians, and the spread is the slowest and the fastest round. The floor is a loopback echo plus, for writes, a durable
 append without Tercet; at 1x1 it compares the p50, otherwise the rate.";
 
-/// Renders a report as text: the scenarios measured once, those measured in rounds, and the results
-/// of the checks. Empty sections are omitted.
+/// Renders a report as text: the servers, the scenarios measured once, those measured in rounds,
+/// and the results of the checks. Empty sections are omitted.
 pub fn render(report: &Report) -> String {
     let mut parts = Vec::new();
+    let servers = Server::describe_all(&report.cluster.servers);
+    if !servers.is_empty() {
+        parts.push(servers.join("\n"));
+    }
     let (once, in_rounds) = (details(report), summary(report));
     if !once.rows.is_empty() {
         parts.push(once.render());
@@ -138,9 +143,9 @@ impl Grid {
 impl Tone {
     pub fn of(cell: &str) -> Option<Tone> {
         match cell.split([':', ' ']).next()? {
-            "met" => Some(Tone::Good),
-            "missed" => Some(Tone::Warning),
-            "MISSED" | "VIOLATED" => Some(Tone::Bad),
+            "met" | "better" => Some(Tone::Good),
+            "missed" | "worse" => Some(Tone::Warning),
+            "MISSED" | "VIOLATED" | "REGRESSION" => Some(Tone::Bad),
             _ => None,
         }
     }

@@ -98,7 +98,7 @@ fn rounds_give_medians_and_hide_no_error() {
 
 /// Builds the report of a suite that meets every service-level target.
 fn passing() -> Report {
-    let scenarios = service::SERVICES.into_iter().chain([Scenario::QueuePush]);
+    let scenarios = service::SERVICES.into_iter().chain([Scenario::TopicSend]);
     let rows = scenarios
         .flat_map(|it| [Via::Wire, Via::Library].map(|via| round(it, via, 10_000, 8_000_000)));
     let mut report = report(rows.map(|it| ScenarioReport::of_rounds(&[it])).collect());
@@ -120,12 +120,12 @@ fn each_service_level_target_is_missed_by_its_own_measurement() {
     let cases: [(Spoil, &str); 9] = [
         (
             |it| it.scenarios[3].ops_per_s = 9_999.0,
-            "10,000 operations/s; 9,999/s, queue via library",
+            "10,000 operations/s; 9,999/s, topic via library",
         ),
         (|it| it.scenarios[6].latency_us.p95 = 10_000.0, "10 ms; 10.00 ms, cache-get via wire"),
         (|it| it.scenarios[0].latency_us.p95 = 8_800.0, "locks: p95 under 8.7 ms"),
         (|it| it.scenarios[8].ops_per_s = 7_999.0, "pushes: at least 8,000"),
-        (|it| it.scenarios[2].errors_total = 1, "no request fails; queue via wire"),
+        (|it| it.scenarios[2].errors_total = 1, "no request fails; topic via wire"),
         (|it| it.cluster.rss_anon_bytes_max = Some(513_000_000), "512 MB; 513 MB"),
         (|it| it.cluster.startup_ms[1] = 2_001.0, "start: under 2,000 ms; 2,001 ms"),
         (|it| it.cluster.election_ms.push(1_001.0), "election: under 1,000 ms; 1,001 ms"),
@@ -244,7 +244,7 @@ fn dwell_is_compared_with_the_floor_or_the_baseline() {
     let of = |scenario: Scenario, dwell_ns| {
         let mut load = load(Step::Receive, 10, 9_000_000);
         load.record.span(Span::Dwell, 0, dwell_ns);
-        let config = config(scenario, scenario.connections_usual(), 1);
+        let config = config(scenario, scenario.facts().connections, 1);
         ScenarioReport::of(&config, &load, &[], Some(floor()))
     };
     let mut fair = of(Scenario::QueueFair, 750_000);

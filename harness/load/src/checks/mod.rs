@@ -36,6 +36,7 @@
 mod cache;
 mod changes;
 mod cycles;
+mod evictions;
 mod fences;
 mod groups;
 mod leases;
@@ -51,6 +52,7 @@ mod tests;
 pub use cache::CacheCheck;
 pub use changes::ChangeCheck;
 pub use cycles::CycleCheck;
+pub use evictions::Evictions;
 pub use fences::{Belief, FenceCheck, Writer, Written};
 pub use groups::{GroupCheck, Handed, Outcome};
 pub use leases::{Lease, LeaseCheck};
@@ -60,6 +62,8 @@ pub use registers::RegisterCheck;
 pub use retries::{CounterCheck, PushCheck, lists_its_grant};
 pub use rising::{RisingCheck, UNASKED};
 pub use seen::SeenCheck;
+
+use std::collections::BTreeSet;
 
 /// The number of violations whose text is kept. Further ones are only counted.
 pub const VIOLATIONS_KEPT_MAX: usize = 16;
@@ -78,6 +82,11 @@ pub struct Violation {
 }
 
 impl Violation {
+    /// Returns the violation for a read that did not find a key that had been written.
+    pub fn key_lost(key: u32) -> Violation {
+        Violation { rule: KEY_LOST, what: format!("key {key} was written, and is not there") }
+    }
+
     fn new(rule: &'static str, what: String) -> Result<(), Violation> {
         Err(Violation { rule, what })
     }
@@ -91,7 +100,9 @@ pub struct Violations {
     /// The total number of violations.
     pub total: u64,
     /// The part of `total` that are reads of a missing key.
-    pub keys_missing: u64,
+    pub misses: u64,
+    /// The indexes of the keys that those reads did not find.
+    keys_missing: BTreeSet<u32>,
 }
 
 impl Violations {
@@ -100,15 +111,35 @@ impl Violations {
     pub fn take(&mut self, verdict: Result<(), Violation>) {
         let Err(violation) = verdict else { return };
         self.total += 1;
-        self.keys_missing += u64::from(violation.rule == KEY_LOST);
         self.keep(violation);
     }
 
-    /// Withdraws the reads of missing keys, and returns their number.
-    pub fn excuse_missing_keys(&mut self) -> u64 {
+    /// Like [`Violations::take`], for an operation on a key. If the key is missing, evictions can
+    /// excuse that later.
+    pub fn take_for_key(&mut self, key: u32, verdict: Result<(), Violation>) {
+        if verdict.as_ref().is_err_and(|violation| violation.rule == KEY_LOST) {
+            self.misses += 1;
+            self.keys_missing.insert(key);
+        }
+        self.take(verdict);
+    }
+
+    /// Returns the number of distinct keys that reads did not find.
+    pub fn keys_missing(&self) -> u64 {
+        self.keys_missing.len() as u64
+    }
+
+    /// Withdraws the reads of missing keys and returns true, unless more keys are missing than
+    /// `evictions` can explain.
+    pub fn excuse_misses(&mut self, evictions: u64) -> bool {
+        if self.keys_missing() > evictions {
+            return false;
+        }
+
         self.first.retain(|violation| violation.rule != KEY_LOST);
-        self.total -= self.keys_missing;
-        std::mem::take(&mut self.keys_missing)
+        self.total -= std::mem::take(&mut self.misses);
+        self.keys_missing.clear();
+        true
     }
 
     fn keep(&mut self, violation: Violation) {
@@ -123,7 +154,8 @@ impl Violations {
     /// Adds the violations that another thread found.
     pub fn add(&mut self, other: Violations) {
         self.total += other.total;
-        self.keys_missing += other.keys_missing;
+        self.misses += other.misses;
+        self.keys_missing.extend(other.keys_missing);
         other.first.into_iter().for_each(|violation| self.keep(violation));
     }
 }

@@ -251,12 +251,24 @@ fn a_key_that_vanished_is_lost() {
 fn excusing_missing_keys_leaves_the_other_violations() {
     let mut check = CacheCheck::new(1);
     let mut violations = super::Violations::default();
-    (0..100).for_each(|_| violations.take(check.missing(0, 5)));
+    (0..100).for_each(|_| violations.take_for_key(0, check.missing(0, 5)));
     violations.take(check.got(0, 5, 4, 40));
 
-    assert_eq!(violations.excuse_missing_keys(), 100);
+    assert!(violations.excuse_misses(1));
     assert_eq!(violations.total, 1);
     assert_eq!(Vec::from_iter(violations.first.iter().map(|it| it.rule)), ["stale-read"]);
+}
+
+#[test]
+fn more_missing_keys_than_evictions_are_not_excused() {
+    let mut violations = super::Violations::default();
+    for key in [0, 1, 2, 2] {
+        violations.take_for_key(key, Err(super::Violation::key_lost(key)));
+    }
+
+    assert!(!violations.excuse_misses(2));
+    assert_eq!(violations.total, 4);
+    assert!(violations.excuse_misses(3));
 }
 
 #[test]

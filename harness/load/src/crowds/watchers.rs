@@ -8,8 +8,8 @@
 use super::{CrowdError, Figure};
 use crate::cluster::Cluster;
 use crate::cluster::http::Http;
-use crate::load::{self, Go, LoadConfig, Owners};
-use crate::scenario::{CONTENDED_NAMES, PAYLOAD_BYTES, Scenario};
+use crate::load::{self, Go, LoadConfig};
+use crate::scenario::Scenario;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -67,19 +67,11 @@ struct Round {
 
 fn locks(cluster: &Cluster, seed: u64) -> Result<Round, CrowdError> {
     let config = LoadConfig {
-        scenario: Scenario::Locks,
-        connections: 64,
-        depth: 1,
         measure: ROUND,
         warmup: ROUND / 8,
-        payload_bytes: PAYLOAD_BYTES,
         keys: 1,
-        names: CONTENDED_NAMES,
-        owners: Owners::SingleLock,
-        rate: None,
-        cpus: Vec::new(),
         seed,
-        timeouts: Default::default(),
+        ..LoadConfig::new(Scenario::Locks, (64, 1))
     };
     let report = load::run(&config, &cluster.addresses(), &mut |_| Go::On).map_err(broken)?;
     if report.violations.total + report.record.errors_total() > 0 {

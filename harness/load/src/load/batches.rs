@@ -1,5 +1,5 @@
-//! The load generator's queue scenarios that send, receive and ack messages in batches. Each
-//! connection has one *slot* for each request that it can have in flight.
+//! The load generator's scenarios on topics, which send, receive and ack batches of one or more
+//! messages. Each connection has one *slot* for each request that it can have in flight.
 //!
 //! A slot sends a batch, then receives and acks the same number of messages, so the queue neither
 //! grows nor runs dry. Paced scenarios (`Scenario::is_paced`) differ: even-numbered connections
@@ -7,9 +7,6 @@
 //!
 //! Each payload carries its send time, from which the receiver computes the dwell time: the time
 //! from send to delivery.
-//!
-//! The scenarios use plain queues, not topics. A plain queue delivers one message of a message
-//! group at a time, as does a topic with the default policy.
 
 use super::LoadConfig;
 use super::core::Core;
@@ -20,8 +17,8 @@ use wire::message::{QueueReceive, QueueRows, QueueSend, QueueSettle};
 use wire::queues::{Draft, Envelope, Fill, Receipt, Row, Settlement, SubQueue};
 use wire::{Call, Request, WireError};
 
-/// The maximum payload size of a message, chosen so that the largest batch fits in one send
-/// request.
+/// The maximum payload size of a message in a batch, chosen so that the largest batch fits in one
+/// send request.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 8 << 10;
 /// The time for which a receive waits for messages, in milliseconds.
 const RECEIVE_WAIT_MS: u32 = 250;
@@ -83,6 +80,11 @@ impl Batch {
     }
 }
 
+/// Returns true if some of the scenario's sends have several messages.
+pub(super) fn has_batches(scenario: Scenario) -> bool {
+    scenario.sends() > Some(1) || scenario.has_groups()
+}
+
 /// Builds a request that receives up to `most` messages without waiting.
 pub(super) fn receive(call: Call, name: &[u8], most: u32) -> QueueReceive<'_> {
     let (visibility_ms, side, fill) = (VISIBILITY_MS, SubQueue::Live, Fill::Spread);
@@ -119,7 +121,7 @@ impl Core {
         let group: &[u8] = if self.scenario.has_groups() { &own } else { &[] };
         batch.rows.clear();
         batch.numbers.clear();
-        batch.owed = batch.sends;
+        batch.owed = if self.scenario == Scenario::TopicSend { 0 } else { batch.sends };
         for _ in 0..batch.sends {
             let number = self.check_queue.new_message();
             let plain = Draft::of(self.dataset.stamped(number, self.now_ns));

@@ -8,9 +8,9 @@ use super::locks::{self, LockSet};
 use super::names::Names;
 use super::record::Record;
 use super::slot::{RequestInputs, Slot, State, encode};
-use super::{Access, LoadConfig, Owners, SessionId};
+use super::{Access, LoadConfig, Owners, SessionId, topics};
 use crate::checks::{CacheCheck, CycleCheck, LockCheck, QueueCheck, Violations};
-use crate::scenario::{Scenario, Step};
+use crate::scenario::{Cycle, Scenario, Step};
 use client::core::Window;
 use std::collections::VecDeque;
 use wire::Call;
@@ -33,6 +33,8 @@ const WINDOW_SIZES: [u64; 2] = [WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX];
 pub(super) enum Phase {
     /// The keys are being preloaded.
     Fill,
+    /// The load is prepared, and waits for its start time.
+    Wait,
     /// The warm-up: requests are sent, but not measured.
     Warm,
     /// The phase in which results are recorded.
@@ -78,6 +80,7 @@ pub(super) struct Conn {
 /// The load generator's state, without its I/O.
 pub(super) struct Core {
     pub scenario: Scenario,
+    pub cycle: Cycle,
     pub phase: Phase,
     pub open_loop: bool,
     pub now_ns: u64,
@@ -108,10 +111,15 @@ pub(super) struct Core {
     pub released_ns: Vec<u64>,
     /// The start time of the load, in milliseconds since the Unix epoch.
     pub epoch_ms: u64,
-    pub queues: Vec<Vec<u8>>,
+    /// For each lane, the plain queue or topic to which messages go.
+    pub queues: Names,
+    /// For each lane, the queue from which messages come: the plain queue, or the subscription.
+    pub sources: Vec<Vec<u8>>,
     /// Each slot's message batch. Empty if the scenario sends no batches.
     pub batches: Vec<Batch>,
     pub dataset: Dataset,
+    /// True if every key was written before this load, so that no read may miss.
+    pub has_keys: bool,
     pub check_locks: LockCheck,
     pub check_cycles: CycleCheck,
     pub check_queue: QueueCheck,
@@ -147,13 +155,18 @@ impl Core {
             false => 0,
         };
         let sessions_each = if scenario.waits() { config.depth } else { 1 };
-        let keys = Keys::numbered(prefix, config.keys, shards);
+        let keys = Keys::numbered(prefix, config.keys, shards).distributed(config.distribution());
         let dataset = Dataset::new(keys, run, config.payload_bytes);
         let queues = Names::queues(prefix, run, shards);
+        let source = |lane| match scenario.uses_topics() {
+            true => topics::subscription_queue(queues.get(lane)),
+            false => queues.get(lane).to_vec(),
+        };
         let mut random = Random::new(config.seed ^ run);
         let sessions = (0..config.connections * sessions_each).map(|_| Session::new(&mut random));
         let mut core = Core {
             scenario,
+            cycle: config.cycle(),
             phase: Phase::Warm,
             open_loop: config.rate.is_some(),
             now_ns: 0,
@@ -172,15 +185,17 @@ impl Core {
             lock_sets: Vec::new(),
             released_ns: Vec::new(),
             epoch_ms: locks::since_1970_ms(),
-            queues: (0..shards).map(|shard| queues.get(shard).to_vec()).collect(),
+            sources: (0..shards).map(source).collect(),
+            queues,
             batches: Batch::all(config),
             check_locks: LockCheck::new(0, 0),
             check_cycles: CycleCheck::new(0),
             check_queue: QueueCheck::new(if scenario.pushes() { MESSAGES_EXPECTED } else { 0 }),
             check_cache: CacheCheck::new(dataset.keys.len()),
             dataset,
+            has_keys: access.has_keys,
             violations: Violations::default(),
-            record: Record::default(),
+            record: Record::for_load(config),
             reconnects: 0,
             ops: 0,
             dirty: Vec::new(),
@@ -221,7 +236,7 @@ impl Core {
                 true => 0,
                 false => self.locks.add_in(&format!("{prefix}lock-{number}-{at}"), shard),
             };
-            let step = self.scenario.first(self.draw());
+            let step = self.cycle.first(self.random.draw());
             self.slots.push(Slot::new(number as u32, session, step, lock));
             self.draw_key(self.slots.len() as u32 - 1, shard);
         }
@@ -261,9 +276,7 @@ impl Core {
     /// into the CPU cache.
     #[inline]
     fn draw_key(&mut self, index: u32, shard: u32) {
-        let keys = self.dataset.keys.in_shard(shard);
-        assert!(!keys.is_empty(), "every shard in use has keys");
-        let key = keys.start + self.random.below(u64::from(keys.end - keys.start)) as u32;
+        let key = self.dataset.keys.draw(shard, &mut self.random);
         self.slots[index as usize].key_next = key;
         self.dataset.keys.touch(key);
         self.check_cache.prefetch(key);
@@ -273,7 +286,7 @@ impl Core {
     pub fn begin(&mut self, index: u32, begun_ns: u64) {
         let slot = &mut self.slots[index as usize];
         assert!(slot.state == State::Idle, "a slot does one thing at a time");
-        slot.begun_ns = begun_ns;
+        slot.previous_begun_ns = std::mem::replace(&mut slot.begun_ns, begun_ns);
         slot.started_ns = self.now_ns;
         slot.sent_ns = 0;
         slot.attempts = 0;
@@ -287,7 +300,8 @@ impl Core {
             Step::Push => slot.message = self.check_queue.new_message(),
             Step::Send => self.pack(index),
             Step::Put | Step::Get => {
-                let is_drawn = self.phase != Phase::Fill;
+                let keeps_key = slot.step == Step::Put && self.scenario.writes_what_it_read();
+                let is_drawn = self.phase != Phase::Fill && !keeps_key;
                 if is_drawn {
                     slot.key = slot.key_next;
                 }
@@ -348,7 +362,8 @@ impl Core {
             begun_ms: if self.owners == Owners::Watched { self.epoch_ms } else { 0 },
             note: &self.note,
             lock_set: self.lock_sets.get(index as usize),
-            queue: &self.queues[conn.lane as usize],
+            queue: self.queues.get(conn.lane),
+            source: &self.sources[conn.lane as usize],
             batch: self.batches.get(index as usize),
             dataset: &mut self.dataset,
         };
@@ -390,6 +405,7 @@ impl Core {
         let slot = &self.slots[index as usize];
         match self.phase {
             Phase::Fill => self.fill(index),
+            Phase::Wait => {}
             Phase::WindDown if slot.step.holds_nothing_before() => {}
             _ if self.open_loop && self.phase != Phase::WindDown => self.free.push_back(index),
             _ if self.scenario == Scenario::Deadlock => self.meet(index),

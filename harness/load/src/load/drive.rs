@@ -6,6 +6,7 @@ use super::core::{Core, Phase};
 use super::finish::{abandon, finish};
 use super::replies::heartbeat;
 use super::router::{Found, Job, Router, topology};
+use super::topics;
 use super::{Access, CONNECT_MAX, Go, Listener, LoadConfig, LoadError, LoadReport, Progress, Via};
 use crate::cluster::Servers;
 use crate::cluster::launch::pin_to_cpus;
@@ -60,9 +61,14 @@ pub(super) fn run(
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(TIMER_SLACK_NS));
     let shards = shards(servers)?.max(access.shards_planned);
     let run = RandomState::new().hash_one(config.seed);
+    let core = Core::new(config, access, shards, run);
+    if config.scenario.uses_topics() {
+        topics::create(servers, &core.queues)?;
+    }
+
     let mut drive = Drive {
         config,
-        core: Core::new(config, access, shards, run),
+        core,
         streams: Streams::new(CORE_SIZES, config.connections)?,
         ciphers: Ciphers::new(config.connections),
         router: Router::start(servers.clone(), config.connections, config.timeouts.session_ttl_ms),
@@ -79,7 +85,12 @@ pub(super) fn run(
     let enters = streams.stats().enters;
     drop(streams);
     driven.inspect_err(|_| abandon(&mut core, servers))?;
+
     let drained = finish(&mut core, servers)?;
+    if config.scenario.uses_topics() {
+        topics::delete(servers, &core.queues)?;
+    }
+
     Ok(LoadReport {
         via: Via::Wire,
         record: core.record,
@@ -114,7 +125,7 @@ fn nanos(length: Duration) -> u64 {
 impl Drive<'_> {
     fn run(&mut self, progress: Listener<'_>) -> Result<(), LoadError> {
         self.connect()?;
-        self.begin();
+        self.begin()?;
         while !self.turn(progress)? {}
         Ok(())
     }
@@ -180,8 +191,8 @@ impl Drive<'_> {
         u64::try_from(self.since.elapsed().as_nanos()).expect("a run is shorter than centuries")
     }
 
-    /// Starts preloading the keys if the load needs that. Otherwise starts the warm-up.
-    fn begin(&mut self) {
+    /// Starts preloading the keys if the load needs that. Otherwise skips that phase.
+    fn begin(&mut self) -> Result<(), LoadError> {
         self.core.now_ns = self.clock();
         if self.core.fill_depth > 0 {
             self.core.phase = Phase::Fill;
@@ -191,9 +202,21 @@ impl Drive<'_> {
                     self.core.fill(index as u32);
                 }
             }
-        } else {
-            self.begin_load();
+            return Ok(());
         }
+        self.begin_wait()
+    }
+
+    /// Starts the wait for the start time, or the warm-up if there is nothing to wait for.
+    fn begin_wait(&mut self) -> Result<(), LoadError> {
+        let delay = self.config.start_delay()?;
+        if delay.is_zero() {
+            self.begin_load();
+        } else {
+            self.core.phase = Phase::Wait;
+            self.phase_end_ns = self.core.now_ns + nanos(delay);
+        }
+        Ok(())
     }
 
     /// Starts the warm-up, and schedules the measurement.
@@ -201,7 +224,7 @@ impl Drive<'_> {
         let core = &mut self.core;
         core.phase = Phase::Warm;
         core.ops = 0;
-        let warmup = nanos(self.config.warmup);
+        let warmup = nanos(self.config.warmup_left());
         let measure = nanos(self.config.measure);
         let from = core.now_ns + warmup;
         core.measure_ns = from..from + measure;
@@ -215,7 +238,7 @@ impl Drive<'_> {
             for conn in 0..core.conns.len() {
                 let index = core.slots_of(conn).start + at;
                 let random = core.draw();
-                core.slots[index].step = core.scenario.first(random);
+                core.slots[index].step = core.cycle.first(random);
                 core.proceed(index as u32);
             }
         }
@@ -224,7 +247,8 @@ impl Drive<'_> {
     /// Runs one loop iteration. Returns true when the load is over.
     fn turn(&mut self, progress: Listener<'_>) -> Result<bool, LoadError> {
         self.core.now_ns = self.clock();
-        if self.phases() {
+        let is_over = self.phases()?;
+        if is_over {
             return Ok(true);
         }
         self.arrive();
@@ -261,7 +285,7 @@ impl Drive<'_> {
     }
 
     /// Enters the next phase if it is due. Returns true after the last phase.
-    fn phases(&mut self) -> bool {
+    fn phases(&mut self) -> Result<bool, LoadError> {
         let before = self.core.phase;
         let over = self.next_phase();
         if self.core.phase != before {
@@ -272,14 +296,15 @@ impl Drive<'_> {
         over
     }
 
-    fn next_phase(&mut self) -> bool {
+    fn next_phase(&mut self) -> Result<bool, LoadError> {
         let now_ns = self.core.now_ns;
         match self.core.phase {
-            Phase::Fill if self.core.all_idle() => self.begin_load(),
+            Phase::Fill if self.core.all_idle() => self.begin_wait()?,
             Phase::Fill if now_ns > self.phase_end_ns => {
                 self.core.record.error("lines-not-written");
-                return true;
+                return Ok(true);
             }
+            Phase::Wait if now_ns >= self.phase_end_ns => self.begin_load(),
             Phase::Warm if now_ns >= self.phase_end_ns => {
                 self.core.phase = Phase::Measure;
                 self.core.ops = 0;
@@ -301,17 +326,17 @@ impl Drive<'_> {
                 }
                 self.core.end_meetings();
             }
-            Phase::WindDown if self.core.all_idle() => return true,
+            Phase::WindDown if self.core.all_idle() => return Ok(true),
             Phase::WindDown if now_ns > self.phase_end_ns => {
                 let busy = |slot: &&super::slot::Slot| slot.state != super::slot::State::Idle;
                 for _ in 0..self.core.slots.iter().filter(busy).count() {
                     self.core.record.error("unanswered");
                 }
-                return true;
+                return Ok(true);
             }
             _ => {}
         }
-        false
+        Ok(false)
     }
 
     /// In an open-loop run, starts the operations whose scheduled time has come, while request
@@ -367,6 +392,7 @@ impl Drive<'_> {
         let core = &self.core;
         let (phase, done) = match core.phase {
             Phase::Fill => ("writing keys", 0.0),
+            Phase::Wait => ("waiting for the start", 0.0),
             Phase::Warm => ("warming up", 0.0),
             Phase::Measure => {
                 let length = (core.measure_ns.end - core.measure_ns.start).max(1);

@@ -46,9 +46,7 @@ pub(super) fn finish(core: &mut Core, servers: &Servers) -> Result<u64, LoadErro
             let tried = leader_of(servers, lane, drainer).and_then(|(mut ask, shard)| {
                 close(&mut ask, shard, &sessions)?;
                 match core.scenario.pushes() {
-                    true if core.scenario == Scenario::QueuePush
-                        || core.scenario.sends().is_some() =>
-                    {
+                    true if core.scenario == Scenario::QueuePush || core.scenario.uses_topics() => {
                         drain_in_bulk(Bulk::new(servers, shard, drainer), core, lane)
                     }
                     true => drain(&mut ask, core, lane, shard, drainer),
@@ -134,7 +132,7 @@ fn drain(
     let mut drained = 0;
     loop {
         sequence += 1;
-        let name = core.queues[lane as usize].clone();
+        let name = core.sources[lane as usize].clone();
         let pop = QueuePop {
             call: Call { session, sequence, answered_below: sequence },
             wait_ms: 0,
@@ -165,7 +163,7 @@ fn drain(
 
 /// Drains a queue that may hold millions of messages.
 fn drain_in_bulk(mut bulk: Bulk, core: &mut Core, lane: u32) -> Result<u64, AskError> {
-    let name = core.queues[lane as usize].clone();
+    let name = core.sources[lane as usize].clone();
     let fill = if core.scenario.has_groups() { Fill::Group } else { Fill::Spread };
     let mut drained = 0;
     loop {

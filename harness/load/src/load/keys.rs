@@ -1,8 +1,11 @@
 //! Cache keys in a dense table, so that a lookup takes one memory access.
 
 use super::names::Names;
+use crate::scenario::Distribution;
+use crate::zipf::Zipf;
 use node::bench::prefetch::touch;
 use std::ops::Range;
+use wire::random::Random;
 
 /// A table of keys in fixed-size rows. The keys of each shard have consecutive indexes.
 #[derive(Clone, Debug)]
@@ -12,6 +15,8 @@ pub struct Keys {
     row_bytes: usize,
     /// For each shard, the index after its last key.
     ends: Vec<u32>,
+    /// For each shard, the popularity of its keys. Empty if all keys are equally likely.
+    zipfs: Vec<Zipf>,
 }
 
 impl Keys {
@@ -30,7 +35,7 @@ impl Keys {
             *end += u32::try_from(of.len()).expect("keys are counted in a u32");
             Some(*end)
         });
-        Keys { ends: ends.collect(), rows, row_bytes }
+        Keys { ends: ends.collect(), rows, row_bytes, zipfs: Vec::new() }
     }
 
     /// Returns `count` keys under `prefix`, and one more for each shard that would have none. Every
@@ -47,6 +52,28 @@ impl Keys {
             }
         }
         Keys::new(&names, shards)
+    }
+
+    /// Sets the distribution of [`Keys::draw`]. It applies within each shard, because a connection
+    /// uses the keys of only one.
+    #[must_use]
+    pub fn distributed(mut self, distribution: Option<Distribution>) -> Keys {
+        if let Some(Distribution::Zipfian { skew }) = distribution {
+            let counts = (0..self.ends.len() as u32).map(|shard| self.in_shard(shard).len());
+            self.zipfs = counts.map(|count| Zipf::new(count, skew)).collect();
+        }
+        self
+    }
+
+    /// Returns the index of a random key of `shard`.
+    #[inline]
+    pub fn draw(&self, shard: u32, random: &mut Random) -> u32 {
+        let keys = self.in_shard(shard);
+        let rank = match self.zipfs.get(shard as usize) {
+            Some(zipf) => zipf.draw(random),
+            None => random.below(u64::from(keys.end - keys.start)) as u32,
+        };
+        keys.start + rank
     }
 
     /// Returns the key with this index.
@@ -109,5 +136,19 @@ mod tests {
         seen.sort_unstable();
         seen.dedup();
         assert_eq!(seen.len(), 40);
+    }
+
+    #[test]
+    fn a_zipfian_draw_favours_the_first_key_of_its_shard() {
+        let draws_of_first = |distribution| {
+            let keys = Keys::numbered("bench/", 3_000, 3).distributed(Some(distribution));
+            let mut random = Random::new(7);
+            let drawn: Vec<_> = (0..10_000).map(|_| keys.draw(1, &mut random)).collect();
+            assert!(drawn.iter().all(|key| keys.in_shard(1).contains(key)));
+            drawn.iter().filter(|key| **key == keys.in_shard(1).start).count()
+        };
+
+        assert!(draws_of_first(Distribution::Uniform) < 30);
+        assert!((1_150..1_450).contains(&draws_of_first(Distribution::ZIPFIAN)));
     }
 }

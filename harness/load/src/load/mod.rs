@@ -16,9 +16,9 @@
 //! - **Open loop**: steps start at a fixed rate in the next free slot, or late if none is free.
 //!   Latency counts from the scheduled time, which avoids coordinated omission.
 //!
-//! The phases are: preloading the keys, warm-up, measurement, and winding down until no slot holds
-//! anything. Then sessions are closed and queues drained ([`finish`]). The checkers run in every
-//! phase.
+//! The phases are: preloading the keys, waiting for the start time, warm-up, measurement, and
+//! winding down until no slot holds anything. Then sessions are closed and queues drained
+//! ([`finish`]). The checkers run in every phase.
 //!
 //! With TLS, the router (a helper thread that makes connections) does the handshake, and the
 //! generator encrypts and decrypts the records (`ciphers.rs`).
@@ -62,6 +62,7 @@ pub mod record;
 mod replies;
 pub mod router;
 pub mod slot;
+mod topics;
 pub mod wrk;
 #[cfg(test)]
 mod tests;
@@ -71,14 +72,14 @@ pub use dataset::Dataset;
 use crate::checks::Violations;
 use crate::cluster::ask::AskError;
 use crate::cluster::{Credentials, Servers};
-use crate::scenario::{CONTENDED_NAMES, PAYLOAD_BYTES, Scenario};
+use crate::scenario::{CONTENDED_NAMES, Cycle, Distribution, Interfaces, PAYLOAD_BYTES, Scenario};
 use clients::near::Hits;
 use node::io::ring::RingError;
 use record::Record;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// A session's id.
 pub type SessionId = [u8; 16];
@@ -104,11 +105,19 @@ pub struct LoadConfig {
     pub measure: Duration,
     /// The duration of the warm-up.
     pub warmup: Duration,
+    /// The time at which the warm-up begins. `None` begins it as soon as the load is prepared.
+    pub start_at: Option<SystemTime>,
+    /// The number of equal parts of the measurement that are also recorded separately.
+    pub intervals: usize,
     /// The size of a message payload or cache value, in bytes. It is at least
     /// [`slot::MARKS_BYTES`].
     pub payload_bytes: usize,
     /// The number of keys in the cache scenarios.
     pub keys: usize,
+    /// The fraction of operations that only read, in place of the scenario's default.
+    pub read_ratio: Option<f64>,
+    /// The distribution of keys, in place of the scenario's default.
+    pub distribution: Option<Distribution>,
     /// The number of contended locks, in the scenarios that have any.
     pub names: usize,
     /// The kind of owner (session or transaction) for locks that are acquired one at a time.
@@ -279,6 +288,12 @@ pub enum LoadError {
     /// No node answers.
     #[error("no node of the cluster answers within {} s", CONNECT_MAX.as_secs())]
     NoCluster,
+    /// The load was not prepared in time for [`LoadConfig::start_at`].
+    #[error(
+        "the load was ready {:.1} s after its measurement should have begun. Choose a later --start-at",
+        .0.as_secs_f64()
+    )]
+    Late(Duration),
     /// The progress callback stopped the run.
     #[error("interrupted")]
     Interrupted,
@@ -338,10 +353,25 @@ impl<'a> Access<'a> {
 }
 
 impl Via {
-    /// Returns the interface that `scenario` actually uses: HTTP for the scenario `http`, and
-    /// otherwise `self`.
+    /// Returns the interface that `scenario` actually uses. A scenario that needs the library or
+    /// HTTP uses it without being asked.
     pub fn of(self, scenario: Scenario) -> Via {
-        if scenario == Scenario::Http { Via::Http } else { self }
+        match (scenario.facts().interfaces, self) {
+            (Interfaces::Http, _) => Via::Http,
+            (Interfaces::Library, Via::Wire) => Via::Library,
+            _ => self,
+        }
+    }
+
+    /// Returns true if `scenario` can run through this interface.
+    pub fn runs(self, scenario: Scenario) -> bool {
+        match scenario.facts().interfaces {
+            Interfaces::All => true,
+            Interfaces::Wire => self == Via::Wire,
+            Interfaces::Library => self == Via::Library,
+            Interfaces::Http => self == Via::Http,
+            Interfaces::None => false,
+        }
     }
 }
 
@@ -365,8 +395,12 @@ impl LoadConfig {
             depth,
             measure: Duration::from_secs(1),
             warmup: Duration::ZERO,
+            start_at: None,
+            intervals: 0,
             payload_bytes: PAYLOAD_BYTES,
             keys: 100_000,
+            read_ratio: None,
+            distribution: None,
             names: CONTENDED_NAMES,
             owners: Owners::default(),
             rate: None,
@@ -374,6 +408,38 @@ impl LoadConfig {
             seed: 0,
             timeouts: Timeouts::default(),
         }
+    }
+
+    /// Returns the fraction of operations that only read, if the scenario mixes reads and writes.
+    pub fn read_ratio(&self) -> Option<f64> {
+        self.scenario.facts().read_ratio.map(|default| self.read_ratio.unwrap_or(default))
+    }
+
+    /// Returns the distribution of keys, if the scenario draws keys.
+    pub fn distribution(&self) -> Option<Distribution> {
+        self.scenario.facts().distribution.map(|default| self.distribution.unwrap_or(default))
+    }
+
+    fn cycle(&self) -> Cycle {
+        Cycle::new(self.scenario, self.read_ratio())
+    }
+
+    /// Returns the time that a prepared load must wait before its warm-up.
+    fn start_delay(&self) -> Result<Duration, LoadError> {
+        let Some(start_at) = self.start_at else { return Ok(Duration::ZERO) };
+
+        match start_at.duration_since(SystemTime::now()) {
+            Ok(delay) => Ok(delay),
+            Err(late) if late.duration() <= self.warmup => Ok(Duration::ZERO),
+            Err(late) => Err(LoadError::Late(late.duration() - self.warmup)),
+        }
+    }
+
+    /// Returns the duration of a warm-up that begins now. A late start shortens it, so that the
+    /// measurement still begins on time.
+    fn warmup_left(&self) -> Duration {
+        let late = self.start_at.and_then(|start_at| start_at.elapsed().ok());
+        self.warmup.saturating_sub(late.unwrap_or_default())
     }
 
     /// Validates the settings for a load over the binary protocol.
@@ -389,6 +455,7 @@ impl LoadConfig {
     /// # Errors
     /// [`LoadError::Config`], naming what is out of range.
     pub fn check_via(&self, via: Via) -> Result<(), LoadError> {
+        let via = via.of(self.scenario);
         let refuse = |what: String| Err(LoadError::Config(what));
         if self.connections == 0 || self.depth == 0 {
             return refuse("--connections and --depth are at least 1".into());
@@ -420,17 +487,22 @@ impl LoadConfig {
                 self.scenario
             ));
         }
-        if self.scenario.sends().is_some() && self.payload_bytes > batches::PAYLOAD_BYTES_MAX {
+        if batches::has_batches(self.scenario) && self.payload_bytes > batches::PAYLOAD_BYTES_MAX {
             return refuse(format!("--payload is at most {} here", batches::PAYLOAD_BYTES_MAX));
         }
         if self.rate.is_some_and(|rate| !(1.0..=1e9).contains(&rate)) {
             return refuse("--rate is 1 to 1,000,000,000 a second".into());
         }
+        if via != Via::Wire && !via.runs(self.scenario) {
+            let all = Scenario::ALL.into_iter().filter(|it| via.runs(*it));
+            let all = all.map(Scenario::label).collect::<Vec<_>>().join(", ");
+            return refuse(format!("--via {via} cannot run this scenario; it runs {all}"));
+        }
+        if self.scenario.facts().interfaces == Interfaces::Library {
+            return clients::check(self).map_err(LoadError::Config);
+        }
         if via != Via::Wire {
             return clients::callers::check(self, via).map_err(LoadError::Config);
-        }
-        if self.scenario.is_by_clients() {
-            return clients::check(self).map_err(LoadError::Config);
         }
         Ok(())
     }
@@ -462,13 +534,13 @@ pub fn run_with(
 ) -> Result<LoadReport, LoadError> {
     let via = access.via.of(config.scenario);
     config.check_via(via)?;
+    if config.scenario.facts().interfaces == Interfaces::Library {
+        let report = clients::run(config, &access.servers(), progress)?;
+        return Ok(LoadReport { via, ..report });
+    }
     if via != Via::Wire {
         let report = clients::callers::run(config, &Access { via, ..*access }, progress)?;
         return Ok(LoadReport { via, ..report });
-    }
-    if config.scenario.is_by_clients() {
-        let report = clients::run(config, &access.servers(), progress)?;
-        return Ok(LoadReport { via: Via::Library, ..report });
     }
     // Use a separate thread, so that pinning the generator does not pin the caller.
     std::thread::scope(|scope| {

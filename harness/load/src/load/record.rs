@@ -1,6 +1,7 @@
 //! The measurements of a load run: latencies by step, errors by code, and the longest gap between
 //! successful operations.
 
+use super::LoadConfig;
 use crate::scenario::{Span, Step};
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
@@ -10,6 +11,8 @@ use std::sync::LazyLock;
 const LATENCY_NS_MAX: u64 = 120_000_000_000;
 /// The precision of the latency histograms, in significant decimal digits.
 const FIGURES: u8 = 3;
+/// The precision of an interval's histogram, which then takes 15 KB.
+const INTERVAL_FIGURES: u8 = 2;
 
 static EMPTY: LazyLock<Histogram<u64>> = LazyLock::new(histogram);
 
@@ -32,6 +35,12 @@ pub struct Record {
     pub silence_ns_max: u64,
     /// The duration of the measurement, in nanoseconds.
     pub measured_ns: u64,
+    /// The latencies of all steps in each of the equal parts of the measurement. The variation
+    /// among the parts is a measure of noise.
+    pub intervals: Vec<Histogram<u32>>,
+    /// The duration of each of `intervals`, in nanoseconds.
+    pub interval_ns: u64,
+    begun_ns: u64,
     success_last_ns: u64,
 }
 
@@ -45,6 +54,9 @@ impl Default for Record {
             unserved: 0,
             silence_ns_max: 0,
             measured_ns: 0,
+            intervals: Vec::new(),
+            interval_ns: 0,
+            begun_ns: 0,
             success_last_ns: 0,
         }
     }
@@ -55,6 +67,21 @@ fn histogram() -> Histogram<u64> {
 }
 
 impl Record {
+    /// Creates an empty record with the intervals that `config` asks for.
+    pub fn for_load(config: &LoadConfig) -> Record {
+        let interval = |_| {
+            Histogram::new_with_bounds(1, LATENCY_NS_MAX, INTERVAL_FIGURES)
+                .expect("the bounds are in order")
+        };
+        let interval_ns = config.measure.as_nanos().checked_div(config.intervals as u128);
+
+        Record {
+            intervals: (0..config.intervals).map(interval).collect(),
+            interval_ns: interval_ns.unwrap_or_default() as u64,
+            ..Record::default()
+        }
+    }
+
     /// Merges the records of concurrent threads.
     ///
     /// `silence_ns_max`, the longest gap between successful operations, becomes the minimum over
@@ -69,6 +96,14 @@ impl Record {
                 let Some(part) = part else { continue };
                 sum.get_or_insert_with(histogram).add(part).expect("all have the same bounds");
             }
+            if all.intervals.is_empty() {
+                all.intervals = record.intervals;
+                all.interval_ns = record.interval_ns;
+            } else {
+                for (sum, part) in all.intervals.iter_mut().zip(&record.intervals) {
+                    sum.add(part).expect("all have the same bounds");
+                }
+            }
             for (what, count) in record.errors {
                 *all.errors.entry(what).or_default() += count;
             }
@@ -81,13 +116,20 @@ impl Record {
 
     /// Marks the start of the measurement.
     pub fn begin(&mut self, now_ns: u64) {
+        self.begun_ns = now_ns;
         self.success_last_ns = now_ns;
     }
 
     /// Records a request that began at `begun_ns` and succeeded at `now_ns`.
     pub fn success(&mut self, step: Step, begun_ns: u64, now_ns: u64) {
         let latency = now_ns.saturating_sub(begun_ns).max(1);
-        self.steps[step as usize].get_or_insert_with(histogram).saturating_record(latency);
+        self.step_mut(step).saturating_record(latency);
+
+        let number = now_ns.saturating_sub(self.begun_ns).checked_div(self.interval_ns);
+        if let Some(interval) = number.and_then(|it| self.intervals.get_mut(it as usize)) {
+            interval.saturating_record(latency);
+        }
+
         self.silence_until(now_ns);
         self.success_last_ns = now_ns;
     }
@@ -96,7 +138,17 @@ impl Record {
     /// another at `now_ns`.
     pub fn span(&mut self, span: Span, begun_ns: u64, now_ns: u64) {
         let latency = now_ns.saturating_sub(begun_ns).max(1);
-        self.spans[span as usize].get_or_insert_with(histogram).saturating_record(latency);
+        self.span_mut(span).saturating_record(latency);
+    }
+
+    /// Returns a step's histogram, to add latencies that were measured elsewhere.
+    pub fn step_mut(&mut self, step: Step) -> &mut Histogram<u64> {
+        self.steps[step as usize].get_or_insert_with(histogram)
+    }
+
+    /// Like [`Record::step_mut`], for a span.
+    pub fn span_mut(&mut self, span: Span) -> &mut Histogram<u64> {
+        self.spans[span as usize].get_or_insert_with(histogram)
     }
 
     /// Records the gap from the last success to `now_ns`.
@@ -176,6 +228,20 @@ mod tests {
         let all = Record::merge(threads.into());
         assert_eq!((all.step(Step::Get).len(), all.of_span(Span::Notified).len()), (2, 2));
         assert_eq!((all.errors["busy"], all.silence_ns_max), (2, 3_000));
+    }
+
+    #[test]
+    fn a_success_counts_in_the_interval_in_which_it_ended() {
+        let config = LoadConfig::new(crate::scenario::Scenario::CacheGet, (1, 1));
+        let threads = [[100, 900, 1_200], [100, 200, 300]].map(|ended_ms| {
+            let mut record = Record::for_load(&LoadConfig { intervals: 2, ..config.clone() });
+            record.begin(0);
+            ended_ms.into_iter().for_each(|ms| record.success(Step::Get, 0, ms * 1_000_000));
+            record
+        });
+
+        let all = Record::merge(threads.into());
+        assert_eq!(Vec::from_iter(all.intervals.iter().map(Histogram::len)), [4, 1]);
     }
 
     #[test]

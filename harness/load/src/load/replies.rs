@@ -203,8 +203,11 @@ impl Core {
         let known = Code::from_number(code);
         match known {
             Some(Code::KeyUnknown) if slot.step == Step::Get => {
-                let verdict = self.check_cache.missing(slot.key, slot.floor);
-                self.violations.take(verdict);
+                let verdict = match self.has_keys {
+                    true => Err(Violation::key_lost(slot.key)),
+                    false => self.check_cache.missing(slot.key, slot.floor),
+                };
+                self.violations.take_for_key(slot.key, verdict);
                 self.succeed(index);
             }
             Some(Code::QueueEmpty) if slot.step == Step::Receive => self.end(index, Step::Receive),
@@ -281,7 +284,7 @@ impl Core {
 
     fn first(&mut self) -> Step {
         let random = self.draw();
-        self.scenario.first(random)
+        self.cycle.first(random)
     }
 
     fn succeed(&mut self, index: u32) {
@@ -300,13 +303,19 @@ impl Core {
                 if slot.step == Step::Acquire && slot.sent_ns < released_ns {
                     self.record.span(Span::HandOver, released_ns, self.now_ns);
                 }
+                // In an open loop, the write waits for its turn in the schedule, which would hide
+                // the time that the two requests take.
+                if slot.step == Step::Put && self.scenario.writes_what_it_read() && !self.open_loop
+                {
+                    self.record.span(Span::ReadModifyWrite, slot.previous_begun_ns, self.now_ns);
+                }
             }
         }
         let next = match self.lock_sets.is_empty() {
             true if !self.batches.is_empty() => self.batches[index as usize].next(),
             true => {
                 let (done, random) = (slot.step, self.draw());
-                self.scenario.next(done, random)
+                self.cycle.next(done, random)
             }
             false => self.next_in_lock_set(index),
         };

@@ -57,6 +57,8 @@ pub struct Slot {
     pub attempts: u32,
     /// The step's scheduled start, in nanoseconds. Latency counts from here.
     pub begun_ns: u64,
+    /// The `begun_ns` of the slot's previous step.
+    pub previous_begun_ns: u64,
     /// The time at which the slot took up the step. It is later than `begun_ns` if an open loop is
     /// behind its schedule.
     pub started_ns: u64,
@@ -93,6 +95,7 @@ impl Slot {
             sequence: 0,
             attempts: 0,
             begun_ns: 0,
+            previous_begun_ns: 0,
             started_ns: 0,
             sent_ns: 0,
             lock,
@@ -150,8 +153,10 @@ pub(super) struct RequestInputs<'a> {
     pub lock_set: Option<&'a LockSet>,
     /// The slot's message batch, if it has one.
     pub batch: Option<&'a Batch>,
-    /// The queue's name.
+    /// The name of the plain queue or topic.
     pub queue: &'a [u8],
+    /// The name of the queue from which a batch is received.
+    pub source: &'a [u8],
     /// The keys and the payload buffer.
     pub dataset: &'a mut Dataset,
 }
@@ -212,7 +217,8 @@ fn request<'a>(slot: &Slot, inputs: &'a mut RequestInputs<'_>) -> Request<'a> {
             QueueAck { call, id, delivery, name: queue }.into()
         }
         Step::Send | Step::Receive | Step::AckBatch => {
-            inputs.batch.expect("a sending slot has a batch").request(slot.step, call, queue)
+            let name = if slot.step == Step::Send { *queue } else { inputs.source };
+            inputs.batch.expect("a sending slot has a batch").request(slot.step, call, name)
         }
         Step::Put => {
             dataset.stamp(u64::from(slot.key), slot.stamp);

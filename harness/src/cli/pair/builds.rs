@@ -7,6 +7,7 @@
 
 use super::{NODES_CPU, Sampler, cpu_seconds};
 use crate::cli::cluster::{cluster_config, data_dir};
+use crate::cli::units;
 use crate::cli::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::load::{Access, LoadConfig, Owners};
@@ -35,11 +36,11 @@ pub(in crate::cli) struct PairArguments {
     /// repeated.
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
     after_flag: Vec<String>,
-    /// The scenarios to run.
+    /// The scenarios to run. Those on topics need servers of version 0.4.0 or later.
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "locks,queue,cache-put,cache-get",
+        default_value = "locks,plain-queue,cache-put,cache-get",
         value_name = "S[,S...]"
     )]
     scenario: Vec<Scenario>,
@@ -55,14 +56,14 @@ pub(in crate::cli) struct PairArguments {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     lives: u32,
     /// The number of keys in the cache scenarios.
-    #[arg(long, default_value_t = 20_000, value_name = "N")]
+    #[arg(long, default_value_t = 20_000, value_name = "N", value_parser = units::count::<usize>)]
     keys: usize,
     /// The number of measurement rounds after each start of the clusters.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// The length of each measurement, in seconds. Each is preceded by a warm-up that is half as
     /// long.
-    #[arg(long, default_value_t = 1.0, value_name = "T")]
+    #[arg(long, default_value_t = 1.0, value_name = "T", value_parser = units::seconds)]
     seconds: f64,
 }
 

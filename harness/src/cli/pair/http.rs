@@ -11,6 +11,7 @@
 
 use super::{NODES_CPU, Sampler, cpu_seconds, rounds};
 use crate::cli::cluster::{cluster_config, data_dir};
+use crate::cli::units;
 use crate::cli::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::load::clients::library::write_keys;
@@ -39,10 +40,10 @@ pub(in crate::cli) struct HttpArguments {
     rounds: u32,
     /// The length of each measurement. In a soak test, a workload runs for 5 times this length
     /// between two baseline samples of puts.
-    #[arg(long, default_value_t = 2, value_name = "T", value_parser = value_parser!(u64).range(1..=3_600))]
+    #[arg(long, default_value_t = 2, value_name = "T", value_parser = units::within(units::whole_seconds, 1..=3_600))]
     seconds: u64,
     /// The number of keys.
-    #[arg(long, default_value_t = 100_000, value_name = "N")]
+    #[arg(long, default_value_t = 100_000, value_name = "N", value_parser = units::count::<usize>)]
     keys: usize,
     /// Run a soak test that alternates between these workloads, and report each minute [default:
     /// both]
@@ -50,7 +51,7 @@ pub(in crate::cli) struct HttpArguments {
     #[arg(default_missing_value = "locks,keyed", conflicts_with = "rounds")]
     soak: Vec<Soaked>,
     /// The length of the soak test, in seconds.
-    #[arg(long, default_value_t = 600, value_name = "T", requires = "soak")]
+    #[arg(long, default_value_t = 600, value_name = "T", requires = "soak", value_parser = units::whole_seconds)]
     soak_seconds: u64,
 }
 

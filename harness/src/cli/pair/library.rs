@@ -4,6 +4,7 @@
 
 use super::{Sampler, rounds};
 use crate::cli::cluster::{cluster_config, data_dir};
+use crate::cli::units;
 use crate::cli::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::cluster::usage::Usage;
@@ -32,10 +33,10 @@ pub(in crate::cli) struct LibraryArguments {
     rounds: u32,
     /// The duration of each measurement, in seconds. A warm-up of a third of that duration precedes
     /// it.
-    #[arg(long, default_value_t = 1.0, value_name = "T")]
+    #[arg(long, default_value_t = 1.0, value_name = "T", value_parser = units::seconds)]
     seconds: f64,
     /// The number of keys.
-    #[arg(long, default_value_t = 100_000, value_name = "N")]
+    #[arg(long, default_value_t = 100_000, value_name = "N", value_parser = units::count::<usize>)]
     keys: usize,
     /// The number of I/O threads of the library's client.
     #[arg(long, default_value_t = 1, value_name = "N")]

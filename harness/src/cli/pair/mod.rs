@@ -92,9 +92,3 @@ fn rounds(count: u32) -> impl Iterator<Item = u32> {
 fn cpu_seconds(cluster: &Cluster) -> f64 {
     cluster.usages().iter().map(|node| node.cpu_seconds).sum()
 }
-
-/// Parses the duration of one measurement, in seconds.
-fn seconds(text: &str) -> Result<f64, &'static str> {
-    let seconds = text.parse().ok().filter(|seconds| *seconds > 0.0 && *seconds <= 1e6);
-    seconds.ok_or("expected more than 0 and at most 1,000,000 seconds")
-}

@@ -3,6 +3,7 @@
 
 use crate::chaos::kills;
 use crate::cli::cluster::{cluster_config, data_dir};
+use crate::cli::units;
 use crate::cli::{ClusterArguments, Failure};
 use crate::cluster::{Cluster, ClusterConfig};
 use crate::load::clients::near::{self, Mix};
@@ -35,13 +36,13 @@ pub(in crate::cli) struct NearArguments {
     #[arg(value_parser = clap::value_parser!(u32).range(0..=1_000))]
     writes: Vec<u32>,
     /// The number of keys. Reads and writes choose them by the same Zipf distribution.
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 10_000, value_parser = units::within(units::count, 1..=u32::MAX))]
     keys: u32,
     /// The number of pairs of measurements for each workload; 0 = measure only failover.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
     /// The duration of one measurement in milliseconds. A warm-up of half that time precedes it.
-    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 1_000, value_parser = units::within(units::millis, 1..=u64::MAX))]
     millis: u64,
     /// The number of failover rounds. Each kills a leader once with near caches and once without; 0
     /// = measure only throughput.

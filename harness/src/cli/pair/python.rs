@@ -1,9 +1,10 @@
 //! `tercet-bench python` compares the Python package with redis-py on Valkey. One `worker.py`
 //! process takes all samples.
 
+use super::Sampler;
 use super::systems::{Port, Systems, SystemsArguments, nodes};
-use super::{Sampler, seconds};
 use crate::cli::Failure;
+use crate::cli::units;
 use crate::report::ratios;
 use clap::{Args, value_parser};
 use paired::{Comparison, Goal};
@@ -33,7 +34,7 @@ pub(in crate::cli) struct PythonArguments {
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
     /// The length of each measurement.
-    #[arg(long, default_value_t = 0.75, value_name = "T", value_parser = seconds)]
+    #[arg(long, default_value_t = 0.75, value_name = "T", value_parser = units::seconds)]
     seconds: f64,
     /// Print only the rows, as JSON.
     #[arg(long)]

@@ -6,8 +6,9 @@
 
 use super::program::{Program, find, version};
 use super::systems::{POLL_INTERVAL, Port, Systems, SystemsArguments, TIMEOUT, nodes};
-use super::{Sampler, rounds, seconds};
+use super::{Sampler, rounds};
 use crate::cli::Failure;
+use crate::cli::units;
 use crate::cluster::Credentials;
 use crate::cluster::resp::{Reply, Resp};
 use crate::cluster::usage::Usage;
@@ -49,10 +50,10 @@ pub(in crate::cli) struct RedisArguments {
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
     /// The approximate duration of each measurement, in seconds.
-    #[arg(long, default_value_t = 2.0, value_name = "T", value_parser = seconds)]
+    #[arg(long, default_value_t = 2.0, value_name = "T", value_parser = units::seconds)]
     seconds: f64,
     /// The size of each value, in bytes.
-    #[arg(long, default_value_t = 128, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 128, value_name = "N", value_parser = units::within(units::bytes, 1..=u32::MAX))]
     value_bytes: u32,
 }
 

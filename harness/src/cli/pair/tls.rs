@@ -12,6 +12,7 @@
 
 use super::{NODES_CPU, Sampler, cpu_seconds, rounds};
 use crate::cli::cluster::{cluster_config, data_dir};
+use crate::cli::units;
 use crate::cli::{ClusterArguments, Failure};
 use crate::cluster::{Cluster, Servers};
 use crate::load::clients::library::write_keys;
@@ -44,10 +45,10 @@ pub(in crate::cli) struct TlsArguments {
     rounds: u32,
     /// The length of each measurement, in seconds. Each is preceded by a warm-up that is half as
     /// long.
-    #[arg(long, default_value_t = 1.0, value_name = "T")]
+    #[arg(long, default_value_t = 1.0, value_name = "T", value_parser = units::seconds)]
     seconds: f64,
     /// The number of keys.
-    #[arg(long, default_value_t = 20_000, value_name = "N")]
+    #[arg(long, default_value_t = 20_000, value_name = "N", value_parser = units::count::<usize>)]
     keys: usize,
 }
 

@@ -19,12 +19,12 @@
 use super::super::keys::Keys;
 use super::super::names::Names;
 use super::super::record::Record;
-use super::super::{Access, Dataset, Via};
+use super::super::{Access, Dataset, Via, topics};
 use super::{
     Listener, LoadConfig, LoadError, LoadReport, SharedPhase, THREADS_MAX, http, library, since,
 };
 use crate::checks::{QueueCheck, SeenCheck, Violation, Violations};
-use crate::scenario::{Scenario, Step};
+use crate::scenario::{Scenario, Span, Step};
 use async_executor::LocalExecutor;
 use futures_lite::future::block_on;
 use std::cell::RefCell;
@@ -32,17 +32,6 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use wire::random::Random;
-
-/// The scenarios that workers can run.
-const SCENARIOS: [Scenario; 7] = [
-    Scenario::Locks,
-    Scenario::Queue,
-    Scenario::CachePut,
-    Scenario::CacheGet,
-    Scenario::CacheMixed,
-    Scenario::Mixed,
-    Scenario::Http,
-];
 
 /// One worker's access to the cluster. A method's error string is the label under which the report
 /// counts the failure.
@@ -57,18 +46,21 @@ pub(super) trait Caller: Send {
     async fn push(&mut self, queue: &[u8], payload: Vec<u8>) -> Result<(), String>;
     /// Pops a message, and returns its delivery number and payload.
     async fn pop(&mut self, queue: &[u8]) -> Result<(u32, Self::Bytes), String>;
-    /// Acknowledges the message that was popped last.
+    /// Acknowledges the message that was popped or received last.
     async fn ack(&mut self, queue: &[u8]) -> Result<(), String>;
+    async fn send(&mut self, topic: &[u8], payload: Vec<u8>) -> Result<(), String>;
+    /// Like `pop`, from the topic's subscription.
+    async fn receive(&mut self, topic: &[u8]) -> Result<(u32, Self::Bytes), String>;
     /// Writes a key, and returns its new version.
     async fn put(&mut self, key: &[u8], value: Vec<u8>) -> Result<u64, String>;
-    /// Reads a key that exists, and returns its version and value.
-    async fn get(&mut self, key: &[u8]) -> Result<(u64, Self::Bytes), String>;
+    /// Reads a key, and returns its version and value if it exists.
+    async fn get(&mut self, key: &[u8]) -> Result<Option<(u64, Self::Bytes)>, String>;
 
-    /// Like `get`, for several keys.
+    /// Like `get`, for several keys, which must exist.
     async fn get_many(&mut self, keys: &[&[u8]]) -> Result<Vec<(u64, Self::Bytes)>, String> {
         let mut entries = Vec::new();
         for key in keys {
-            entries.push(self.get(key).await?);
+            entries.push(self.get(key).await?.ok_or("key-unknown")?);
         }
         Ok(entries)
     }
@@ -114,11 +106,7 @@ struct Worker<'a, C> {
 
 /// Validates the settings that are specific to `--via library` and `--via http`.
 pub(in crate::load) fn check(config: &LoadConfig, via: Via) -> Result<(), String> {
-    let LoadConfig { scenario, connections, depth, .. } = *config;
-    if !SCENARIOS.contains(&scenario) {
-        let all = SCENARIOS.map(Scenario::name).join(", ");
-        return Err(format!("--via {via} cannot run this scenario; it runs {all}"));
-    }
+    let LoadConfig { connections, depth, .. } = *config;
     if config.rate.is_some() {
         return Err(format!("--via {via} takes no --rate"));
     }
@@ -146,32 +134,40 @@ pub(in crate::load) fn run(
     if workload.scenario.preloads_keys() && !access.has_keys {
         library::write_all(&client, &workload.dataset)?;
     }
-    let workers = config.connections * config.depth;
-    if access.via == Via::Http {
-        client.close();
-        return workload.run(http::connect(&servers, workers)?, progress);
+    if workload.scenario.uses_topics() {
+        topics::create(&servers, &workload.queues)?;
     }
-    let style = if config.depth == 1 { library::Style::Blocking } else { library::Style::Async };
-    let callers = (0..workers).map(|_| library::LibraryCaller::new(&client, style));
-    let report = workload.run(callers.collect(), progress);
-    client.close();
-    report
+    workload.shared_phase.await_start(config, progress)?;
+
+    let workers = config.connections * config.depth;
+    let report = if access.via == Via::Http {
+        client.close();
+        workload.run(http::connect(&servers, workers)?, progress)?
+    } else {
+        let style =
+            if config.depth == 1 { library::Style::Blocking } else { library::Style::Async };
+        let callers = (0..workers).map(|_| library::LibraryCaller::new(&client, style));
+        let report = workload.run(callers.collect(), progress);
+        client.close();
+        report?
+    };
+
+    if workload.scenario.uses_topics() {
+        topics::delete(&servers, &workload.queues)?;
+    }
+    Ok(report)
 }
 
 impl<'a> Workload<'a> {
     fn new(config: &'a LoadConfig, access: &Access<'a>, shards: u32) -> Workload<'a> {
         let Access { prefix, keys_per_get, .. } = *access;
         let run = RandomState::new().hash_one(config.seed);
-        let scenario = match config.scenario {
-            Scenario::Http => Scenario::Mixed,
-            scenario => scenario,
-        };
-        let keys = Keys::numbered(prefix, config.keys, shards);
+        let keys = Keys::numbered(prefix, config.keys, shards).distributed(config.distribution());
         Workload {
             config,
             prefix,
             keys_per_get,
-            scenario,
+            scenario: config.scenario,
             shards,
             shared_phase: SharedPhase::default(),
             begun: Instant::now(),
@@ -218,7 +214,8 @@ impl<'a> Workload<'a> {
 
     /// Runs one worker for each of `callers` on this thread. The workers are numbered from `first`.
     fn run_thread<C: Caller>(&self, first: usize, callers: Vec<C>) -> Tally {
-        let tally = RefCell::new(Tally::default());
+        let tally =
+            RefCell::new(Tally { record: Record::for_load(self.config), ..Tally::default() });
         let mut workers: Vec<_> = (first..)
             .zip(callers)
             .map(|(number, caller)| Worker::new(self, &tally, number as u32, caller))
@@ -271,13 +268,18 @@ impl<'a, C: Caller> Worker<'a, C> {
 
     async fn run(&mut self) {
         let Workload { scenario, shared_phase, begun, .. } = self.workload;
-        let mut step = scenario.first(self.random.draw());
-        while !(step.holds_nothing_before() && shared_phase.is_over()) {
+        let cycle = self.workload.config.cycle();
+        let mut step = cycle.first(self.random.draw());
+        let mut previous_begun_ns = 0;
+
+        // Nothing drains the queues afterwards, so a worker receives once for each of its sends.
+        let may_end_before = |step: Step| step.holds_nothing_before() && step != Step::Receive;
+        while !(may_end_before(step) && shared_phase.is_over()) {
             let begun_ns = since(*begun);
             let outcome = self.call(step).await;
             let tally = &mut *self.tally.borrow_mut();
             match outcome {
-                Ok(verdict) => tally.violations.take(verdict),
+                Ok(verdict) => tally.violations.take_for_key(self.key, verdict),
                 Err(error) => return tally.record.error(&error),
             }
             if shared_phase.is_measuring() {
@@ -287,8 +289,12 @@ impl<'a, C: Caller> Worker<'a, C> {
                 let ended_ns = since(*begun);
                 let operations = if step == Step::Get { self.workload.keys_per_get } else { 1 };
                 (0..operations).for_each(|_| tally.record.success(step, begun_ns, ended_ns));
+                if step == Step::Put && scenario.writes_what_it_read() {
+                    tally.record.span(Span::ReadModifyWrite, previous_begun_ns, ended_ns);
+                }
             }
-            step = scenario.next(step, self.random.draw());
+            previous_begun_ns = begun_ns;
+            step = cycle.next(step, self.random.draw());
         }
     }
 
@@ -306,19 +312,26 @@ impl<'a, C: Caller> Worker<'a, C> {
                 }
             }
             Step::Release => self.caller.release(&self.lock).await?,
-            Step::Push => {
+            Step::Push | Step::Send => {
                 let number = workload.messages().new_message();
-                self.caller.push(queue, dataset.value(number, dataset.run)).await?;
+                let payload = dataset.value(number, dataset.run);
+                match step {
+                    Step::Send => self.caller.send(queue, payload).await?,
+                    _ => self.caller.push(queue, payload).await?,
+                }
                 workload.messages().pushed(number);
             }
-            Step::Pop => {
-                let (delivery, payload) = self.caller.pop(queue).await?;
+            Step::Pop | Step::Receive => {
+                let (delivery, payload) = match step {
+                    Step::Receive => self.caller.receive(queue).await?,
+                    _ => self.caller.pop(queue).await?,
+                };
                 let marks = dataset.marks(payload.as_ref()).filter(|(_, run)| *run == dataset.run);
                 self.popped = marks.map(|(number, _)| number);
                 let number = self.popped.unwrap_or(u64::MAX);
                 return Ok(workload.messages().delivered(number, delivery));
             }
-            Step::Ack => {
+            Step::Ack | Step::AckBatch => {
                 self.caller.ack(queue).await?;
                 if let Some(number) = self.popped {
                     workload.messages().acked(number);
@@ -333,8 +346,8 @@ impl<'a, C: Caller> Worker<'a, C> {
     }
 
     async fn put(&mut self) -> Result<Result<(), Violation>, String> {
-        let Workload { dataset, versions, .. } = self.workload;
-        let key = self.draw_key();
+        let Workload { dataset, versions, scenario, .. } = self.workload;
+        let key = if scenario.writes_what_it_read() { self.key } else { self.draw_key() };
         let (floor, value) = (versions.floor(key), dataset.value(key.into(), self.random.draw()));
         let version = self.caller.put(dataset.keys.name(key), value).await?;
         Ok(versions.wrote(key, floor, version))
@@ -345,7 +358,8 @@ impl<'a, C: Caller> Worker<'a, C> {
         // The `mixed` scenario preloads no keys, so the worker reads the key of its last put.
         let key = if scenario.preloads_keys() { self.draw_key() } else { self.key };
         let floor = versions.floor(key);
-        let (version, value) = self.caller.get(dataset.keys.name(key)).await?;
+        let entry = self.caller.get(dataset.keys.name(key)).await?;
+        let Some((version, value)) = entry else { return Ok(Err(Violation::key_lost(key))) };
         Ok(self.workload.check_read(key, floor, version, value.as_ref()))
     }
 
@@ -364,8 +378,7 @@ impl<'a, C: Caller> Worker<'a, C> {
     }
 
     fn draw_key(&mut self) -> u32 {
-        let keys = self.workload.dataset.keys.in_shard(self.shard);
-        self.key = keys.start + self.random.below(u64::from(keys.end - keys.start)) as u32;
+        self.key = self.workload.dataset.keys.draw(self.shard, &mut self.random);
         self.key
     }
 }

@@ -2,6 +2,7 @@
 //! would.
 
 use super::super::slot::POP_WAIT_MS;
+use super::super::topics::SUBSCRIPTION;
 use super::callers::Caller;
 use super::{DEADLINE, LoadError};
 use crate::cluster::ask::Ask;
@@ -11,6 +12,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_encode
 use std::io;
 use std::net::SocketAddr;
 use std::str::FromStr;
+use wire::Code;
 use wire::message::{Status, StatusReply};
 
 /// The bytes that are escaped when a name is a segment of a path.
@@ -68,6 +70,17 @@ impl HttpCaller {
         let answer = self.http.ask(line, body).map_err(|why| why.to_string())?;
         if answer.status >= 300 { Err(answer.text("/title")) } else { Ok(answer) }
     }
+
+    /// Pops a message. `parameters` is appended to the query.
+    fn pop_with(&mut self, queue: &[u8], parameters: &str) -> Result<(u32, Vec<u8>), String> {
+        let target = format!("/v1/queues/{}/pop?wait={POP_WAIT_MS}ms{parameters}", segment(queue));
+        let popped = self.ask(&format!("POST {target}\nAccept: application/octet-stream"), b"")?;
+        self.receipt = popped.header("tercet-receipt").ok_or("queue-empty")?.into();
+
+        // An `application/octet-stream` response has no delivery number. Report `u32::MAX`, which
+        // the queue checker exempts from its duplicate check.
+        Ok((u32::MAX, popped.body))
+    }
 }
 
 impl Caller for HttpCaller {
@@ -90,15 +103,15 @@ impl Caller for HttpCaller {
     }
 
     async fn pop(&mut self, queue: &[u8]) -> Result<(u32, Vec<u8>), String> {
-        let line = format!(
-            "POST /v1/queues/{}/pop?wait={POP_WAIT_MS}ms\nAccept: application/octet-stream",
-            segment(queue)
-        );
-        let popped = self.ask(&line, b"")?;
-        self.receipt = popped.header("tercet-receipt").ok_or("queue-empty")?.into();
-        // An `application/octet-stream` response has no delivery number. Report `u32::MAX`, which
-        // the queue checker exempts from its duplicate check.
-        Ok((u32::MAX, popped.body))
+        self.pop_with(queue, "")
+    }
+
+    async fn send(&mut self, topic: &[u8], payload: Vec<u8>) -> Result<(), String> {
+        self.push(topic, payload).await
+    }
+
+    async fn receive(&mut self, topic: &[u8]) -> Result<(u32, Vec<u8>), String> {
+        self.pop_with(topic, &format!("&subscription={SUBSCRIPTION}"))
     }
 
     async fn ack(&mut self, queue: &[u8]) -> Result<(), String> {
@@ -110,9 +123,12 @@ impl Caller for HttpCaller {
         version(&self.ask(&format!("PUT /v1/cache/{}", segment(key)), &value)?)
     }
 
-    async fn get(&mut self, key: &[u8]) -> Result<(u64, Vec<u8>), String> {
-        let read = self.ask(&format!("GET /v1/cache/{}", segment(key)), b"")?;
-        Ok((version(&read)?, read.body))
+    async fn get(&mut self, key: &[u8]) -> Result<Option<(u64, Vec<u8>)>, String> {
+        match self.ask(&format!("GET /v1/cache/{}", segment(key)), b"") {
+            Ok(read) => Ok(Some((version(&read)?, read.body))),
+            Err(title) if title == Code::KeyUnknown.slug() => Ok(None),
+            Err(title) => Err(title),
+        }
     }
 }
 

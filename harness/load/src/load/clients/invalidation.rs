@@ -88,7 +88,7 @@ fn rounds(
                 || seen.missing(0, written),
                 |entry| seen.saw(0, written, entry.version),
             );
-            violations.take(verdict);
+            violations.take_for_key(0, verdict);
         }
         if is_measuring {
             if !was_measuring {

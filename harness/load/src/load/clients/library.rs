@@ -2,11 +2,14 @@
 
 use super::super::keys::Keys;
 use super::super::slot::{ACQUIRE_WAIT_MS, POP_WAIT_MS, VISIBILITY_MS};
+use super::super::topics::SUBSCRIPTION;
 use super::super::{Access, Dataset};
 use super::callers::Caller;
 use super::{DEADLINE, LoadError, name_of};
 use crate::cluster::Servers;
-use client::{Cache, Client, Config, Error, LockGuard, Message, Pending, Queue};
+use client::topic::{self, ConsumerOptions, Topic};
+use client::{Cache, Client, Config, Error, LockGuard, Message, Operation, Pending, Queue};
+use serde_json::Value;
 use std::collections::{BTreeSet, VecDeque};
 use std::ffi::OsString;
 use std::io;
@@ -31,13 +34,21 @@ pub(super) struct LibraryCaller {
     style: Style,
     /// The handle of the worker's only queue, created at its first use.
     queue: Option<Queue>,
+    /// Like `queue`, for a worker that uses a topic.
+    topic: Option<TopicHandles>,
     guard: Option<LockGuard>,
-    message: Option<Message>,
+    message: Option<Received>,
+}
+
+struct TopicHandles {
+    topic: Topic,
+    subscription: Topic,
 }
 
 /// A received message or cache entry, kept whole so that its bytes can be checked without a copy.
 pub(super) enum Received {
     Message(Message),
+    FromTopic(Box<topic::Received>),
     Entry(client::Entry),
 }
 
@@ -71,6 +82,24 @@ pub fn delete_all(access: &Access<'_>) -> Result<(usize, usize), Error> {
     }
     client.close();
     Ok((entries.len(), queues.len()))
+}
+
+/// Returns the status document of each node that answers.
+pub fn statuses(servers: &Servers) -> Vec<Value> {
+    if servers.addresses.is_empty() {
+        return Vec::new();
+    }
+
+    let Ok(client) = connect(servers) else { return Vec::new() };
+    let status = |address: &str| {
+        let text = client.transport().probe(address).ok()?.status?;
+        serde_json::from_str(&text).ok()
+    };
+
+    let (nodes, _) = client.topology();
+    let statuses = nodes.iter().filter_map(|node| status(&node.address)).collect();
+    client.close();
+    statuses
 }
 
 /// Returns the number of threads that a client adds to this process, counted after it has sent a
@@ -138,16 +167,31 @@ impl Style {
         };
         outcome.map_err(|error| name_of(&error))
     }
+
+    async fn complete<T>(self, operation: Operation<T>) -> Result<T, String> {
+        let outcome = match self {
+            Style::Blocking => operation.wait(),
+            Style::Async => operation.await,
+        };
+        outcome.map_err(|error| name_of(&error))
+    }
 }
 
 impl LibraryCaller {
     pub fn new(client: &Client, style: Style) -> LibraryCaller {
         let (client, cache) = (client.clone(), client.cache());
-        LibraryCaller { client, cache, style, queue: None, guard: None, message: None }
+        LibraryCaller { client, cache, style, queue: None, topic: None, guard: None, message: None }
     }
 
     fn queue(&mut self, name: &[u8]) -> &Queue {
         self.queue.get_or_insert_with(|| self.client.queue(name))
+    }
+
+    fn topic(&mut self, name: &[u8]) -> &TopicHandles {
+        self.topic.get_or_insert_with(|| {
+            let topic = self.client.topic(name);
+            TopicHandles { subscription: topic.subscription(SUBSCRIPTION), topic }
+        })
     }
 }
 
@@ -172,22 +216,41 @@ impl Caller for LibraryCaller {
     async fn pop(&mut self, queue: &[u8]) -> Result<(u32, Received), String> {
         let call = self.queue(queue).pop(millis(VISIBILITY_MS), millis(POP_WAIT_MS));
         let message = self.style.finish(call).await?.ok_or("queue-empty")?;
-        self.message = Some(message.clone());
+        self.message = Some(Received::Message(message.clone()));
         Ok((message.delivery, Received::Message(message)))
     }
 
     async fn ack(&mut self, _: &[u8]) -> Result<(), String> {
-        let message = self.message.take().expect("an ack follows a pop");
-        self.style.finish(message.ack()).await
+        let call = match self.message.take() {
+            Some(Received::Message(message)) => message.ack(),
+            Some(Received::FromTopic(message)) => message.ack(),
+            _ => unreachable!("an ack follows a pop or a receive"),
+        };
+        self.style.finish(call).await
+    }
+
+    async fn send(&mut self, topic: &[u8], payload: Vec<u8>) -> Result<(), String> {
+        let operation = self.topic(topic).topic.send(payload);
+        self.style.complete(operation).await.map(drop)
+    }
+
+    async fn receive(&mut self, topic: &[u8]) -> Result<(u32, Received), String> {
+        let visibility = millis(VISIBILITY_MS);
+        let options = ConsumerOptions { visibility, ..ConsumerOptions::DEFAULT };
+        let operation = self.topic(topic).subscription.pop(options, millis(POP_WAIT_MS));
+        let message = Box::new(self.style.complete(operation).await?.ok_or("queue-empty")?);
+
+        self.message = Some(Received::FromTopic(message.clone()));
+        Ok((message.delivery, Received::FromTopic(message)))
     }
 
     async fn put(&mut self, key: &[u8], value: Vec<u8>) -> Result<u64, String> {
         self.style.finish(self.cache.put(key, value).send()).await
     }
 
-    async fn get(&mut self, key: &[u8]) -> Result<(u64, Received), String> {
-        let entry = self.style.finish(self.cache.get(key)).await?.ok_or("key-unknown")?;
-        Ok((entry.version, Received::Entry(entry)))
+    async fn get(&mut self, key: &[u8]) -> Result<Option<(u64, Received)>, String> {
+        let entry = self.style.finish(self.cache.get(key)).await?;
+        Ok(entry.map(|entry| (entry.version, Received::Entry(entry))))
     }
 
     async fn get_many(&mut self, keys: &[&[u8]]) -> Result<Vec<(u64, Received)>, String> {
@@ -204,6 +267,7 @@ impl AsRef<[u8]> for Received {
     fn as_ref(&self) -> &[u8] {
         match self {
             Received::Message(message) => &message.payload,
+            Received::FromTopic(message) => &message.payload,
             Received::Entry(entry) => &entry.value,
         }
     }

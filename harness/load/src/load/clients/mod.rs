@@ -48,7 +48,7 @@ pub(super) fn run(
 ) -> Result<LoadReport, LoadError> {
     match config.scenario {
         Scenario::NearCache | Scenario::NearCacheOff => {
-            near::run(config, near::Mix::DEFAULT, servers, progress)
+            near::run(config, near::Mix::of(config), servers, progress)
         }
         Scenario::Invalidation => invalidation::run(config, servers, progress),
         Scenario::Watch => watch::run(config, servers, progress),
@@ -112,7 +112,7 @@ impl SharedPhase {
 
     /// Warms up, measures, and ends the load. Returns the duration of the measurement.
     fn run(&self, config: &LoadConfig, progress: Listener<'_>) -> Result<Duration, LoadError> {
-        let outcome = self.wait("warm-up", config.warmup, progress).and_then(|_| {
+        let outcome = self.wait("warm-up", config.warmup_left(), progress).and_then(|_| {
             // Switch to measuring only from the warm-up, so that a load which another thread has
             // ended stays ended.
             let _ = self.0.compare_exchange(0, MEASURING, Ordering::Relaxed, Ordering::Relaxed);
@@ -121,6 +121,11 @@ impl SharedPhase {
         self.end();
         progress(Progress { phase: "winding down", done: 1.0, ops: 0 });
         outcome
+    }
+
+    /// Waits for the start time of a prepared load.
+    fn await_start(&self, config: &LoadConfig, progress: Listener<'_>) -> Result<(), LoadError> {
+        self.wait("waiting for the start", config.start_delay()?, progress).map(drop)
     }
 
     fn wait(

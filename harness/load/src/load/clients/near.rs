@@ -10,7 +10,7 @@
 //!
 //! Suppose that `a` clients together make `r` reads and `w` writes of a key. Each near cache then
 //! sees `r / a` reads, but is invalidated by all `w` writes. Its hit rate is therefore at most
-//! `r / (r + a * w)`, whatever its capacity and the key distribution ([`hit_rate_max`]).
+//! `r / (r + a * w)`, whatever its capacity and the key distribution ([`Mix::hit_rate_max`]).
 
 use super::super::names::Names;
 use super::super::record::Record;
@@ -18,7 +18,7 @@ use super::{Listener, LoadConfig, LoadError, LoadReport};
 use super::{PIPELINE_DEPTH, SharedPhase, connect, name_of, since};
 use crate::checks::{SeenCheck, Violation, Violations};
 use crate::cluster::Servers;
-use crate::scenario::{Scenario, Step};
+use crate::scenario::{Distribution, Scenario, Step};
 use crate::zipf::Zipf;
 use client::{Client, Error, NearCache};
 use std::collections::VecDeque;
@@ -27,10 +27,6 @@ use wire::random::Random;
 
 /// The capacity of each near cache, in bytes.
 pub const NEAR_BYTES_MAX: usize = 16 << 20;
-/// The percentage of operations that are writes. The rest are reads.
-pub const WRITES_IN_HUNDRED: u64 = 5;
-/// The exponent of the Zipf distribution of keys.
-pub const SKEW: f64 = 0.99;
 /// The number of keys that are candidates for preloading, starting with the most popular. Each near
 /// cache preloads a random subset of them, so that it starts near its steady-state hit rate.
 const READ_BEFORE: usize = 10_000;
@@ -45,8 +41,11 @@ pub struct Mix {
 }
 
 impl Mix {
-    /// The mix of the scenarios `near-cache` and `near-cache-off`.
-    pub const DEFAULT: Mix = Mix { writes_in_thousand: 10 * WRITES_IN_HUNDRED as u32 };
+    /// Returns the mix that is closest to a load's read ratio.
+    pub fn of(config: &LoadConfig) -> Mix {
+        let writes = 1.0 - config.read_ratio().unwrap_or(1.0);
+        Mix { writes_in_thousand: (writes * 1_000.0).round() as u32 }
+    }
 
     /// Returns the highest hit rate that this mix allows when there are `near_caches` near caches.
     pub fn hit_rate_max(self, near_caches: usize) -> f64 {
@@ -74,12 +73,6 @@ impl Hits {
         self.hits += other.hits;
         self.reads += other.reads;
     }
-}
-
-/// Returns the highest hit rate that the default mix allows when there are `near_caches` near
-/// caches.
-pub fn hit_rate_max(near_caches: usize) -> f64 {
-    Mix::DEFAULT.hit_rate_max(near_caches)
 }
 
 /// The state that all threads share.
@@ -122,7 +115,7 @@ pub fn run(
         shared_phase: SharedPhase::default(),
         begun: Instant::now(),
         keys,
-        wanted: Zipf::new(config.keys, SKEW),
+        wanted: Zipf::new(config.keys, config.distribution().map_or(0.0, Distribution::skew)),
         seen: SeenCheck::new(config.keys),
     };
     let is_on = config.scenario == Scenario::NearCache;
@@ -215,7 +208,8 @@ impl Workload<'_> {
 
     /// Reads and writes until the load is over.
     fn work(&self, client: &Client, near: Option<&NearCache>, mut random: Random) -> Work {
-        let (cache, mut work) = (client.cache(), Work::default());
+        let cache = client.cache();
+        let mut work = Work { record: Record::for_load(self.config), ..Work::default() };
         let mut was_measuring = false;
         while !self.shared_phase.is_over() {
             let key = self.wanted.draw(&mut random);
@@ -233,7 +227,7 @@ impl Workload<'_> {
                 read.map(|entry| entry.map(|entry| entry.version))
             };
             let ended = since(self.begun);
-            work.violations.take(self.judge(key, floor, &outcome, writes));
+            work.violations.take_for_key(key, self.judge(key, floor, &outcome, writes));
             if !is_measuring {
                 continue;
             }
@@ -302,13 +296,14 @@ mod tests {
 
     #[test]
     fn no_near_caches_hit_more_often_than_their_writes_allow() {
-        assert_eq!(hit_rate_max(1), 0.95);
+        let mix = Mix::of(&LoadConfig::new(Scenario::NearCache, (1, 1)));
+        assert_eq!(mix.hit_rate_max(1), 0.95);
         for near_caches in [1, 2, 16] {
-            let (wanted, mut random) = (Zipf::new(50, SKEW), Random::new(1));
+            let (wanted, mut random) = (Zipf::new(50, 0.99), Random::new(1));
             let (mut copies, mut hits) = (vec![false; 50 * near_caches], Hits::default());
             for _ in 0..400_000 {
                 let key = wanted.draw(&mut random) as usize;
-                if random.below(100) < WRITES_IN_HUNDRED {
+                if random.below(1_000) < u64::from(mix.writes_in_thousand) {
                     copies[key * near_caches..(key + 1) * near_caches].fill(false);
                     continue;
                 }
@@ -316,7 +311,7 @@ mod tests {
                 hits.add(Hits { hits: u64::from(*copy), reads: 1 });
                 *copy = true;
             }
-            let (rate, most) = (hits.rate(), hit_rate_max(near_caches));
+            let (rate, most) = (hits.rate(), mix.hit_rate_max(near_caches));
             assert!(
                 (rate - most).abs() < 0.01,
                 "{near_caches} near caches: {rate}, and {most} at most"

@@ -49,7 +49,8 @@ struct State {
     calls: u64,
     token: u64,
     sessions: BTreeSet<[u8; 16]>,
-    replies: BTreeMap<([u8; 16], u64), Reply>,
+    /// The replies by shard, session and sequence number. A session can span shards.
+    replies: BTreeMap<(u32, [u8; 16], u64), Reply>,
     held: BTreeSet<(Vec<u8>, u64)>,
     ready: BTreeMap<Vec<u8>, VecDeque<(u64, Vec<u8>)>>,
     flying: BTreeMap<u64, Vec<u8>>,
@@ -209,12 +210,12 @@ impl State {
         let waits = wire::Call::is_in_wait_window(sequence);
         let window = if waits { WINDOW_WAITS_MAX } else { WINDOW_REPLIES_MAX };
         assert!(sequence - answered_below < window, "the window holds");
-        if let Some(reply) = self.replies.get(&(session, sequence)) {
+        if let Some(reply) = self.replies.get(&(header.shard, session, sequence)) {
             self.replayed += 1;
             return reply.clone();
         }
         let reply = self.apply(kind, body, fault);
-        self.replies.insert((session, sequence), reply.clone());
+        self.replies.insert((header.shard, session, sequence), reply.clone());
         reply
     }
 

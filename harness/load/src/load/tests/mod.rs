@@ -59,7 +59,7 @@ fn every_scenario_runs_and_ends_with_nothing_held() {
             continue;
         }
         // The mock node does not support batches.
-        if scenario == Scenario::QueuePush || scenario.sends().is_some() {
+        if scenario == Scenario::QueuePush || scenario.uses_topics() {
             continue;
         }
         let (report, node) = load(&config(scenario), Fault::None);
@@ -77,6 +77,58 @@ fn steps_of_a_cycle_are_counted_alike() {
     let count = |step| report.record.step(step).len() as f64;
     let (pushed, acked) = (count(Step::Push), count(Step::Ack));
     assert!((pushed - acked).abs() <= 32.0, "{pushed} pushes, {acked} acks");
+}
+
+#[test]
+fn a_read_modify_write_writes_the_key_that_it_read() {
+    let config = LoadConfig { read_ratio: Some(0.0), keys: 3_000, ..one_slot(Scenario::YcsbF) };
+    let mut core = core::Core::new(&config, &Access::new(&[]), 1, 7);
+    let mut key_of = |step| {
+        core.slots[0].state = slot::State::Idle;
+        core.slots[0].step = step;
+        core.begin(0, 1);
+        core.slots[0].key
+    };
+
+    let reads_and_writes = [(); 5].map(|()| [Step::Get, Step::Put].map(&mut key_of));
+
+    assert!(reads_and_writes.iter().all(|[read, written]| read == written));
+    assert!(reads_and_writes.iter().any(|keys| *keys != reads_and_writes[0]));
+}
+
+#[test]
+fn a_load_sends_nothing_before_its_start_time() {
+    for via in [Via::Wire, Via::Library] {
+        let node = Node::start(Fault::None);
+        let start_at = SystemTime::now() + Duration::from_secs(3_600);
+        let config = LoadConfig { start_at: Some(start_at), ..config(Scenario::Locks) };
+        let mut phases = Vec::new();
+        let mut on_progress = |progress: Progress| {
+            phases.push(progress.phase);
+            if phases.len() < 2 { Go::On } else { Go::Stop }
+        };
+
+        let addresses = [node.address];
+        let stopped =
+            run_with(&config, &Access { via, ..Access::new(&addresses) }, &mut on_progress);
+
+        assert!(matches!(stopped, Err(LoadError::Interrupted)), "{via}");
+        assert_eq!(phases, ["waiting for the start"; 2], "{via}");
+        assert_eq!(node.calls(), 0, "{via}");
+    }
+}
+
+#[test]
+fn a_late_start_shortens_the_warm_up_and_fails_once_that_is_over() {
+    let late_by = |seconds| LoadConfig {
+        start_at: Some(SystemTime::now() - Duration::from_secs(seconds)),
+        warmup: Duration::from_secs(3_600),
+        ..config(Scenario::Locks)
+    };
+
+    assert!(late_by(600).start_delay().unwrap().is_zero());
+    assert!(late_by(600).warmup_left() <= Duration::from_secs(3_000));
+    assert!(matches!(late_by(3_601).start_delay(), Err(LoadError::Late(_))));
 }
 
 #[test]

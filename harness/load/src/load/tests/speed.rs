@@ -121,7 +121,7 @@ fn speed() {
         for conn in 0..core.conns.len() {
             let index = core.slots_of(conn).start + at;
             let random = core.draw();
-            core.slots[index].step = core.scenario.first(random);
+            core.slots[index].step = core.cycle.first(random);
             core.proceed(index as u32);
         }
     }
