@@ -4,6 +4,7 @@ use crate::limits::{CLIENTS_MAX, SAMPLE_SECONDS_MAX};
 use crate::plan::System;
 use clap::{Parser, value_parser};
 use std::path::PathBuf;
+use volumes::{Limits, VolumeSpec};
 
 /// Benchmarks Tercet against other systems over this machine's loopback interface.
 #[derive(Parser, Debug)]
@@ -34,9 +35,22 @@ pub struct Options {
     /// The directory in which the servers' temporary data is created. It should be on a disk.
     #[arg(long, default_value = "target")]
     pub data_dir: PathBuf,
+    #[arg(long, value_name = "cloud|SETTINGS", help = VolumeSpec::HELP)]
+    pub volume: Option<VolumeSpec>,
+    /// The cgroup under which to limit the nodes. With cgroup v2, it must have no process, and the
+    /// controller io [default: the nearest to this process]
+    #[arg(long, value_name = "DIR")]
+    pub cgroup: Option<PathBuf>,
     /// The directory for the reports.
     #[arg(long, default_value = "target/bench-reports")]
     pub out: PathBuf,
+}
+
+impl Options {
+    /// Returns the limits of each node of each system.
+    pub fn limits(&self) -> Limits {
+        Limits { volume: self.volume, memory_bytes: None, cgroup: self.cgroup.clone() }
+    }
 }
 
 fn seconds(text: &str) -> Result<f64, String> {

@@ -40,6 +40,10 @@ pub enum Operation {
     FanOutPublish,
     /// One delivery of one subscription, and its acknowledgement.
     FanOutConsume,
+    /// Like `Publish`, to one of Tercet's plain queues in place of a topic.
+    PlainPublish,
+    /// Like `Consume`, from that plain queue.
+    PlainConsume,
 }
 
 /// A benchmark case: an operation, a system and a client count. Each round measures each case once.
@@ -114,7 +118,7 @@ impl System {
 impl Operation {
     /// All operations, in the order in which they run. The order matters: gets verify the values
     /// that the puts wrote, and consumers drain the published messages.
-    pub const ALL: [Operation; 7] = [
+    pub const ALL: [Operation; 9] = [
         Operation::Put,
         Operation::Get,
         Operation::LockPair,
@@ -122,6 +126,8 @@ impl Operation {
         Operation::Consume,
         Operation::FanOutPublish,
         Operation::FanOutConsume,
+        Operation::PlainPublish,
+        Operation::PlainConsume,
     ];
 
     /// The number of times that each of the operation's messages is delivered.
@@ -133,7 +139,7 @@ impl Operation {
     }
 
     pub fn consumes(self) -> bool {
-        matches!(self, Operation::Consume | Operation::FanOutConsume)
+        matches!(self, Operation::Consume | Operation::FanOutConsume | Operation::PlainConsume)
     }
 
     pub fn name(self) -> &'static str {
@@ -145,6 +151,8 @@ impl Operation {
             Operation::Consume => "deliver + ack",
             Operation::FanOutPublish => "fan-out publish",
             Operation::FanOutConsume => "fan-out deliver + ack",
+            Operation::PlainPublish => "plain queue: publish",
+            Operation::PlainConsume => "plain queue: deliver + ack",
         }
     }
 }
@@ -174,7 +182,7 @@ mod tests {
     #[test]
     fn rounds_have_the_same_cases_and_start_with_different_systems() {
         let (first, second) = (round(&SYSTEMS, 0), round(&SYSTEMS, 1));
-        assert_eq!((first.len(), second.len()), (22, 22));
+        assert_eq!((first.len(), second.len()), (26, 26));
         assert!(first.iter().all(|case| second.contains(case)));
         assert_ne!(first[0].system, second[0].system);
     }

@@ -133,12 +133,12 @@ impl Client {
             }
             Operation::Get => ledger.on_read(key, &session.get(ledger.name(key)).await?)?,
             Operation::LockPair => session.lock_pair().await?,
-            Operation::Publish | Operation::FanOutPublish => {
+            Operation::Publish | Operation::FanOutPublish | Operation::PlainPublish => {
                 let message = ledger.next_value();
                 session.publish(&message).await?;
                 ledger.on_published(&message, operation.copies());
             }
-            Operation::Consume | Operation::FanOutConsume => {
+            Operation::Consume | Operation::FanOutConsume | Operation::PlainConsume => {
                 unreachable!("consumers run until the queue is empty")
             }
         }

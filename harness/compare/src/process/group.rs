@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Instant;
 use tokio::time::{sleep, timeout};
+use volumes::{Confinement, Limits};
 
 /// The hidden argument that makes this program a watchdog.
 pub const WATCHDOG: &str = "__watchdog";
@@ -35,11 +36,14 @@ pub struct Group {
     dir: PathBuf,
     watchdog: Child,
     servers: Vec<(String, Child)>,
+    /// The limits of each node.
+    limits: Limits,
+    confinements: Vec<Confinement>,
 }
 
 impl Group {
     /// Creates a process group with no servers yet, and the directory `dir`, which must not exist.
-    pub fn new(dir: &Path) -> Result<Group> {
+    pub fn new(dir: &Path, limits: Limits) -> Result<Group> {
         let dir = std::path::absolute(dir)?;
         fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         // Use `/proc/self/exe`, because it names the running program even after a rebuild has
@@ -47,7 +51,7 @@ impl Group {
         let mut watchdog = Command::new("/proc/self/exe");
         watchdog.arg(WATCHDOG).process_group(0).stdin(Stdio::piped());
         let watchdog = watchdog.spawn().context("cannot start the watchdog process")?;
-        Ok(Group { dir, watchdog, servers: Vec::new() })
+        Ok(Group { dir, watchdog, servers: Vec::new(), limits, confinements: Vec::new() })
     }
 
     /// Returns the absolute path of the group's directory.
@@ -63,6 +67,22 @@ impl Group {
         command.current_dir(&self.dir).env_clear().env("HOME", &self.dir).env("LANG", "C.UTF-8");
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command
+    }
+
+    /// Creates the data directory `name` for a node, on a volume of its own if the limits ask for
+    /// one. Returns a command like [`Group::command`], which runs under the limits.
+    pub fn node_command(&mut self, name: &str, program: &Path) -> Result<Command> {
+        let dir = self.dir.join(name);
+        fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+
+        let confinement = Confinement::new(&self.limits, &[dir])?;
+        let prefix = confinement.prefix();
+        self.confinements.push(confinement);
+
+        let Some((first, rest)) = prefix.split_first() else { return Ok(self.command(program)) };
+        let mut command = self.command(Path::new(first));
+        command.args(rest).arg(program);
+        Ok(command)
     }
 
     /// Writes a file in the group's directory, and returns its path.
@@ -154,6 +174,7 @@ impl Drop for Group {
         while usage::resident_bytes(&pids) > 0 && Instant::now() < deadline {
             std::thread::sleep(RETRY_PAUSE);
         }
+        self.confinements.clear();
         if let Err(error) = fs::remove_dir_all(&self.dir) {
             eprintln!("cannot remove {}: {error}", self.dir.display());
         }

@@ -9,6 +9,7 @@ use crate::limits::{CLIENTS, CLIENTS_MAX, KEYS, VALUE_BYTES};
 
 const LEGEND: &str = "Figures are medians of the rounds. \"Tercet x\" is Tercet's throughput divided by the peer's in the same round.\n\
                       \"Tercet RESP\" is Tercet's Redis port with Valkey's client, and its ratio is to the one Valkey node.\n\
+                      Tercet's queue is a topic with one subscription, except in the rows that name a plain queue.\n\
                       CPU is in ms per 1,000 operations. Server CPU and resident memory (RSS) are sums over all nodes.";
 
 pub fn render(report: &Report, format: Format) -> String {
@@ -63,6 +64,9 @@ fn conditions(report: &Report) -> String {
         count(setup.threads.into(), "thread"),
         count(setup.connections.into(), "instance"),
     );
+    if let Some(volume) = &setup.volume {
+        text += &format!("\nEach node of each system has a volume of its own there: {volume}.");
+    }
     let idle = report.samples.iter().map(|sample| sample.measurement.idle_systems_cpus * 100.0);
     if let Some(Spread { median, max, .. }) = Spread::of(idle) {
         text += &format!(

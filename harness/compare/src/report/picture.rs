@@ -58,7 +58,9 @@ pub fn draw(report: &Report) -> Result<String> {
 }
 
 fn draw_header(area: &Area, report: &Report) -> Result<()> {
-    let title = format!("Operations per second with {CLIENTS_MAX} clients and durable writes");
+    let disks = if report.setup.volume.is_some() { " to limited volumes" } else { "" };
+    let title =
+        format!("Operations per second with {CLIENTS_MAX} clients and durable writes{disks}");
     area.draw_text(&title, &style(22, FontStyle::Bold, &TEXT), (MARGIN, 18))?;
     let conditions = format!(
         "{VALUE_BYTES}-byte values; servers and clients share {}. Bars are the median of {}, and lines are the range.",

@@ -17,6 +17,8 @@ pub struct Setup {
     pub kernel: String,
     /// The type of the file system that stores the servers' data.
     pub file_system: String,
+    /// A description of each node's volume, if the nodes do not share that file system.
+    pub volume: Option<String>,
     pub rounds: u32,
     pub seconds: f64,
     pub connections: u16,
@@ -39,6 +41,7 @@ impl Setup {
             cpus: std::thread::available_parallelism().map_or(1, usize::from),
             kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
             file_system: known(file_system(&mounts, &data_dir)),
+            volume: options.volume.map(|volume| volume.to_string()),
             rounds: options.rounds,
             seconds: options.seconds,
             connections: options.connections,

@@ -34,7 +34,7 @@ impl Subject {
     /// Starts the servers, and creates the keys if the system stores keys.
     pub async fn start(system: System, options: &Options) -> Result<Subject> {
         let dir = format!("compare-{}-{system:?}", std::process::id()).to_lowercase();
-        let mut group = Group::new(&options.data_dir.join(dir))?;
+        let mut group = Group::new(&options.data_dir.join(dir), options.limits())?;
         let cluster = systems::start(system, &mut group, &options.tercetd).await?;
         group.check_loopback()?;
         let (pids, ledger) = (group.pids(), Arc::new(Ledger::new()));

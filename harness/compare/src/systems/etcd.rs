@@ -26,8 +26,15 @@ pub async fn start(group: &mut Group) -> Result<Etcd> {
     let members: Vec<_> = (1..).zip(&peers).map(|(id, url)| format!("etcd-{id}={url}")).collect();
     for (id, (client, peer)) in (1..).zip(urls.iter().zip(&peers)) {
         let name = format!("etcd-{id}");
-        let mut command = group.command(&program);
-        command.args(["--name", &name, "--initial-cluster", &members.join(",")]);
+        let mut command = group.node_command(&name, &program)?;
+        command.args([
+            "--name",
+            &name,
+            "--data-dir",
+            &name,
+            "--initial-cluster",
+            &members.join(","),
+        ]);
         command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
         command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
         group.spawn(&name, &mut command)?;

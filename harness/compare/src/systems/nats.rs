@@ -47,7 +47,8 @@ pub async fn start(group: &mut Group) -> Result<Nats> {
              cluster {{ name: compare, listen: \"{route}\", routes: [{routes}] }}\n"
         );
         let config = group.write(&format!("{name}.conf"), &config)?;
-        group.spawn(&name, group.command(&program).arg("--config").arg(config))?;
+        let mut command = group.node_command(&name, &program)?;
+        group.spawn(&name, command.arg("--config").arg(config))?;
     }
     group.retry(async || create_queue(ports[0]).await).await?;
     Ok(Nats { version, ports })

@@ -114,7 +114,7 @@ fn spawn_node(group: &mut Group, script: &Path, node: &Node) -> Result<()> {
         "-sname {name}@localhost -kernel inet_dist_listen_min {distribution_port} \
          -kernel inet_dist_listen_max {distribution_port}"
     );
-    let mut command = group.command(script);
+    let mut command = group.node_command(&name, script)?;
     command
         .env("RABBITMQ_NODENAME", format!("{name}@localhost"))
         .env("RABBITMQ_CONFIG_FILE", group.write(&format!("{name}.conf"), &config)?)

@@ -15,6 +15,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const TOO_OLD: NotInstalled = NotInstalled("This tercetd is older than the Redis protocol.");
+/// The name of the plain queue. [`QUEUE`] is a topic with only its default subscription.
+const PLAIN_QUEUE: &str = "plain-jobs";
 
 pub struct Tercet {
     version: String,
@@ -23,8 +25,14 @@ pub struct Tercet {
 
 pub async fn start(group: &mut Group, tercetd: &Path, nodes: usize) -> Result<Tercet> {
     let cluster = start_nodes(group, tercetd, nodes, None).await?;
-    let topic = Config::new(&cluster.addresses).start().await?.topic(TOPIC);
-    topic.create(Policy { partitions: 1, ..Policy::DEFAULT }).await?;
+    let client = Config::new(&cluster.addresses).start().await?;
+
+    // With one partition a topic has one leader, like the queues of the other systems.
+    let policy = || Policy { partitions: 1, ..Policy::DEFAULT };
+    client.topic(QUEUE).create(policy()).await?;
+
+    let topic = client.topic(TOPIC);
+    topic.create(policy()).await?;
     for it in 0..SUBSCRIPTIONS {
         topic.subscribe(subscription_name(it), SubscriptionOptions::new()).await?;
     }
@@ -61,11 +69,10 @@ async fn start_nodes(
     let peers: Vec<_> = (1..).zip(&addresses).map(|(id, at)| format!("{id}={at}")).collect();
     for (node, listen) in addresses.iter().enumerate() {
         let name = format!("tercet-{}", node + 1);
-        let mut command = group.command(&program);
+        let mut command = group.node_command(&name, &program)?;
         command.args(["--node", &(node + 1).to_string(), "--peers", &peers.join(",")]);
         command.args(["--listen", listen, "--http", &address(http[node]), "--data-dir", &name]);
-        // Give each node one data thread, as `make bench` does. By default each node would use
-        // every CPU.
+        // Give each node one data thread. By default each node would use every CPU.
         command.args(["--cores", "1", "--pin", "none"]);
         if let (0, Some(port)) = (node, resp_port) {
             command.args(["--resp", &address(port)]);
@@ -109,13 +116,23 @@ impl Cluster for Tercet {
 #[async_trait(?Send)]
 impl Connection for Client {
     async fn session(&self, client: usize, operation: Operation) -> Result<Box<dyn Session>> {
-        if operation.copies() > 1 {
-            let topic = self.topic(TOPIC);
-            let subscription = topic.subscription(subscription_name(client));
-            return Ok(Box::new(FanOutSession { topic, subscription }));
-        }
-        let (cache, queue, lock) = (self.cache(), self.queue(QUEUE), lock_name(client));
-        Ok(Box::new(TercetSession { client: self.clone(), cache, queue, lock }))
+        Ok(match operation {
+            Operation::Publish | Operation::Consume => {
+                Box::new(TopicSession { topic: self.topic(QUEUE), subscription: self.topic(QUEUE) })
+            }
+            Operation::FanOutPublish | Operation::FanOutConsume => {
+                let topic = self.topic(TOPIC);
+                let subscription = topic.subscription(subscription_name(client));
+                Box::new(TopicSession { topic, subscription })
+            }
+            Operation::PlainPublish | Operation::PlainConsume => {
+                Box::new(PlainQueueSession { queue: self.queue(PLAIN_QUEUE) })
+            }
+            Operation::Put | Operation::Get | Operation::LockPair => {
+                let lock = lock_name(client);
+                Box::new(TercetSession { client: self.clone(), cache: self.cache(), lock })
+            }
+        })
     }
 
     async fn close(&self) -> Result<()> {
@@ -127,7 +144,6 @@ impl Connection for Client {
 struct TercetSession {
     client: Client,
     cache: Cache,
-    queue: Queue,
     lock: String,
 }
 
@@ -146,7 +162,14 @@ impl Session for TercetSession {
         let guard = self.client.lock(&self.lock).acquire().await?;
         Ok(guard.release().await?)
     }
+}
 
+struct PlainQueueSession {
+    queue: Queue,
+}
+
+#[async_trait]
+impl Session for PlainQueueSession {
     async fn publish(&mut self, message: &Value) -> Result<()> {
         self.queue.push(message.bytes()).await?;
         Ok(())
@@ -160,13 +183,13 @@ impl Session for TercetSession {
     }
 }
 
-struct FanOutSession {
+struct TopicSession {
     topic: Topic,
     subscription: Topic,
 }
 
 #[async_trait]
-impl Session for FanOutSession {
+impl Session for TopicSession {
     async fn publish(&mut self, message: &Value) -> Result<()> {
         self.topic.send(message.bytes().to_vec()).await?;
         Ok(())

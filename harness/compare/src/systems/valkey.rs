@@ -50,8 +50,8 @@ pub async fn start(group: &mut Group) -> Result<RespServer> {
     let installed = valkey.or_else(|| Some(("Redis", find(&["redis-server"])?)));
     let (name, program) = installed.ok_or(INSTALL)?;
     let [port] = free_ports()?;
-    let mut command = group.command(&program);
-    command.args(["--bind", "127.0.0.1", "--port", &port.to_string()]);
+    let mut command = group.node_command("valkey", &program)?;
+    command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--dir", "valkey"]);
     command.args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""]);
     group.spawn("valkey", &mut command)?;
     let acknowledges =

@@ -39,6 +39,7 @@ pub async fn start(group: &mut Group) -> Result<Zookeeper> {
     }
     for (id, port) in (1..).zip(ports) {
         let name = format!("zookeeper-{id}");
+        let mut command = group.node_command(&name, &java)?;
         group.write(&format!("{name}/myid"), &id.to_string())?;
         let config = format!(
             "dataDir=./{name}\nclientPortAddress=127.0.0.1\nclientPort={port}\n\
@@ -46,7 +47,6 @@ pub async fn start(group: &mut Group) -> Result<Zookeeper> {
              admin.enableServer=false\n4lw.commands.whitelist=srvr\n{servers}"
         );
         let config = group.write(&format!("{name}.cfg"), &config)?;
-        let mut command = group.command(&java);
         // Use the same heap limit as zkServer.sh. Unlike that script, open no JMX port.
         command.args(["-Xmx1000m", "-XX:-UsePerfData", "-Djava.net.preferIPv4Stack=true"]);
         command.arg("-cp").arg(&classpath);
