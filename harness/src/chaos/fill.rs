@@ -15,8 +15,8 @@ use wire::Code;
 use wire::random::Random;
 
 /// The open-file limit of a node with one engine, low enough to be reached. It must leave room for
-/// the run's own clients. Five nodes with TLS reserve the most descriptors for gateways, and then allow about 180
-/// clients each.
+/// the run's own clients. Five nodes with TLS reserve the most descriptors for gateways, and then
+/// allow about 180 clients each.
 const NODE_FILES_MAX: u64 = 640;
 /// The files that each further engine needs for itself, for its peers and for the run's clients.
 const FILES_PER_ENGINE: u64 = 192;

@@ -10,6 +10,7 @@
 
 use super::ChaosError;
 use super::near::NearCaches;
+use super::profiles::Profilers;
 use super::report::KillsReport;
 use super::run::Scratch;
 use crate::cluster::{Cluster, ClusterConfig, Keep};
@@ -42,6 +43,8 @@ pub struct KillsConfig {
     pub seed: u64,
     /// True if the nodes require TLS and tokens.
     pub is_secure: bool,
+    /// True if all nodes are profiled throughout.
+    pub is_profiled: bool,
 }
 
 /// Runs `config.trials` trials. Each trial starts a new load, kills the leader during the load, and
@@ -54,12 +57,13 @@ pub fn kills(
     interrupted: &AtomicBool,
     progress: &mut dyn FnMut(f64),
 ) -> Result<KillsReport, ChaosError> {
-    let KillsConfig { cluster, trials, seed, is_secure } = config;
+    let KillsConfig { cluster, trials, seed, is_secure, is_profiled } = config;
     let nodes = cluster.nodes;
     let after_success = cluster.keep;
     let mut scratch = Scratch { dir: cluster.data_dir.clone(), keep: Keep::Data };
     let config = ClusterConfig { shards: Some(1), keep: Keep::Data, ..cluster };
     let mut cluster = Cluster::start(if is_secure { config.secured()? } else { config })?;
+    let profilers = is_profiled.then(|| Profilers::start(&cluster));
     let mut random = Random::new(seed);
     let mut report = KillsReport { nodes, ..KillsReport::default() };
     let mut near = None;
@@ -88,6 +92,7 @@ pub fn kills(
         report.violations_total += near.violations_total();
         report.near = Some(near);
     }
+    report.profiles = profilers.map(Profilers::end);
     cluster.stop()?;
     if report.violations_total == 0 {
         scratch.keep = after_success;

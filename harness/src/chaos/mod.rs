@@ -16,6 +16,7 @@
 //!   consumers that die.
 //! - [`http`]: HTTP workers behind a round robin: locks, keyed increments and a queue.
 //! - [`redis`]: Redis clients: locks with a TTL, registers and counters.
+//! - [`profiles`]: CPU profiles of all nodes, one after the other.
 //! - [`splits`]: doubles the shards, and follows the progress while other faults go on.
 //! - [`healing`]: the time from the end of the faults to the first write in each shard.
 //! - [`run`]: starts the nodes and the loads `mixed`, `locks-contended` and `deadlock`, and
@@ -57,6 +58,7 @@ pub mod namespaces;
 pub mod near;
 pub mod owner;
 pub mod play;
+pub mod profiles;
 pub mod redis;
 pub mod report;
 pub mod run;

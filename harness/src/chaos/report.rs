@@ -4,6 +4,7 @@ use super::fenced::FencedReport;
 use super::fill::Filled;
 use super::http::HttpReport;
 use super::near::NearReport;
+use super::profiles::ProfileReport;
 use super::redis::RedisReport;
 use super::run::{LOADS, RunConfig};
 use super::schedule::Fault;
@@ -81,6 +82,8 @@ pub struct RunReport {
     pub http: HttpReport,
     /// The results of the Redis clients.
     pub redis: RedisReport,
+    /// The profiles of the nodes, if they were requested.
+    pub profiles: Option<ProfileReport>,
     /// The total number of violations that the run's checks detected. Any violation fails the run.
     pub violations_total: u64,
     /// Other reasons to fail the run.
@@ -161,6 +164,8 @@ pub struct KillsReport {
     pub silences_near_ms: Vec<f64>,
     /// The results of the near-cache workload.
     pub near: Option<NearReport>,
+    /// The profiles of the nodes, if they were requested.
+    pub profiles: Option<ProfileReport>,
     /// The number of violations detected while leaders were being killed.
     pub violations_total: u64,
     /// Descriptions of the first violations that were detected.
@@ -199,6 +204,7 @@ impl RunReport {
             topic: TopicReport::default(),
             http: HttpReport::default(),
             redis: RedisReport::default(),
+            profiles: None,
             violations_total: 0,
             failures: Vec::new(),
         }
@@ -237,6 +243,12 @@ impl RunReport {
         self.violations_total += redis.violations_total;
         self.failures.extend(redis.failures.iter().map(|it| format!("redis: {it}")));
         self.redis = redis;
+    }
+
+    /// Adds the results of profiling the nodes.
+    pub fn take_profiles(&mut self, profiles: Option<ProfileReport>) {
+        self.failures.extend(profiles.as_ref().and_then(ProfileReport::failure));
+        self.profiles = profiles;
     }
 
     /// Checks that each workload completed more operations after all faults were healed.
@@ -290,6 +302,7 @@ impl RunReport {
             text += &format!("\n{lines}");
         }
         text += &format!("\n{}", self.redis.lines());
+        text.extend(self.profiles.iter().map(|it| format!("\n{}", it.line())));
         for load in self.loads.iter().filter(|load| load.circles > 0) {
             text += &format!(
                 "\n{}: {} cycles were closed, {} victims refused",
@@ -347,6 +360,7 @@ impl KillsReport {
             let silences = silences(&self.silences_near_ms);
             text += &format!("\nbeside near caches killed {silences}\n{}", near.lines());
         }
+        text.extend(self.profiles.iter().map(|it| format!("\n{}", it.line())));
         text + &format!("\n{} violations", self.violations_total)
     }
 }

@@ -9,6 +9,7 @@ use super::http::Workers;
 use super::namespaces::Network;
 use super::near::NearCaches;
 use super::play::{self, POLL_INTERVAL, Play};
+use super::profiles::Profilers;
 use super::redis::RedisClients;
 use super::report::{NotRun, RunReport};
 use super::schedule::{Fault, SESSION_TTL_MS, Schedule};
@@ -61,6 +62,8 @@ pub struct RunConfig {
     pub hold: Option<Duration>,
     /// True if the nodes require TLS and tokens.
     pub is_secure: bool,
+    /// True if all nodes are profiled throughout.
+    pub is_profiled: bool,
     /// The layout of the Redis databases.
     pub resp_layout: KeyLayout,
 }
@@ -190,10 +193,7 @@ fn run_cluster(
     interrupted: &AtomicBool,
     progress: &mut (dyn FnMut(f64) + Send),
 ) -> Result<RunReport, ChaosError> {
-    let nodes = cluster_config(config, facilities);
-    let mut cluster = Cluster::start(if config.is_secure { nodes.secured()? } else { nodes })?;
-    cluster.wait_level(Level::REDIS.0)?;
-    cluster.wait_resp_layout(config.resp_layout)?;
+    let mut cluster = start(config, facilities)?;
     let servers = cluster.servers();
     let holders = Holders::start(&servers, cluster.data_dir())?;
     let near = NearCaches::start(&servers, cluster.data_dir())?;
@@ -202,6 +202,7 @@ fn run_cluster(
     let http = Workers::start(&Servers { addresses, ..servers.clone() }, config.seed);
     let addresses = cluster.nodes().iter().filter_map(|node| node.resp).collect();
     let redis = RedisClients::start(&Servers { addresses, ..servers.clone() }, config.seed);
+    let profilers = config.is_profiled.then(|| Profilers::start(&cluster));
     let splits = Splits::start(&servers)?;
     let shared = Shared {
         interrupted,
@@ -249,9 +250,20 @@ fn run_cluster(
     report.take_topic(traffic.end());
     report.take_http(http.end());
     report.take_redis(redis.end());
+    report.take_profiles(profilers.map(Profilers::end));
     report.served_after_healing(shared.ops.iter().map(|ops| ops.load(Ordering::Relaxed)));
     stop(cluster, &mut report)?;
     Ok(report)
+}
+
+/// Starts the nodes, and waits until they serve every interface.
+fn start(config: &RunConfig, facilities: &Facilities) -> Result<Cluster, ChaosError> {
+    let nodes = cluster_config(config, facilities);
+    let cluster = Cluster::start(if config.is_secure { nodes.secured()? } else { nodes })?;
+
+    cluster.wait_level(Level::REDIS.0)?;
+    cluster.wait_resp_layout(config.resp_layout)?;
+    Ok(cluster)
 }
 
 /// Checks that all nodes are running and that no replica has diverged, then stops the nodes.

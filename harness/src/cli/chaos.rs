@@ -5,6 +5,7 @@ use super::bench::{interrupts, write};
 use super::cluster::{NodeArguments, create_data_dir};
 use crate::chaos::kills::{KillsConfig, kills};
 use crate::chaos::near::NearReport;
+use crate::chaos::profiles::ProfileReport;
 use crate::chaos::report::ChaosReport;
 use crate::chaos::run::{RunConfig, run};
 use crate::chaos::schedule::Fault;
@@ -100,8 +101,8 @@ EXAMPLES:
   A cut of all nodes for 60 s, and nothing else:
       tercet-bench chaos --minutes 2 --faults cut-all --hold 60
 
-  Nodes with 4 engines, each on a cloud volume:
-      tercet-bench chaos --cores 4 --volume cloud --election-timeout 500ms
+  Nodes with 4 engines, each on a cloud volume, while they are profiled:
+      tercet-bench chaos --cores 4 --volume cloud --election-timeout 500ms --profile
 
   Only how long writes stop when the leader is killed, twenty times:
       tercet-bench chaos --minutes 0 --kills 20
@@ -141,6 +142,9 @@ pub(super) struct ChaosArguments {
     /// Make the nodes require TLS and tokens, both from other nodes and from the test's clients.
     #[arg(long)]
     tls: bool,
+    /// Record CPU profiles of all nodes throughout. The run fails if no profile succeeds.
+    #[arg(long)]
+    profile: bool,
     /// The layout of the Redis databases: single or spread.
     #[arg(long, default_value_t, value_name = "LAYOUT")]
     resp_layout: KeyLayout,
@@ -212,6 +216,7 @@ pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u6
             hold: arguments.hold,
             resp_layout: arguments.resp_layout,
             is_secure: arguments.tls,
+            is_profiled: arguments.profile,
         };
         let bar = bar("faults and load");
         let ran =
@@ -227,6 +232,7 @@ pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u6
             trials: arguments.kills,
             seed: arguments.seed,
             is_secure: arguments.tls,
+            is_profiled: arguments.profile,
         };
         let bar = bar("kills of the leader");
         let killed = kills(config, &interrupted, &mut |done| {
@@ -254,6 +260,8 @@ fn verdict(report: &ChaosReport) -> Result<u64, Failure> {
     let mut failures = report.run.as_ref().map_or_else(Vec::new, |run| run.failures.clone());
     let near = report.kills.as_ref().and_then(|kills| kills.near.as_ref());
     failures.extend(near.map_or_else(Vec::new, NearReport::missing));
+    let profiles = report.kills.as_ref().and_then(|kills| kills.profiles.as_ref());
+    failures.extend(profiles.and_then(ProfileReport::failure));
     if !failures.is_empty() {
         return Err(Failure::Unhealed(failures.join("; ")));
     }
