@@ -121,7 +121,7 @@ else
 endif
 
 .PHONY: bench
-bench: $(if $(PROGRAMS),,bench-programs) ## Measure three local nodes for 2 minutes, against service-level targets (QUICK=1; FULL=1; KEEP=1; VOLUME=cloud; ARGS=)
+bench: $(if $(PROGRAMS),,bench-programs) ## Measure three local nodes for 3 minutes, against service-level targets (QUICK=1; FULL=1; KEEP=1; VOLUME=cloud; ARGS=)
 	$(if $(FULL),$(MAKE) measure WHAT=traces)
 	$(BENCH) suite $(if $(QUICK),--quick) $(if $(FULL),--full) --out "$(REPORTS)" $(VOLUME_FLAG) $(ARGS)
 	$(if $(FULL),$(MAKE) measure WHAT=size ARGS=)
@@ -429,10 +429,10 @@ pair: $(if $(PROGRAMS),,bench-programs) ## Compare two setups in paired rounds (
 	$(call choose,commit) $(VOLUME_FLAG) $(ARGS)
 
 .PHONY: compare
-compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ, 9 minutes (PEERS=etcd,nats; ROUNDS=3; SAMPLE=1.5 s; NO_PYTHON=1; KEEP=1; needs protoc)
+compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ, 9 minutes (PEERS=etcd,nats; ROUNDS=3; SAMPLE=1.5 s; VOLUME=cloud; NO_PYTHON=1; KEEP=1; needs protoc)
 	$(CARGO) run --release $(COMPARE_CRATE) -- --tercetd "$(PACKED)/tercetd" --data-dir "$(TARGET)" --out "$(REPORTS)" \
 		$(addprefix --peers=,$(PEERS)) $(addprefix --rounds=,$(ROUNDS)) $(addprefix --seconds=,$(SAMPLE)) \
-		$(addprefix --connections=,$(CONNECTIONS)) $(addprefix --threads=,$(THREADS)) \
+		$(addprefix --connections=,$(CONNECTIONS)) $(addprefix --threads=,$(THREADS)) $(VOLUME_FLAG) \
 		$(if $(NO_PYTHON),,--python "make -s pair WHAT=python ARGS=--json")
 
 # `tercet-bench --help` describes these. backlog needs 40 GB of disk, and crowds 12 GB of memory.

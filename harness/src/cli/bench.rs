@@ -9,7 +9,7 @@ use crate::checks::{Evictions, Violations};
 use crate::cluster::containers::Containers;
 use crate::cluster::launch::usable_cpus;
 use crate::cluster::usage::Usage;
-use crate::cluster::{Cluster, Servers};
+use crate::cluster::{Cluster, ClusterConfig, Home, Servers};
 use crate::floor::{Floor, FloorMeter, frame_bytes};
 use crate::load::clients::library;
 use crate::load::names::Names;
@@ -24,8 +24,8 @@ use node::storage::wal::Writer;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -36,12 +36,16 @@ const INTERVALS: usize = 10;
 
 /// Returns a flag that is set on Ctrl-C or SIGTERM.
 pub(super) fn interrupts() -> Arc<AtomicBool> {
-    let flag = Arc::new(AtomicBool::new(false));
-    for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
-        // If this fails, a signal ends the process at once, and the kernel then stops the nodes.
-        let _ = signal_hook::flag::register(signal, Arc::clone(&flag));
-    }
-    flag
+    // All callers share one flag, so that a later one also sees an earlier signal.
+    static FLAG: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
+        let flag = Arc::new(AtomicBool::new(false));
+        for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
+            // If this fails, a signal ends the process at once, and the kernel stops the nodes.
+            let _ = signal_hook::flag::register(signal, Arc::clone(&flag));
+        }
+        flag
+    });
+    Arc::clone(&FLAG)
 }
 
 /// The environment in which the nodes run.
@@ -53,6 +57,8 @@ pub(super) enum Runner<'a> {
     Local,
     /// Local processes that require TLS and tokens.
     Secure,
+    /// Local processes, each in a network of its own.
+    At(&'a [Home]),
     /// Containers of the named image.
     Docker(&'a str),
 }
@@ -126,6 +132,7 @@ impl Bench {
         let mut report = ClusterReport {
             nodes: config.nodes,
             cores: config.cores,
+            generator_threads: Some(arguments.generator_threads),
             flags: config.flags.clone(),
             placement: placement.description.clone(),
             wal,
@@ -139,6 +146,9 @@ impl Bench {
             Runner::Nothing => (None, None),
             Runner::Local => (Some(Cluster::start(config)?), None),
             Runner::Secure => (Some(Cluster::start(config.secured()?)?), None),
+            Runner::At(homes) => {
+                (Some(Cluster::start(ClusterConfig { homes: homes.into(), ..config })?), None)
+            }
             Runner::Docker(image) => {
                 report.placement += &format!("; nodes in containers of {image}");
                 let containers = Containers::new(image)?;
@@ -313,6 +323,20 @@ impl Bench {
         Ok(ScenarioReport::of(config, &loaded, &[], None))
     }
 
+    /// Measures an open loop at `rate` requests a second, right after its floor.
+    pub fn measure_at(&mut self, rate: f64, config: LoadConfig) -> Result<ScenarioReport, Failure> {
+        let floor = self.floors.as_mut().map(|floors| floors.at_rate(&config, rate));
+        let floor = floor.transpose().map_err(Failure::Floor)?;
+
+        let report = self.measure_latency(&LoadConfig { rate: Some(rate), ..config })?;
+        Ok(ScenarioReport { floor, ..report })
+    }
+
+    /// Returns the size of all nodes' WALs on disk, in bytes.
+    pub fn wal_bytes(&self) -> u64 {
+        self.cluster.iter().flat_map(Cluster::wal_bytes).sum()
+    }
+
     fn run(
         &self,
         via: Via,
@@ -325,7 +349,9 @@ impl Bench {
         let own_mark = (!has_keys).then(|| EvictionMark::now(servers));
 
         let bar = bar(via, &config);
-        let access = Access { via, prefix, has_keys, ..Access::of(servers) };
+        let mut access = Access { via, prefix, has_keys, ..Access::of(servers) };
+        access.generator_threads = self.report.generator_threads.unwrap_or(1);
+        access.io_threads = access.generator_threads;
         let loaded = load::run_with(&config, &access, &mut |progress| {
             on_progress(progress);
             bar.set_position((progress.done * BAR_STEPS) as u64);
@@ -473,6 +499,8 @@ impl Bench {
             scenarios: self.scenarios,
             sweep: None,
             service_levels: Vec::new(),
+            settling: None,
+            setups: Vec::new(),
             notes: self.notes,
         })
     }

@@ -1,9 +1,9 @@
-//! The flags that describe local nodes, and the [`ClusterConfig`] that they stand for. Every command
-//! that starts nodes derives its configuration from here.
+//! The flags that describe local nodes, and the [`ClusterConfig`] that they stand for. Every
+//! command that starts nodes derives its configuration from here.
 
 use super::Failure;
 use crate::cluster::launch::usable_cpus;
-use crate::cluster::place::{Pin, Placement, place};
+use crate::cluster::place::{Pin, Placement, Threads, place};
 use crate::cluster::{ClusterConfig, Keep, file_system};
 use clap::{Args, ValueEnum, value_parser};
 use std::fs;
@@ -25,12 +25,16 @@ pub(super) struct ClusterArguments {
     pub pin: Pin,
     #[command(flatten)]
     pub node: NodeArguments,
+    /// The number of the load generator's threads. Only `suite` has more than one.
+    #[arg(skip = 1u32)]
+    pub generator_threads: u32,
 }
 
 /// The settings of each local node.
 #[derive(Args, Clone, Debug)]
 pub(super) struct NodeArguments {
-    /// The number of data threads per node [default: 1]
+    /// The number of data threads per node [default: 1; suite divides the CPUs among the nodes
+    /// and the load generator]
     #[arg(long, value_parser = value_parser!(u32).range(1..=256))]
     pub cores: Option<u32>,
     /// How the nodes write their WAL.
@@ -108,7 +112,8 @@ pub(super) fn cluster_config(
     data_dir: &Path,
 ) -> (ClusterConfig, Placement) {
     let config = arguments.node.config(arguments.nodes, data_dir);
-    let placement = place(&arguments.pin, config.nodes, config.cores, &usable_cpus());
+    let threads = Threads { cores: config.cores, generator: arguments.generator_threads };
+    let placement = place(&arguments.pin, config.nodes, threads, &usable_cpus());
 
     let cpus = placement.nodes.clone();
     (ClusterConfig { shards: arguments.shards, cpus, ..config }, placement)

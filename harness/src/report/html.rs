@@ -3,8 +3,11 @@
 //! All text enters the page through [`Page::element`], which escapes it. The pictures escape their
 //! own text.
 
+use super::service::Verdict;
 use super::table::{self, Grid, LEGEND, Tone};
-use super::{ClusterReport, Report, ScenarioReport, grouped, picture, service, sweep, time};
+use super::{
+    ClusterReport, Report, ScenarioReport, grouped, noise, picture, service, setups, sweep, time,
+};
 use crate::load::Via;
 
 const HEAD: &str = r#"<!doctype html>
@@ -44,6 +47,7 @@ pub fn render(report: &Report) -> Result<String, String> {
     page.introduction(report);
     page.section("Service-level targets", "", &table::service_levels(report));
     page.section("Throughput and latency", LEGEND, &table::summary(report));
+    noise::describe(report).iter().for_each(|text| page.element("p", "", text));
     if let Some(sweep) = &report.sweep {
         let text = format!("{sweep}. Latency counts from the time at which a request was due.");
         page.section("Latency against offered load", &text, &offered_load(sweep));
@@ -55,8 +59,11 @@ pub fn render(report: &Report) -> Result<String, String> {
     page.element("h2", "", "Latency by percentile");
     page.0 += &picture::percentiles(&report.scenarios.iter().filter(is_drawn).collect::<Vec<_>>())?;
     page.section("Further scenarios", SPANS, &table::details(report));
+    page.section("Other setups", setups::LEGEND, &setups::grid(&report.setups));
+    setups::remarks(&report.setups).iter().for_each(|line| page.element("p", "warning", line));
     let text = "A write's floor p50 is 2 echoes and 1 append, and its floor rate is the lower of the two rates. A read's \
-        floor is the echo. Each p50 is that of a lone request.";
+        floor is the echo. Each p50 is that of a lone request. At a fixed rate, the floor's p99 is that of echoes at \
+        that rate, and for a write that of the wait for the next append on a majority of the disks.";
     page.section("Floors", text, &floors(report));
     page.section("Cost for all nodes together", "", &costs(report));
     page.section("Nodes", "", &nodes(&report.cluster));
@@ -72,18 +79,11 @@ impl Page {
 
     fn introduction(&mut self, report: &Report) {
         let Report { origin, disk, cluster, .. } = report;
-        let missed = report.service_levels.iter().filter(|it| !it.met).count();
-        let (class, verdict) = match (report.violations_total, missed) {
-            (0, 0) => {
-                ("good", "Every service-level target is met, and no guarantee was violated.".into())
-            }
-            (0, missed) => (
-                "bad",
-                format!("Missed service-level targets: {missed}. No guarantee was violated."),
-            ),
-            (count, _) => ("bad", format!("{count} VIOLATIONS of Tercet's guarantees.")),
-        };
+        let (class, verdict) = verdict(report);
         self.element("p", class, &verdict);
+        if let Some(settling) = &report.settling {
+            self.element("p", if settling.settled { "" } else { "warning" }, &settling.to_string());
+        }
         table::violations(report).iter().for_each(|line| self.element("p", "bad", line));
         let machine = &origin.machine;
         let gib = machine.memory_bytes as f64 / f64::from(1 << 30);
@@ -93,7 +93,7 @@ impl Page {
             format!("{} at commit {}, {}: {}", origin.tool, origin.commit, origin.date, origin.flags.join(" ")),
             format!("Host: {} CPUs of {}, {gib:.1} GiB, Linux {}, TCP {}", machine.cpus, machine.cpu, machine.kernel, machine.tcp),
             format!("Disk: {disks}; WAL writer: {}", cluster.wal),
-            format!("Nodes: {}, data threads on each: {}, shards: {}; {}", cluster.nodes, cluster.cores, cluster.shards, cluster.placement),
+            format!("Nodes: {}, data threads on each: {}, shards: {}, generator threads: {}; {}", cluster.nodes, cluster.cores, cluster.shards, cluster.generator_threads.unwrap_or(1), cluster.placement),
             "The nodes and the load share this host. Writes are durable on a majority, and reads are linearizable.".into(),
         ];
         self.0 += "<ul>\n";
@@ -136,11 +136,32 @@ impl Page {
     }
 }
 
+/// Returns the sentence that sums up a run, and its class.
+fn verdict(report: &Report) -> (&'static str, String) {
+    let count = |verdict| report.service_levels.iter().filter(|it| it.verdict == verdict).count();
+    let (class, targets) = match (count(Verdict::Missed), count(Verdict::Inconclusive)) {
+        (0, 0) => ("good", "Every service-level target is met.".into()),
+        (0, open) => (
+            "warning",
+            format!(
+                "Inconclusive service-level targets, which this host misses even without Tercet: {open}. The others are met."
+            ),
+        ),
+        (missed, _) => ("bad", format!("Missed service-level targets: {missed}.")),
+    };
+
+    match report.violations_total {
+        0 => (class, format!("{targets} No guarantee was violated.")),
+        count => ("bad", format!("{count} VIOLATIONS of Tercet's guarantees.")),
+    }
+}
+
 fn offered_load(sweep: &sweep::Sweep) -> Grid {
-    let row = |(share, it): (&f64, &ScenarioReport)| {
-        let mut row = vec![format!("{:.0} %", 100.0 * share)];
-        row.extend([it.rate.unwrap_or_default(), it.ops_per_s].map(grouped));
-        row.extend(table::times(&it.latency_us).into_iter().take(3));
+    let row = |it: &ScenarioReport| {
+        let rate = it.rate.unwrap_or_default();
+        let share = rate / sweep.saturation_per_s.median.max(1.0);
+        let mut row = vec![format!("{:.0} %", 100.0 * share), grouped(rate)];
+        row.extend(noise::cells(it));
         row.push(grouped(it.errors_total as f64));
         row
     };
@@ -155,7 +176,7 @@ fn offered_load(sweep: &sweep::Sweep) -> Grid {
             "errors",
         ],
         numbers: 0..7,
-        rows: sweep::SHARES.iter().zip(&sweep.points).map(row).collect(),
+        rows: sweep.points.iter().map(row).collect(),
     }
 }
 
@@ -185,6 +206,8 @@ fn floors(report: &Report) -> Grid {
 }
 
 fn costs(report: &Report) -> Grid {
+    // The nodes' usage is not sampled during the suite's loads that measure only latency.
+    let is_sampled = |it: &&ScenarioReport| it.node_switches_per_op > 0.0;
     let row = |it: &ScenarioReport| {
         let mut row = vec![it.label(), it.via.to_string(), table::shape(it)];
         row.push(format!("{:.1}", it.node_cpu_s_per_1000 * 1e3));
@@ -203,7 +226,7 @@ fn costs(report: &Report) -> Grid {
             "longest pause",
         ],
         numbers: 3..7,
-        rows: report.scenarios.iter().map(row).collect(),
+        rows: report.scenarios.iter().filter(is_sampled).map(row).collect(),
     }
 }
 

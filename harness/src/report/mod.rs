@@ -12,6 +12,7 @@ pub mod histograms;
 pub mod html;
 mod label;
 pub mod machine;
+pub mod noise;
 pub mod picture;
 pub mod ratios;
 mod rounds;
@@ -19,6 +20,8 @@ pub mod saved;
 pub mod scaling;
 pub mod server;
 pub mod service;
+pub mod settling;
+pub mod setups;
 pub mod sweep;
 pub mod table;
 pub mod targets;
@@ -63,6 +66,10 @@ pub struct Report {
     /// The verdicts on the service-level targets. They are evaluated only in a run of the full
     /// benchmark suite.
     pub service_levels: Vec<service::Check>,
+    /// The suite's wait for a steady state, before it measured.
+    pub settling: Option<settling::Settling>,
+    /// The other clusters that `suite --full` measures.
+    pub setups: Vec<setups::SetupReport>,
     /// The total number of correctness violations that the checks found. Any violation fails the
     /// run.
     pub violations_total: u64,
@@ -84,6 +91,8 @@ pub struct ClusterReport {
     pub nodes: u32,
     /// The number of data-plane threads per node.
     pub cores: u32,
+    /// The number of the load generator's threads, if the nodes are local.
+    pub generator_threads: Option<u32>,
     /// The number of shards.
     pub shards: u32,
     /// The extra command-line flags that were passed to every node.
@@ -168,6 +177,8 @@ pub struct ScenarioReport {
     /// The results of the individual rounds. This report's own rates and percentiles are the
     /// medians over these rounds. Empty for a load that is not measured in rounds.
     pub rounds: Vec<Round>,
+    /// The figures that vary too much among the rounds to be used.
+    pub noisy: Vec<noise::Figure>,
     /// The results of equal parts of the measurement. Empty for a load that is measured in rounds.
     pub intervals: Vec<Round>,
     /// The number of contended locks, in a scenario that has any.
@@ -389,6 +400,7 @@ impl ScenarioReport {
             name: config.scenario.name().into(),
             via: load.via,
             rounds: Vec::new(),
+            noisy: Vec::new(),
             intervals: record.intervals.iter().map(interval).collect(),
             names: config.scenario.has_few_names().then_some(config.names),
             connections: config.connections,
@@ -443,6 +455,13 @@ impl ScenarioReport {
 }
 
 impl Report {
+    /// Returns the results of all loads, including those of the sweep and of the other setups.
+    pub fn loads(&self) -> impl Iterator<Item = &ScenarioReport> {
+        let points = self.sweep.iter().flat_map(|sweep| &sweep.points);
+        let others = self.setups.iter().flat_map(|setup| &setup.scenarios);
+        self.scenarios.iter().chain(points).chain(others)
+    }
+
     /// The report as JSON, for programs.
     pub fn json(&self) -> String {
         let mut text = serde_json::to_string_pretty(self).expect("all of it can be JSON");

@@ -34,8 +34,8 @@ pub fn offered_load(sweep: &Sweep) -> Result<String, String> {
             |it: &ScenarioReport| (it.rate.unwrap_or_default(), part(&it.latency_us).max(1.0));
         sweep.points.iter().map(point).collect()
     };
-    let (saturation, lone_us) =
-        (sweep.saturation_per_s.median.max(1.0), sweep.lone_p50_us.median.max(1.0));
+    let rate_max = 1.02 * sweep.points.iter().filter_map(|it| it.rate).fold(1.0, f64::max);
+    let lone_us = sweep.lone_p50_us.median.max(1.0);
     let lines =
         [("p99", line(|it| it.p99)), ("p95", line(|it| it.p95)), ("p50", line(|it| it.p50))];
     let values = || lines.iter().flat_map(|(_, points)| points.iter().map(|point| point.1));
@@ -49,11 +49,11 @@ pub fn offered_load(sweep: &Sweep) -> Result<String, String> {
         .margin_right(30)
         .x_label_area_size(44)
         .y_label_area_size(110)
-        .build_cartesian_2d(0.0..saturation, (low * 0.7..high * 1.5).log_scale())
+        .build_cartesian_2d(0.0..rate_max, (low * 0.7..high * 1.5).log_scale())
         .map_err(failed)?;
     chart
         .configure_mesh()
-        .x_desc("offered puts a second; the axis ends at the unpipelined rate")
+        .x_desc("offered puts a second")
         .y_desc("latency")
         .label_style(("sans-serif", 15))
         .x_label_formatter(&|rate| super::short(*rate))
@@ -62,10 +62,12 @@ pub fn offered_load(sweep: &Sweep) -> Result<String, String> {
         .light_line_style(RGBColor(236, 236, 236))
         .draw()
         .map_err(failed)?;
-    let lone = ("p50 of a lone put", vec![(0.0, lone_us), (saturation, lone_us)]);
-    let colors = [COLORS[3], COLORS[1], COLORS[0], COLORS[6]];
+    let mut guides = vec![("p50 of a lone put", vec![(0.0, lone_us), (rate_max, lone_us)])];
+    let knee = sweep.knee_per_s.map(|rate| vec![(rate, low * 0.7), (rate, high * 1.5)]);
+    guides.extend(knee.map(|points| ("highest rate that was served", points)));
+    let colors = [COLORS[3], COLORS[1], COLORS[0], COLORS[6], COLORS[2]];
     for (((name, points), color), dot) in
-        lines.into_iter().chain([lone]).zip(colors).zip([4, 4, 4, 0])
+        lines.into_iter().chain(guides).zip(colors).zip([4, 4, 4, 0, 0])
     {
         let style = color.stroke_width(2).filled();
         chart

@@ -1,6 +1,6 @@
 //! Combines the rounds of one benchmark scenario into one result.
 
-use super::{Latency, ScenarioReport};
+use super::{Latency, ScenarioReport, noise};
 use crate::floor::Floor;
 use paired::Spread;
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,7 @@ impl ScenarioReport {
         let round = |it: &Self| Round { ops_per_s: it.ops_per_s, latency_us: it.latency_us };
         let mut all = ScenarioReport {
             rounds: rounds.iter().map(round).collect(),
+            noisy: noise::noisy(rounds),
             rate: optional(|it| it.rate),
             seconds: rounds.iter().map(|it| it.seconds).sum(),
             ops_per_s: spread(|it| it.ops_per_s).median,
@@ -48,6 +49,7 @@ impl ScenarioReport {
             floor: middle.floor.map(|floor| Floor {
                 ops_per_s: optional(|it| Some(it.floor?.ops_per_s)).unwrap_or_default(),
                 p50_us: optional(|it| Some(it.floor?.p50_us)).unwrap_or_default(),
+                p99_us: optional(|it| it.floor?.p99_us),
                 ..floor
             }),
             ops_of_floor: optional(|it| it.ops_of_floor),

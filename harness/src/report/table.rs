@@ -1,7 +1,7 @@
 //! The tables of a report, and their rendering on a terminal.
 
 use super::server::Server;
-use super::{Latency, Report, ScenarioReport, grouped, short, time};
+use super::{Latency, Report, ScenarioReport, grouped, noise, setups, short, time};
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{Attribute, Cell, CellAlignment, Color, ContentArrangement, Table};
 use paired::Spread;
@@ -27,7 +27,7 @@ pub(super) enum Tone {
 pub(super) const LEGEND: &str = "\
 An operation is one request: a lock takes 2 and a message 3. 64x16 is 64 connections or threads with 16 requests in flight on each.
 Figures are medians, and the spread is the slowest and the fastest round. The floor is a loopback echo plus, for writes, a durable
-append without Tercet; at 1x1 it compares the p50, otherwise the rate.";
+append without Tercet; at 1x1 it compares the p50, at a fixed rate (@) the p99, and otherwise the rate.";
 
 /// Renders a report as text: the servers, the scenarios measured once, those measured in rounds,
 /// and the results of the checks. Empty sections are omitted.
@@ -44,10 +44,15 @@ pub fn render(report: &Report) -> String {
     if !in_rounds.rows.is_empty() {
         parts.push(format!("{}\n{LEGEND}", in_rounds.render()));
     }
+    if !report.setups.is_empty() {
+        parts.push(setups::render(&report.setups));
+    }
+    parts.extend(report.settling.iter().map(ToString::to_string));
+    parts.extend(noise::describe(report));
     parts.extend(report.sweep.iter().map(ToString::to_string));
     parts.extend(Some(violations(report).join("\n")).filter(|text| !text.is_empty()));
     if !report.service_levels.is_empty() {
-        let line = |row: &Vec<String>| format!("\n  {:<7} {:<46} {}", row[0], row[1], row[2]);
+        let line = |row: &Vec<String>| format!("\n  {:<12} {:<54} {}", row[0], row[1], row[2]);
         let lines: String = service_levels(report).rows.iter().map(line).collect();
         parts.push(format!("Service-level targets:{lines}"));
     }
@@ -57,10 +62,9 @@ pub fn render(report: &Report) -> String {
 /// Builds the summary table, with one row for each benchmark scenario that was measured in rounds.
 pub(super) fn summary(report: &Report) -> Grid {
     let row = |it: &ScenarioReport| {
-        let mut row = vec![it.label(), it.via.to_string(), shape(it), grouped(it.ops_per_s)];
-        row.push(spread(it));
-        row.extend(times(&it.latency_us).into_iter().take(3));
-        row.extend([floor(it), checks(it)]);
+        let [rate, p50, p95, p99] = noise::cells(it);
+        let mut row = vec![it.label(), it.via.to_string(), shape(it), rate, spread(it)];
+        row.extend([p50, p95, p99, floor(it), checks(it)]);
         row
     };
     Grid {
@@ -96,9 +100,10 @@ pub(super) fn details(report: &Report) -> Grid {
 }
 
 pub(super) fn service_levels(report: &Report) -> Grid {
-    let rows = report.service_levels.iter().map(|it| {
-        vec![if it.met { "met" } else { "MISSED" }.into(), it.target.clone(), it.measured.clone()]
-    });
+    let rows = report
+        .service_levels
+        .iter()
+        .map(|it| vec![it.verdict.word().into(), it.target.clone(), it.measured.clone()]);
     Grid {
         head: vec!["verdict", "target", "worst measurement"],
         numbers: 0..0,
@@ -108,8 +113,7 @@ pub(super) fn service_levels(report: &Report) -> Grid {
 
 /// Returns one line for each violation whose text was kept.
 pub(super) fn violations(report: &Report) -> Vec<String> {
-    let loads = report.scenarios.iter().chain(report.sweep.iter().flat_map(|it| &it.points));
-    let lines = loads.flat_map(|it| {
+    let lines = report.loads().flat_map(|it| {
         let load = format!("{} via {} at {}", it.label(), it.via, shape(it));
         it.violations.iter().map(move |violation| format!("VIOLATION in {load}: {violation}"))
     });
@@ -144,7 +148,7 @@ impl Tone {
     pub fn of(cell: &str) -> Option<Tone> {
         match cell.split([':', ' ']).next()? {
             "met" | "better" => Some(Tone::Good),
-            "missed" | "worse" => Some(Tone::Warning),
+            "missed" | "worse" | "inconclusive" => Some(Tone::Warning),
             "MISSED" | "VIOLATED" | "REGRESSION" => Some(Tone::Bad),
             _ => None,
         }
@@ -169,7 +173,7 @@ fn spread(it: &ScenarioReport) -> String {
     format!("-{:.0}/+{:.0} %", 100.0 * (1.0 - low / median), 100.0 * (high / median - 1.0))
 }
 
-fn checks(it: &ScenarioReport) -> String {
+pub(super) fn checks(it: &ScenarioReport) -> String {
     match it.violations_total {
         0 => "ok".into(),
         count => format!("VIOLATED {count}"),
@@ -189,6 +193,9 @@ fn floor(scenario: &ScenarioReport) -> String {
         return format!("dwell p99 {over:.2} x alone");
     }
     let Some(floor) = &scenario.floor else { return "-".into() };
+    if let Some(p99_us) = floor.p99_us {
+        return format!("p99 {:.2} x {}", scenario.latency_us.p99 / p99_us, time(p99_us));
+    }
     if scenario.connections * scenario.depth == 1 {
         let over = scenario.p50_of_floor.unwrap_or_default();
         return format!("{over:.2} x {}", time(floor.p50_us));

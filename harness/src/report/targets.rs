@@ -12,7 +12,8 @@ static KNOWN: LazyLock<Targets> = LazyLock::new(|| {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Targets {
-    pub(super) service_level: service::Limits,
+    /// The targets of `make bench`.
+    pub service_level: service::Limits,
 }
 
 impl Targets {

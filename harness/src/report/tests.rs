@@ -26,6 +26,7 @@ fn floor() -> Floor {
         append_ops_per_s: 300_000.0,
         append_p50_us: 150.0,
         rested_p50_us: None,
+        p99_us: None,
     }
 }
 
@@ -44,6 +45,8 @@ fn report(scenarios: Vec<ScenarioReport>) -> Report {
         scenarios,
         sweep: None,
         service_levels: Vec::new(),
+        settling: None,
+        setups: Vec::new(),
         notes: vec!["a note".into()],
     }
 }
@@ -96,12 +99,43 @@ fn rounds_give_medians_and_hide_no_error() {
     }
 }
 
-/// Builds the report of a suite that meets every service-level target.
+#[test]
+fn a_figure_whose_rounds_differ_widely_is_marked_in_every_format() {
+    let of = |rounds: [(u64, u64); 3]| {
+        let rounds = rounds.map(|(count, ns)| round(Scenario::CachePut, Via::Wire, count, ns));
+        ScenarioReport::of_rounds(&rounds)
+    };
+    let steady = of([(1_000, 500_000), (1_100, 450_000), (900, 550_000)]);
+    let noisy = of([(2_000, 300_000), (2_100, 200_000), (1_500, 400_000)]);
+    let report = report(vec![steady, noisy]);
+
+    let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
+    assert_eq!(json["scenarios"][0]["noisy"], serde_json::json!([]));
+    assert_eq!(json["scenarios"][1]["noisy"], serde_json::json!(["ops_per_s", "p50"]));
+    for text in texts(&report) {
+        assert!(text.contains("~2,000") && !text.contains("~1,000"), "{text}");
+        assert!(text.contains("2 of 8 figures"), "{text}");
+    }
+}
+
+/// Builds the report of a suite that meets every service-level target. Its rows are:
+///
+/// - 0 to 11: the services, the pushes and the mix, each over the wire and through the library
+/// - 12 to 15: the services in an open loop
+/// - 16: the concurrent requests
 fn passing() -> Report {
-    let scenarios = service::SERVICES.into_iter().chain([Scenario::TopicSend]);
+    let scenarios = service::SERVICES.into_iter().chain([service::PUSHES, service::MIX]);
     let rows = scenarios
         .flat_map(|it| [Via::Wire, Via::Library].map(|via| round(it, via, 10_000, 8_000_000)));
-    let mut report = report(rows.map(|it| ScenarioReport::of_rounds(&[it])).collect());
+    let open = service::SERVICES.map(|it| ScenarioReport {
+        depth: 16,
+        rate: Some(10_000.0),
+        floor: Some(Floor { p99_us: Some(2_000.0), ..floor() }),
+        ..round(it, Via::Wire, 10_000, 6_000_000)
+    });
+    let mut report = report(rows.chain(open).map(|it| ScenarioReport::of_rounds(&[it])).collect());
+    let concurrent = round(service::CONCURRENT, Via::Wire, 10, 9_000_000);
+    report.scenarios.push(ScenarioReport { connections: 2_000, ..concurrent });
     report.cluster.rss_anon_bytes_max = Some(511_000_000);
     report.cluster.election_ms = vec![200.0, 999.0];
     report
@@ -117,7 +151,7 @@ fn each_service_level_target_is_missed_by_its_own_measurement() {
     };
     assert_eq!(missed(|_| {}), [""; 0]);
     type Spoil = fn(&mut Report);
-    let cases: [(Spoil, &str); 9] = [
+    let cases: [(Spoil, &str); 15] = [
         (
             |it| it.scenarios[3].ops_per_s = 9_999.0,
             "10,000 operations/s; 9,999/s, topic via library",
@@ -126,6 +160,12 @@ fn each_service_level_target_is_missed_by_its_own_measurement() {
         (|it| it.scenarios[0].latency_us.p95 = 8_800.0, "locks: p95 under 8.7 ms"),
         (|it| it.scenarios[8].ops_per_s = 7_999.0, "pushes: at least 8,000"),
         (|it| it.scenarios[2].errors_total = 1, "no request fails; topic via wire"),
+        (|it| it.scenarios[11].ops_per_s = 9_999.0, "70 % reads: at least 10,000"),
+        (|it| it.scenarios[10].latency_us.p95 = 10_000.0, "70 % reads: p95 under 10 ms"),
+        (|it| it.scenarios[12].latency_us.p99 = 7_000.0, "locks: p99 under 7 ms at 10,000"),
+        (|it| it.scenarios[14].latency_us.p99 = 15_000.0, "15.00 ms, cache-put; floor 2.00 ms"),
+        (|it| it.scenarios[13].ops_per_s = 9_000.0, "topic, which served only 9,000/s"),
+        (|it| it.scenarios[16].errors_total = 1, "2,000 concurrent requests: none fails; 1 failed"),
         (|it| it.cluster.rss_anon_bytes_max = Some(513_000_000), "512 MB; 513 MB"),
         (|it| it.cluster.startup_ms[1] = 2_001.0, "start: under 2,000 ms; 2,001 ms"),
         (|it| it.cluster.election_ms.push(1_001.0), "election: under 1,000 ms; 1,001 ms"),
@@ -134,6 +174,72 @@ fn each_service_level_target_is_missed_by_its_own_measurement() {
     for (change, expected) in cases {
         let missed = missed(change);
         assert!(missed.len() == 1 && missed[0].contains(expected), "{expected}: {missed:?}");
+    }
+}
+
+/// Returns the verdicts on the p99 of each service and of locks. `changes` has the index of a row
+/// in [`passing`], its p99 and that of its floor, in milliseconds.
+fn p99_verdicts(changes: &[(usize, f64, f64)]) -> Vec<&'static str> {
+    let mut report = passing();
+    for &(row, p99_ms, floor_ms) in changes {
+        report.scenarios[row].latency_us.p99 = p99_ms * 1e3;
+        report.scenarios[row].floor = Some(Floor { p99_us: Some(floor_ms * 1e3), ..floor() });
+    }
+
+    let checks = service::judge(&report).into_iter().filter(|it| it.target.contains("p99"));
+    checks.map(|it| it.verdict.word()).collect()
+}
+
+#[test]
+fn a_p99_is_inconclusive_where_its_floor_misses_the_target() {
+    assert_eq!(p99_verdicts(&[(14, 3.0, 16.0)]), ["inconclusive", "met"]);
+    assert_eq!(p99_verdicts(&[(14, 30.0, 16.0)]), ["inconclusive", "met"]);
+    assert_eq!(p99_verdicts(&[(12, 9.0, 8.0)]), ["met", "inconclusive"]);
+}
+
+#[test]
+fn an_inconclusive_row_hides_no_miss() {
+    assert_eq!(p99_verdicts(&[(13, 16.0, 2.0), (14, 90.0, 80.0)]), ["MISSED", "met"]);
+}
+
+#[test]
+fn no_format_calls_an_inconclusive_target_met() {
+    let mut report = passing();
+    report.scenarios[14].floor = Some(Floor { p99_us: Some(16_000.0), ..floor() });
+    report.service_levels = service::judge(&report);
+
+    let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
+    let check = &json["service_levels"][3];
+    assert_eq!((&check["met"], &check["verdict"]), (&false.into(), &"inconclusive".into()));
+    for text in texts(&report) {
+        assert!(text.contains("inconclusive") && !text.contains("Every service"), "{text}");
+    }
+}
+
+#[test]
+fn the_sweep_climbs_past_the_pipelined_rate_and_names_its_knee() {
+    let rates = sweep::rates(1_000.0, 3_900.0);
+    assert_eq!(rates, [100.0, 250.0, 500.0, 750.0, 900.0, 1_900.0, 2_900.0, 3_900.0, 5_460.0]);
+    assert!(sweep::rates(1_000.0, 500.0).is_sorted());
+
+    let point = |rate: f64| ScenarioReport {
+        rate: Some(rate),
+        ..round(Scenario::CachePut, Via::Wire, rate.min(3_000.0) as u64, 500_000)
+    };
+    let points = rates.into_iter().map(point).collect();
+    let measured = sweep::SweepRound { lone_p50_us: 100.0, saturation_per_s: 1_000.0, points };
+    let sweep = sweep::Sweep::of(&[measured]);
+    assert_eq!(sweep.knee_per_s, Some(2_900.0));
+    assert!(sweep.to_string().ends_with("Of 3,900/s they served 3,000/s"), "{sweep}");
+}
+
+#[test]
+fn a_setup_that_was_not_run_is_listed_with_the_reason() {
+    let not_run = Some("it needs root".into());
+    let setup = setups::SetupReport { name: "far".into(), not_run, ..Default::default() };
+
+    for text in texts(&Report { setups: vec![setup], ..passing() }) {
+        assert!(text.contains("far: NOT RUN: it needs root"), "{text}");
     }
 }
 

@@ -26,6 +26,7 @@ mod homes;
 pub mod http;
 pub mod containers;
 pub mod launch;
+mod members;
 pub mod place;
 pub mod resp;
 mod secret;
@@ -45,6 +46,7 @@ pub use system::{CLIENTS_PORT, file_system, reserve};
 use ask::{Ask, Topology};
 use http::{Answer, Http};
 use launch::{Launch, sibling_program};
+use members::INITIAL_MEMBERS_MAX;
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::fs;
@@ -153,9 +155,15 @@ impl Cluster {
     /// As for [`Cluster::start`].
     pub fn start_polling_every(
         ready_poll: Duration,
-        config: ClusterConfig,
+        mut config: ClusterConfig,
     ) -> Result<Cluster, ClusterError> {
         assert!(config.nodes > 0, "a cluster has at least one node");
+        let initial = config.nodes.min(INITIAL_MEMBERS_MAX);
+        if config.nodes > initial {
+            // The server's default has a shard for each engine of only the initial members.
+            config.shards.get_or_insert(config.nodes * config.cores);
+        }
+
         let tercetd = config.tercetd.clone().or_else(|| sibling_program("tercetd"));
         let tercetd = tercetd.ok_or(ClusterError::NoServer)?;
         let mut reserved = Vec::new();
@@ -170,7 +178,7 @@ impl Cluster {
             .zip(clients.iter().zip(https))
             .map(|(node, (address, http))| Process::new(&config.data_dir, node, *address, *http))
             .collect();
-        let peers: Vec<String> = nodes.iter().map(Process::as_peer).collect();
+        let peers: Vec<String> = nodes[..initial as usize].iter().map(Process::as_peer).collect();
         let launcher = sibling_program("tercet-bench");
         let peers = peers.join(",");
         let mut cluster = Cluster {
@@ -187,11 +195,11 @@ impl Cluster {
         for node in 1..=cluster.config.nodes {
             cluster.confine(node)?;
         }
-        for node in 1..=cluster.config.nodes {
+        for node in 1..=initial {
             cluster.spawn(node, &[])?;
         }
         let since = Instant::now();
-        for node in 1..=cluster.config.nodes {
+        for node in 1..=initial {
             // `node` may fail to become ready because another node has exited. So check all nodes
             // for exits before returning the error in `ready`: the exited node's log has the cause.
             let ready = cluster.wait_ready(node);
@@ -200,6 +208,8 @@ impl Cluster {
         }
         cluster.wait_leaders()?;
         cluster.leaders_ms = since.elapsed().as_secs_f64() * 1e3;
+
+        (initial + 1..=cluster.config.nodes).try_for_each(|node| cluster.add_member(node))?;
         Ok(cluster)
     }
 
@@ -615,8 +625,10 @@ impl Cluster {
 
     fn arguments(&self, process: &Process, flags: &[&str]) -> Vec<String> {
         let mut peers = self.peers.clone();
-        if process.node > self.config.nodes {
-            peers = format!("{peers},{}", process.as_peer());
+        if process.node > self.config.nodes.min(INITIAL_MEMBERS_MAX) {
+            // The list of a further node has the same limit, and includes the node itself.
+            let members = Vec::from_iter(peers.split(',').take(INITIAL_MEMBERS_MAX as usize - 1));
+            peers = format!("{},{}", members.join(","), process.as_peer());
         }
         let mut arguments: Vec<String> = vec![
             "--node".into(),

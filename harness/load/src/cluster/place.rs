@@ -6,6 +6,21 @@
 
 use std::str::FromStr;
 
+/// The most data threads that [`share`] gives a node. Three such nodes have 48 shards, so the 64
+/// connections of a load still reach every shard.
+const CORES_MAX: u32 = 16;
+/// The most threads that [`share`] gives the load generator.
+const GENERATOR_THREADS_MAX: u32 = 8;
+
+/// The numbers of busy threads with which a benchmark uses a host.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Threads {
+    /// The number of data threads per node.
+    pub cores: u32,
+    /// The number of the load generator's threads.
+    pub generator: u32,
+}
+
 /// The requested pinning of threads to CPUs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Pin {
@@ -23,7 +38,7 @@ pub enum Pin {
 pub struct Placement {
     /// The CPUs of each node.
     pub nodes: Vec<Vec<usize>>,
-    /// The load generator's CPU.
+    /// The load generator's CPUs.
     pub generator: Vec<usize>,
     /// A sentence that says which CPUs were chosen, and why.
     pub description: String,
@@ -59,9 +74,25 @@ pub fn list(cpus: &[usize]) -> String {
     cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Assigns the `usable` CPUs to the load generator and to `nodes` nodes of `cores` threads each.
-pub fn place(pin: &Pin, nodes: u32, cores: u32, usable: &[usize]) -> Placement {
-    let threads = nodes as usize * cores as usize + 1;
+/// Returns the number of CPUs that this process can keep busy: those of its affinity mask, or fewer
+/// under a cgroup's CPU quota.
+pub fn cpu_budget() -> u32 {
+    std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u32)
+}
+
+/// Divides a budget of `cpus` CPUs equally among the nodes and the load generator. If the user has
+/// chosen the nodes' `cores`, the generator gets what they leave.
+pub fn share(cpus: u32, nodes: u32, cores: Option<u32>) -> Threads {
+    let cores = cores.unwrap_or((cpus / (nodes + 1)).clamp(1, CORES_MAX));
+    let left = cpus.saturating_sub(nodes * cores);
+
+    // A generator thread does less for each request than a data thread, so it needs no more.
+    Threads { cores, generator: left.clamp(1, cores.min(GENERATOR_THREADS_MAX)) }
+}
+
+/// Assigns the `usable` CPUs to the threads of `nodes` nodes and of the load generator.
+pub fn place(pin: &Pin, nodes: u32, busy: Threads, usable: &[usize]) -> Placement {
+    let threads = (nodes * busy.cores + busy.generator) as usize;
     let deal = match pin {
         Pin::Cpus(cpus) => cpus.as_slice(),
         Pin::Auto if usable.len() >= threads => usable,
@@ -81,8 +112,8 @@ pub fn place(pin: &Pin, nodes: u32, cores: u32, usable: &[usize]) -> Placement {
     }
     let mut next = deal.iter().copied().cycle();
     let mut take = |count: u32| -> Vec<usize> { next.by_ref().take(count as usize).collect() };
-    let placed: Vec<Vec<usize>> = (0..nodes).map(|_| take(cores)).collect();
-    let generator = take(1);
+    let placed: Vec<Vec<usize>> = (0..nodes).map(|_| take(busy.cores)).collect();
+    let generator = take(busy.generator);
     let mut description = String::from("pinned:");
     for (node, cpus) in (1..).zip(&placed) {
         description += &format!(" node {node} on CPU {},", list(cpus));
@@ -99,9 +130,36 @@ pub fn place(pin: &Pin, nodes: u32, cores: u32, usable: &[usize]) -> Placement {
 mod tests {
     use super::*;
 
+    const ONE_EACH: Threads = Threads { cores: 1, generator: 1 };
+
+    fn shared(cpus: u32, nodes: u32, cores: Option<u32>) -> (u32, u32) {
+        let threads = share(cpus, nodes, cores);
+        (threads.cores, threads.generator)
+    }
+
+    #[test]
+    fn the_nodes_and_the_generator_get_equal_shares_of_the_cpus() {
+        let three_nodes = [1, 2, 7, 8, 32, 256].map(|cpus| shared(cpus, 3, None));
+        assert_eq!(three_nodes, [(1, 1), (1, 1), (1, 1), (2, 2), (8, 8), (16, 8)]);
+        assert_eq!(shared(32, 10, None), (2, 2));
+    }
+
+    #[test]
+    fn the_generator_gets_what_chosen_cores_leave() {
+        let chosen = [1, 10, 20].map(|cores| shared(32, 3, Some(cores)));
+        assert_eq!(chosen, [(1, 1), (10, 2), (20, 1)]);
+    }
+
+    #[test]
+    fn each_generator_thread_gets_a_cpu() {
+        let placement = place(&Pin::Auto, 3, share(8, 3, None), &Vec::from_iter(0..8));
+        assert_eq!(placement.nodes, [[0, 1], [2, 3], [4, 5]]);
+        assert_eq!(placement.generator, [6, 7]);
+    }
+
     #[test]
     fn with_fewer_cpus_than_threads_auto_pins_nothing_and_says_so() {
-        let placement = place(&Pin::Auto, 3, 1, &[0, 1]);
+        let placement = place(&Pin::Auto, 3, ONE_EACH, &[0, 1]);
         assert_eq!(placement.nodes, vec![Vec::<usize>::new(); 3]);
         assert!(
             placement.description.contains("4 busy threads share 2 CPUs"),
@@ -112,7 +170,7 @@ mod tests {
 
     #[test]
     fn with_enough_cpus_everybody_gets_one() {
-        let placement = place(&Pin::Auto, 3, 1, &[0, 1, 2, 5]);
+        let placement = place(&Pin::Auto, 3, ONE_EACH, &[0, 1, 2, 5]);
         assert_eq!(placement.nodes, [[0], [1], [2]]);
         assert_eq!(placement.generator, [5]);
     }
@@ -120,7 +178,7 @@ mod tests {
     #[test]
     fn a_short_list_is_dealt_again_from_the_front() {
         let pin: Pin = "0-1".parse().unwrap();
-        let placement = place(&pin, 3, 1, &[0, 1]);
+        let placement = place(&pin, 3, ONE_EACH, &[0, 1]);
         assert_eq!(placement.nodes, [[0], [1], [0]]);
         assert_eq!(placement.generator, [1]);
         assert!(placement.description.contains("costs throughput"));

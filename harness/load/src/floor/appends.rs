@@ -29,19 +29,7 @@ pub fn measure(
     pause: Duration,
     length: Duration,
 ) -> io::Result<Appends> {
-    let results: Vec<io::Result<Vec<Duration>>> = std::thread::scope(|scope| {
-        let start = |dir: &PathBuf| {
-            let dir = dir.clone();
-            scope.spawn(move || appends::measure(&dir, writer, bytes, pause, length))
-        };
-        let threads: Vec<_> = dirs.iter().map(start).collect();
-        let joined = threads.into_iter().map(|thread| thread.join());
-        joined.map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
-    });
-    let mut taken = Vec::new();
-    for result in results {
-        taken.extend(result?);
-    }
+    let mut taken = measure_each(dirs, writer, bytes, pause, length)?.concat();
     taken.sort_unstable();
     let at = |part: f64| match taken.len() {
         0 => 0.0,
@@ -50,4 +38,20 @@ pub fn measure(
     let total: f64 = taken.iter().map(Duration::as_secs_f64).sum();
     let per_s = if total > 0.0 { taken.len() as f64 / total } else { 0.0 };
     Ok(Appends { per_s, p50_us: at(0.5), p99_us: at(0.99) })
+}
+
+/// Like [`measure`], but returns the duration of each append of each thread, in order.
+pub(super) fn measure_each(
+    dirs: &[PathBuf],
+    writer: Writer,
+    bytes: usize,
+    pause: Duration,
+    length: Duration,
+) -> io::Result<Vec<Vec<Duration>>> {
+    std::thread::scope(|scope| {
+        let append = |dir| move || appends::measure(dir, writer, bytes, pause, length);
+        let threads: Vec<_> = dirs.iter().map(|dir| scope.spawn(append(dir.as_path()))).collect();
+        let joined = threads.into_iter().map(|thread| thread.join());
+        joined.map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+    })
 }

@@ -50,6 +50,14 @@ pub struct Echo {
 /// # Errors
 /// If an I/O ring or a loopback connection cannot be created.
 pub fn measure(config: &EchoConfig) -> io::Result<Echo> {
+    with_server(config, |sockets| ask(config, sockets))
+}
+
+/// Runs an echo server, and passes connections to it to `client`.
+pub(super) fn with_server<T>(
+    config: &EchoConfig,
+    client: impl FnOnce(Vec<TcpStream>) -> io::Result<T>,
+) -> io::Result<T> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
     let end = AtomicBool::new(false);
@@ -69,7 +77,7 @@ pub fn measure(config: &EchoConfig) -> io::Result<Echo> {
             Ok(stream)
         };
         let streams: io::Result<Vec<TcpStream>> = (0..config.connections).map(connect).collect();
-        let asked = streams.and_then(|streams| ask(config, streams));
+        let asked = streams.and_then(client);
         end.store(true, Ordering::Relaxed);
         let answered = answering.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         answered.and(asked)
@@ -112,8 +120,7 @@ fn ask(config: &EchoConfig, sockets: Vec<TcpStream>) -> io::Result<Echo> {
     let mut arrived = vec![0usize; count];
     let mut sent: Vec<VecDeque<Instant>> = vec![VecDeque::with_capacity(config.depth); count];
     let request = vec![0u8; config.request_bytes];
-    let bounds = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3);
-    let mut latencies = bounds.expect("the bounds are in order");
+    let mut latencies = histogram();
     for (slot, socket) in sockets.into_iter().enumerate() {
         streams.attach(slot, socket.into())?;
         outs[slot] = request.repeat(config.depth);
@@ -168,7 +175,12 @@ fn ask(config: &EchoConfig, sockets: Vec<TcpStream>) -> io::Result<Echo> {
     })
 }
 
-fn ring(error: RingError) -> io::Error {
+/// Returns an empty histogram for latencies in nanoseconds.
+pub(super) fn histogram() -> Histogram<u64> {
+    Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("the bounds are in order")
+}
+
+pub(super) fn ring(error: RingError) -> io::Error {
     io::Error::other(error)
 }
 

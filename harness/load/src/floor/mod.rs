@@ -18,6 +18,8 @@
 //! p50 is also measured with such pauses. That figure and the host's [`stalls`] only help to
 //! explain results. The reported ratios of result to floor use the floor without pauses.
 //!
+//! In an open loop, the floor also has a p99 (`open_loop.rs`).
+//!
 //! # Left out
 //!
 //! The floor ignores the nodes' CPU time. The echo needs two CPUs, but three nodes and the
@@ -26,8 +28,10 @@
 
 pub mod appends;
 pub mod echo;
+mod open_loop;
 pub mod stalls;
 
+use crate::load::LoadConfig;
 use crate::scenario::{DELIVERY_PAUSE, Scenario, Step};
 use appends::Appends;
 use echo::{Echo, EchoConfig};
@@ -74,6 +78,9 @@ pub struct Floor {
     /// Like `p50_us`, but measured with a pause before each request. Set only for a scenario that
     /// pauses between requests.
     pub rested_p50_us: Option<f64>,
+    /// The lowest possible p99 at the rate of an open loop, in microseconds. Set only for a load
+    /// whose p99 is judged.
+    pub p99_us: Option<f64>,
 }
 
 /// The largest append, in bytes. It equals the size of an appender's segment file.
@@ -166,6 +173,7 @@ impl FloorMeter {
             append_ops_per_s: 0.0,
             append_p50_us: 0.0,
             rested_p50_us: None,
+            p99_us: None,
         };
         if !scenario.only_reads() {
             let at_once = (connections * depth).min(APPEND_BYTES_MAX / request_bytes);
@@ -180,6 +188,33 @@ impl FloorMeter {
             floor.rested_p50_us = Some(self.p50_after_pauses(request_bytes, reply_bytes)?);
         }
         Ok(floor)
+    }
+
+    /// Like [`FloorMeter::of`], with the p99 of an open loop at `rate` requests a second. That is
+    /// measured now, and for as long as the load, so that a stall is as likely in both.
+    ///
+    /// # Errors
+    /// When the I/O ring or the disk fails.
+    pub fn at_rate(&mut self, load: &LoadConfig, rate: f64) -> io::Result<Floor> {
+        let &LoadConfig { scenario, connections, depth, payload_bytes, warmup, .. } = load;
+        let floor = self.of(scenario, connections, depth, payload_bytes)?;
+
+        let (request_bytes, reply_bytes) = frame_bytes(scenario, payload_bytes);
+        let pause = Duration::ZERO;
+        let length = load.measure;
+        let config =
+            EchoConfig { connections, depth, request_bytes, reply_bytes, pause, warmup, length };
+        let interval = Duration::from_secs_f64(1.0 / rate);
+        let appenders = if scenario.only_reads() { &[] } else { &self.appenders[..] };
+
+        let (echoes, appends) = std::thread::scope(|scope| {
+            let echoes = scope.spawn(|| open_loop::echoes(&config, interval));
+            std::thread::sleep(warmup);
+            let appends =
+                appends::measure_each(appenders, self.writer, request_bytes, pause, length);
+            (echoes.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), appends)
+        });
+        Ok(Floor { p99_us: Some(open_loop::p99_us(&echoes?, &appends?, interval)), ..floor })
     }
 
     /// Detects periods in which the whole host stops running, under a load like a benchmark's:

@@ -206,7 +206,7 @@ impl Core {
             random: random.fork(),
         };
         for number in 0..config.connections {
-            core.add_connection(prefix, number, used, sessions_each);
+            core.add_connection(access, number, used, sessions_each);
         }
         core.prepare_locks();
         core
@@ -214,11 +214,18 @@ impl Core {
 
     /// Adds a connection and its request slots, and assigns the connection to one of the first
     /// `used` shards.
-    fn add_connection(&mut self, prefix: &str, number: usize, used: u32, sessions_each: usize) {
+    fn add_connection(
+        &mut self,
+        access: &Access<'_>,
+        number: usize,
+        used: u32,
+        sessions_each: usize,
+    ) {
         // In the deadlock scenario, assign connections to shards in pairs. The two slots that
         // deadlock are on adjacent connections, and need the same shard.
         let beside = if self.scenario == Scenario::Deadlock { 2 } else { 1 };
-        let shard = (number / beside) as u32 % used;
+        let shard = access.part.lane((number / beside) as u32, used);
+        let prefix = access.prefix;
         let first = (number * sessions_each) as u32;
         self.conns.push(Conn {
             lane: shard,

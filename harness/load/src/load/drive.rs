@@ -6,6 +6,7 @@ use super::core::{Core, Phase};
 use super::finish::{abandon, finish};
 use super::replies::heartbeat;
 use super::router::{Found, Job, Router, topology};
+use super::threads::StartLine;
 use super::topics;
 use super::{Access, CONNECT_MAX, Go, Listener, LoadConfig, LoadError, LoadReport, Progress, Via};
 use crate::cluster::Servers;
@@ -48,10 +49,12 @@ struct Drive<'a> {
     progress_at_ns: u64,
 }
 
-/// Runs a load in this thread.
+/// Runs a load, or a part of one, in this thread. `shards` is the number of lanes.
 pub(super) fn run(
     config: &LoadConfig,
     access: &Access<'_>,
+    shards: u32,
+    start_line: &StartLine,
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
     let servers = &access.servers();
@@ -59,7 +62,6 @@ pub(super) fn run(
     // Reduce the timer slack, so that an open loop starts its requests on time. Ignore a failure,
     // which only makes that timing a little less precise.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(TIMER_SLACK_NS));
-    let shards = shards(servers)?.max(access.shards_planned);
     let run = RandomState::new().hash_one(config.seed);
     let core = Core::new(config, access, shards, run);
     if config.scenario.uses_topics() {
@@ -80,7 +82,7 @@ pub(super) fn run(
         heartbeat_at_ns: 0,
         progress_at_ns: 0,
     };
-    let driven = drive.run(progress);
+    let driven = drive.run(start_line, progress);
     let Drive { mut core, streams, .. } = drive;
     let enters = streams.stats().enters;
     drop(streams);
@@ -106,7 +108,7 @@ pub(super) fn run(
 }
 
 /// Returns the cluster's shard count. While the count is being doubled, returns the final count.
-fn shards(servers: &Servers) -> Result<u32, LoadError> {
+pub(super) fn shards(servers: &Servers) -> Result<u32, LoadError> {
     let since = Instant::now();
     while since.elapsed() < CONNECT_MAX {
         if let Some(topology) = topology(servers).filter(|topology| topology.shards > 0) {
@@ -123,8 +125,9 @@ fn nanos(length: Duration) -> u64 {
 }
 
 impl Drive<'_> {
-    fn run(&mut self, progress: Listener<'_>) -> Result<(), LoadError> {
+    fn run(&mut self, start_line: &StartLine, progress: Listener<'_>) -> Result<(), LoadError> {
         self.connect()?;
+        start_line.wait();
         self.begin()?;
         while !self.turn(progress)? {}
         Ok(())

@@ -1,4 +1,4 @@
-//! The load generator: one thread drives all connections on one I/O ring.
+//! The load generator: each of its threads drives many connections on one I/O ring.
 //!
 //! # How it works
 //!
@@ -40,11 +40,6 @@
 //! - The steady state allocates nothing per request.
 //! - A step has one sequence number, however often it is sent.
 //! - A checker learns of a request before it is sent, and of a reply after it has arrived.
-//!
-//! # Left out
-//!
-//! A second generator thread: one drives millions of requests a second, and the nodes need the
-//! CPUs.
 
 pub mod bulk;
 mod ciphers;
@@ -62,12 +57,14 @@ pub mod record;
 mod replies;
 pub mod router;
 pub mod slot;
+mod threads;
 mod topics;
 pub mod wrk;
 #[cfg(test)]
 mod tests;
 
 pub use dataset::Dataset;
+pub use threads::Part;
 
 use crate::checks::Violations;
 use crate::cluster::ask::AskError;
@@ -153,6 +150,10 @@ pub struct Access<'a> {
     pub shards_planned: u32,
     /// The number of I/O threads of the client that [`Via::Library`] uses.
     pub io_threads: u32,
+    /// The highest number of threads among which [`Via::Wire`] divides the load.
+    pub generator_threads: u32,
+    /// The part of the load that one of those threads runs.
+    pub part: Part,
     /// The number of keys in each read of [`Via::Library`]. More than 1 are read with `get_many`,
     /// and must exist.
     pub keys_per_get: usize,
@@ -253,8 +254,8 @@ pub struct Progress {
     pub phase: &'static str,
     /// The completed fraction of the measurement, from 0 to 1.
     pub done: f64,
-    /// The number of requests answered in this phase. Always 0 for loads through the library or
-    /// HTTP.
+    /// The number of requests that the generator's first thread had answered in this phase. Always
+    /// 0 for loads through the library or HTTP.
     pub ops: u64,
 }
 
@@ -338,6 +339,8 @@ impl<'a> Access<'a> {
             has_keys: false,
             shards_planned: 0,
             io_threads: 1,
+            generator_threads: 1,
+            part: Part::WHOLE,
             keys_per_get: 1,
         }
     }
@@ -542,11 +545,5 @@ pub fn run_with(
         let report = clients::callers::run(config, &Access { via, ..*access }, progress)?;
         return Ok(LoadReport { via, ..report });
     }
-    // Use a separate thread, so that pinning the generator does not pin the caller.
-    std::thread::scope(|scope| {
-        let generator = std::thread::Builder::new().name("generator".into());
-        let generator = generator.spawn_scoped(scope, || drive::run(config, access, progress));
-        let generator = generator.expect("a process may have one more thread");
-        generator.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
+    threads::run(config, access, progress)
 }

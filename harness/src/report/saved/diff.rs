@@ -311,7 +311,7 @@ fn describe(side: &str, runs: &[Saved]) -> Vec<String> {
     let line = |run: &Saved| {
         let builds = BTreeSet::from_iter(run.cluster.servers.iter().map(|it| it.build.as_str()));
         let build = match Vec::from_iter(builds).join(" and ") {
-            builds if builds.is_empty() => format!("in a checkout of {}", run.origin.commit),
+            builds if builds.is_empty() => format!("commit {}", run.origin.commit),
             builds => format!("tercetd {builds}"),
         };
         format!("{side}: {}, {}, {}", run.path, run.origin.date.readable(), build.readable())

@@ -67,6 +67,8 @@ pub fn merge(reports: &[Saved], flags: Vec<String>) -> Result<Report, String> {
         scenarios: groups.iter().map(|group| combine(group)).collect(),
         sweep: None,
         service_levels: Vec::new(),
+        settling: None,
+        setups: Vec::new(),
         violations_total: reports.iter().map(|it| it.violations_total).sum(),
         notes: reports.iter().map(describe).collect(),
     })
