@@ -254,8 +254,8 @@ impl Bench {
     }
 
     /// Runs one load and adds it to the report. If the scenario is compared with a baseline
-    /// scenario, the baseline runs first, unless it has already run with the same connections, depth
-    /// and payload.
+    /// scenario, the baseline runs first, unless it has already run with the same connections,
+    /// depth and payload.
     pub fn load_via(&mut self, via: Via, config: LoadConfig) -> Result<(), Failure> {
         let baseline = config.scenario.facts().baseline;
         let is_baseline = |it: &ScenarioReport| {

@@ -265,6 +265,11 @@ pub fn main() -> ExitCode {
         Command::Nodes(nodes) => nodes::nodes(nodes),
         Command::Chaos(chaos) => chaos::chaos(chaos, words),
     };
+    conclude(done)
+}
+
+/// Prints why a command failed, if it did, and returns its exit code.
+fn conclude(done: Result<u64, Failure>) -> ExitCode {
     match done {
         Ok(0) => ExitCode::SUCCESS,
         Ok(violations) => {

@@ -33,6 +33,7 @@ pub use rounds::Round;
 use crate::cluster::usage::Usage;
 use crate::floor::Floor;
 use crate::load::clients::near::{Hits, Mix};
+use crate::load::record::Record;
 use crate::load::{LoadConfig, LoadReport, Via};
 use crate::scenario::{PAYLOAD_BYTES, Span, Step};
 use hdrhistogram::{Counter, Histogram};
@@ -389,19 +390,14 @@ impl ScenarioReport {
         let of = |histogram: &Histogram<u64>| StepReport::of(histogram, seconds);
         let steps = Step::ALL.into_iter().filter(|step| !record.step(*step).is_empty());
         let spans = Span::ALL.into_iter().filter(|span| !record.of_span(*span).is_empty());
-        let per_op = |total: f64| if operations == 0 { 0.0 } else { total / operations as f64 };
-        let sum = |part: fn(&Usage) -> f64| cost.iter().map(part).sum::<f64>();
-        let interval = |histogram: &Histogram<u32>| Round {
-            ops_per_s: histogram.len() as f64 * 1e9 / record.interval_ns.max(1) as f64,
-            latency_us: Latency::of(histogram),
-        };
+        let per_op = |part: fn(&Usage) -> f64| usage_per_op(cost, operations, part);
         let latency_us = Latency::of(&all);
         ScenarioReport {
             name: config.scenario.name().into(),
             via: load.via,
             rounds: Vec::new(),
             noisy: Vec::new(),
-            intervals: record.intervals.iter().map(interval).collect(),
+            intervals: intervals(record),
             names: config.scenario.has_few_names().then_some(config.names),
             connections: config.connections,
             depth: config.depth,
@@ -437,11 +433,9 @@ impl ScenarioReport {
             ops_of_off: None,
             p99_of_alone: None,
             target: (),
-            node_cpu_s_per_1000: per_op(sum(|w| w.cpu_seconds)) * 1000.0,
-            node_switches_per_op: per_op(sum(|w| {
-                (w.switches_voluntary + w.switches_involuntary) as f64
-            })),
-            node_write_bytes_per_op: per_op(sum(|w| w.write_bytes as f64)),
+            node_cpu_s_per_1000: per_op(|it| it.cpu_seconds) * 1000.0,
+            node_switches_per_op: per_op(|it| it.switches() as f64),
+            node_write_bytes_per_op: per_op(|it| it.write_bytes as f64),
             silence_ms_max: record.silence_ns_max as f64 / 1e6,
             retries: record.retries,
             reconnects: load.reconnects,
@@ -452,6 +446,21 @@ impl ScenarioReport {
             victims: load.victims,
         }
     }
+}
+
+/// Returns the results of each interval of a measurement.
+fn intervals(record: &Record) -> Vec<Round> {
+    let interval = |histogram: &Histogram<u32>| Round {
+        ops_per_s: histogram.len() as f64 * 1e9 / record.interval_ns.max(1) as f64,
+        latency_us: Latency::of(histogram),
+    };
+    record.intervals.iter().map(interval).collect()
+}
+
+/// Returns one part of all nodes' usage, divided by the number of operations.
+fn usage_per_op(nodes: &[Usage], operations: u64, part: fn(&Usage) -> f64) -> f64 {
+    let total: f64 = nodes.iter().map(part).sum();
+    if operations == 0 { 0.0 } else { total / operations as f64 }
 }
 
 impl Report {

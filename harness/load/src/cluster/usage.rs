@@ -47,6 +47,11 @@ impl Usage {
         usage
     }
 
+    /// Returns the number of context switches of both kinds.
+    pub fn switches(&self) -> u64 {
+        self.switches_voluntary + self.switches_involuntary
+    }
+
     /// Returns the usage since `before`. Memory is the current value, not a difference.
     pub fn since(&self, before: &Usage) -> Usage {
         Usage {

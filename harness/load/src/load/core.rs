@@ -5,10 +5,10 @@ use super::batches::Batch;
 use super::dataset::Dataset;
 use super::keys::Keys;
 use super::locks::{self, LockSet};
-use super::names::Names;
+use super::names::{Names, subscription_queue};
 use super::record::Record;
 use super::slot::{RequestInputs, Slot, State, encode};
-use super::{Access, LoadConfig, Owners, SessionId, topics};
+use super::{Access, LoadConfig, Owners, SessionId};
 use crate::checks::{CacheCheck, CycleCheck, LockCheck, QueueCheck, Violations};
 use crate::scenario::{Cycle, Scenario, Step};
 use client::core::Window;
@@ -159,7 +159,7 @@ impl Core {
         let dataset = Dataset::new(keys, run, config.payload_bytes);
         let queues = Names::queues(prefix, run, shards);
         let source = |lane| match scenario.uses_topics() {
-            true => topics::subscription_queue(queues.get(lane)),
+            true => subscription_queue(queues.get(lane)),
             false => queues.get(lane).to_vec(),
         };
         let mut random = Random::new(config.seed ^ run);

@@ -2,12 +2,12 @@
 //! requests on schedule.
 
 use super::ciphers::Ciphers;
+use super::clients::topics;
 use super::core::{Core, Phase};
 use super::finish::{abandon, finish};
 use super::replies::heartbeat;
 use super::router::{Found, Job, Router, topology};
 use super::threads::StartLine;
-use super::topics;
 use super::{Access, CONNECT_MAX, Go, Listener, LoadConfig, LoadError, LoadReport, Progress, Via};
 use crate::cluster::Servers;
 use crate::cluster::launch::pin_to_cpus;

@@ -58,7 +58,6 @@ mod replies;
 pub mod router;
 pub mod slot;
 mod threads;
-mod topics;
 pub mod wrk;
 #[cfg(test)]
 mod tests;

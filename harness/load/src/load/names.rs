@@ -1,6 +1,10 @@
 //! Generates names that hash to a chosen shard.
 
 use wire::name;
+use wire::queues::subscription::Address;
+
+/// The name of each topic's subscription.
+pub(super) const SUBSCRIPTION: &str = "workers";
 
 /// Names in one contiguous buffer, addressed by index.
 #[derive(Clone, Debug, Default)]
@@ -81,6 +85,11 @@ impl Names {
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
+}
+
+/// Returns the name of the queue from which a topic's subscription delivers.
+pub(super) fn subscription_queue(topic: &[u8]) -> Vec<u8> {
+    Address { topic, subscription: SUBSCRIPTION.as_bytes(), partition: 0 }.name()
 }
 
 #[cfg(test)]

@@ -19,7 +19,8 @@
 use super::super::keys::Keys;
 use super::super::names::Names;
 use super::super::record::Record;
-use super::super::{Access, Dataset, Via, topics};
+use super::super::{Access, Dataset, Via};
+use super::topics;
 use super::{
     Listener, LoadConfig, LoadError, LoadReport, SharedPhase, THREADS_MAX, http, library, since,
 };

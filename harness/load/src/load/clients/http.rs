@@ -1,8 +1,8 @@
 //! Calls over HTTP. Each caller has one connection and one session, as a long-running application
 //! would.
 
+use super::super::names::SUBSCRIPTION;
 use super::super::slot::POP_WAIT_MS;
-use super::super::topics::SUBSCRIPTION;
 use super::callers::Caller;
 use super::{DEADLINE, LoadError};
 use crate::cluster::ask::Ask;

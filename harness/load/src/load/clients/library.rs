@@ -1,8 +1,8 @@
 //! Calls through the public API of the Rust library, written as an application would write them.
 
 use super::super::keys::Keys;
+use super::super::names::SUBSCRIPTION;
 use super::super::slot::{ACQUIRE_WAIT_MS, POP_WAIT_MS, VISIBILITY_MS};
-use super::super::topics::SUBSCRIPTION;
 use super::super::{Access, Dataset};
 use super::callers::Caller;
 use super::{DEADLINE, LoadError, name_of};

@@ -16,6 +16,7 @@ pub mod http;
 pub mod invalidation;
 pub mod library;
 pub mod near;
+pub(super) mod topics;
 pub mod watch;
 
 use super::{Go, Listener, LoadConfig, LoadError, LoadReport, Progress};

@@ -4,23 +4,15 @@
 //! Each topic has the default policy, one partition, and one subscription, which replaces the
 //! subscription `default`.
 
-use super::clients::library::connect;
-use super::names::Names;
+use super::super::names::{Names, SUBSCRIPTION};
+use super::library::connect;
 use crate::cluster::Servers;
 use client::Error;
 use client::topic::{Policy, SubscriptionOptions, Topic};
-use wire::queues::subscription::{Address, DEFAULT};
-
-/// The name of each topic's subscription.
-pub(super) const SUBSCRIPTION: &str = "workers";
-
-/// Returns the name of the queue from which a topic's subscription delivers.
-pub(super) fn subscription_queue(topic: &[u8]) -> Vec<u8> {
-    Address { topic, subscription: SUBSCRIPTION.as_bytes(), partition: 0 }.name()
-}
+use wire::queues::subscription::DEFAULT;
 
 /// Creates the topics with their subscriptions.
-pub(super) fn create(servers: &Servers, names: &Names) -> Result<(), Error> {
+pub(in crate::load) fn create(servers: &Servers, names: &Names) -> Result<(), Error> {
     for_each(servers, names, |topic| {
         topic.create(Policy { partitions: 1, ..Policy::DEFAULT }).wait()?;
         topic.subscribe(SUBSCRIPTION, SubscriptionOptions::new()).wait()?;
@@ -29,7 +21,7 @@ pub(super) fn create(servers: &Servers, names: &Names) -> Result<(), Error> {
 }
 
 /// Deletes the topics, so that their traces take no memory during later loads.
-pub(super) fn delete(servers: &Servers, names: &Names) -> Result<(), Error> {
+pub(in crate::load) fn delete(servers: &Servers, names: &Names) -> Result<(), Error> {
     for_each(servers, names, |topic| topic.delete().wait())
 }
 
