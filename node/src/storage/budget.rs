@@ -5,8 +5,8 @@
 //! halved when the WALs have become slow, and grows ever faster while they have not. A fast disk
 //! therefore soon has no limit that matters.
 //!
-//! The rate never falls below a multiple of the WALs' own. Each byte in a WAL leads to at most about
-//! one byte of each kind of background write, so these always keep up with the log.
+//! The rate never falls below a multiple of the WALs' own. Each byte in a WAL leads to at most
+//! about one byte of each kind of background write, so these always keep up with the log.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -95,8 +95,8 @@ struct NamespacePolicy {
     /// A budget can be changed, but not removed.
     budget_bytes: Option<Decimal>,
     /// The eviction policy for a full budget. `auto` uses whichever of `s3fifo` and `lru` has more
-    /// hits. With `never`, writes that would grow the namespace are refused. All but `s3fifo` need a
-    /// budget.
+    /// hits. With `never`, writes that would grow the namespace are refused. All but `s3fifo` need
+    /// a budget.
     eviction: Option<Eviction>,
 }
 

@@ -7,8 +7,8 @@
 //! after a real miss. None of this is replicated.
 //!
 //! For the policy `auto`, the shadow also keeps its *lead*: the running sum of its hits minus the
-//! pool's, which never falls below 0. A long period in which the shadow was worse therefore does not
-//! delay a change once it is better (a CUSUM test).
+//! pool's, which never falls below 0. A long period in which the shadow was worse therefore does
+//! not delay a change once it is better (a CUSUM test).
 //!
 //! # Sources
 //!
@@ -54,8 +54,8 @@ pub(super) struct Shadow {
     position: u64,
     was_full: bool,
     counts: ShadowStatus,
-    /// The hits that the shadow has lately gained over the pool, in units of `1 / LEAD_PER_HIT` of a
-    /// sampled hit.
+    /// The hits that the shadow has lately gained over the pool, in units of `1 / LEAD_PER_HIT` of
+    /// a sampled hit.
     lead: u64,
 }
 

@@ -9,11 +9,11 @@ use wire::message::{
     CacheAnnounce, CacheAppend, CacheApply, CacheBatch, CacheChanges, CacheCheck, CacheCopy,
     CacheDelete, CacheFetch, CacheFill, CacheFollow, CacheGet, CacheIncrement, CacheLines,
     CacheList, CacheNamespaces, CacheNews, CacheOwn, CachePolicies, CachePut, CacheRead, CacheRows,
-    CacheShow, CacheState, CacheTouch, CacheWatch, CacheWriteBack, CallCancel, Delivery,
-    DetailedError, Done, Error, HistoryReport, LockAcquire, LockAcquireFor, LockAcquireIn,
-    LockConvert, LockFilter, LockGuarded, LockHandOver, LockJournal, LockList, LockMode,
-    LockNotice, LockPast, LockRelease, LockReleaseWith, LockResume, LockRows, LockShow, LockState,
-    LockTake, LockValue, LockWatch, QueueAck, QueueNack, QueuePop, QueuePush, QueueRows,
+    CacheShow, CacheState, CacheTouch, CacheUpdate, CacheWatch, CacheWriteBack, CallCancel,
+    Delivery, DetailedError, Done, Error, HistoryReport, LockAcquire, LockAcquireFor,
+    LockAcquireIn, LockConvert, LockFilter, LockGuarded, LockHandOver, LockJournal, LockList,
+    LockMode, LockNotice, LockPast, LockRelease, LockReleaseWith, LockResume, LockRows, LockShow,
+    LockState, LockTake, LockValue, LockWatch, QueueAck, QueueNack, QueuePop, QueuePush, QueueRows,
     SessionClose, SessionOpen, Value, WriteBackAction,
 };
 use wire::{Call, Code, Detail, Kind, Request, batch};
@@ -548,17 +548,10 @@ impl Action {
             Action::InspectKey { .. } => CacheShow { key: name }.into(),
             Action::Policies => CacheNamespaces { reserved: 0 }.into(),
             Action::Own { cache_id, expect, keeps_ttl: true, .. } => {
-                let ((expect, version), claims, key, value) = (expect.wire(), 1, name, payload);
-                wire::message::CacheUpdate {
-                    call,
-                    agent: cache_id,
-                    version,
-                    expect,
-                    claims,
-                    key,
-                    value,
-                }
-                .into()
+                let (expect, version) = expect.wire();
+                let agent = cache_id;
+                CacheUpdate { call, agent, version, expect, claims: 1, key: name, value: payload }
+                    .into()
             }
             Action::Own { cache_id, expect, .. } => {
                 let (expect, version) = expect.wire();

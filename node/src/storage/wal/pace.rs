@@ -21,7 +21,8 @@ const IDLE_BYTES_PER_CHECK: u64 = 4 << 10;
 const LARGE_WRITE_BYTES: u64 = 64 << 10;
 /// The number of checks for which a fill pauses after large writes.
 const PAUSE_CHECKS: u32 = 25;
-/// A fill that falls behind by `1 / LAG_PART` of a segment ends, so that the WAL never waits for it.
+/// A fill that falls behind by `1 / LAG_PART` of a segment ends, so that the WAL never waits
+/// for it.
 const LAG_PART: u64 = 4;
 
 /// The speed at which a segment is zero-filled.
