@@ -53,7 +53,7 @@ pub(in crate::cli) struct PairArguments {
     watched: bool,
     /// The number of times that both clusters are started. Speed varies between starts, even for
     /// one build.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..))]
     lives: u32,
     /// The number of keys in the cache scenarios.
     #[arg(long, default_value_t = 20_000, value_name = "N", value_parser = units::count::<usize>)]
@@ -78,7 +78,12 @@ pub(in crate::cli) fn pair(arguments: &PairArguments) -> Result<u64, Failure> {
     let mut table: Vec<_> = cells.iter().map(comparison).collect();
     let (sampler, dir) = (Sampler::new(), data_dir(&arguments.cluster)?);
     for repetition in 0..arguments.lives {
-        let clusters = [start(arguments, &dir, 0)?, start(arguments, &dir, 1)?];
+        // The cluster that starts first gets other disk blocks and more time to settle, so the
+        // builds take turns.
+        let first = repetition as usize % 2;
+        let mut clusters = [start(arguments, &dir, first)?, start(arguments, &dir, 1 - first)?];
+        clusters.rotate_left(first);
+
         // Both clusters must get the same requests, so use lock transactions only if both builds
         // support them.
         let is_recent = clusters.iter().all(knows_transactions);
