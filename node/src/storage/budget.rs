@@ -84,8 +84,10 @@ impl WriteBudget {
 
 /// Decides when each background write may begin. Times count from the budget's creation.
 struct Limiter {
-    /// The allowed bytes per second.
-    rate: f64,
+    /// The bytes per second that the disk seems to have to spare.
+    spare_rate: f64,
+    /// The bytes per second that are allowed in any case, to keep up with the WALs.
+    needed_rate: f64,
     /// The time at which the writes so far are paid for.
     free_at: Duration,
     /// The start of the current period, and the WAL writes before it.
@@ -102,7 +104,8 @@ struct Limiter {
 impl Limiter {
     fn new() -> Limiter {
         Limiter {
-            rate: FIRST_RATE,
+            spare_rate: FIRST_RATE,
+            needed_rate: 0.0,
             free_at: Duration::ZERO,
             period_start: Duration::ZERO,
             wal_before: WalWrites::default(),
@@ -110,6 +113,11 @@ impl Limiter {
             usual_time: None,
             growths: 0,
         }
+    }
+
+    /// The allowed bytes per second.
+    fn rate(&self) -> f64 {
+        self.spare_rate.max(self.needed_rate)
     }
 
     fn is_period_over(&self, now: Duration) -> bool {
@@ -134,14 +142,14 @@ impl Limiter {
             time.zip(self.usual_time).is_some_and(|(it, usual)| it > 2 * usual + SLOW_MARGIN);
         if is_slow {
             self.growths = 0;
-            self.rate /= 2.0;
+            self.spare_rate = (self.spare_rate / 2.0).max(RATE_MIN);
         } else if self.has_limited {
             self.growths += 1;
-            self.rate *= 1.0 + GROWTH_STEP * f64::from(self.growths);
+            self.spare_rate *= 1.0 + GROWTH_STEP * f64::from(self.growths);
         }
 
         let wal_rate = writes.bytes as f64 / length.as_secs_f64();
-        self.rate = self.rate.max(RATE_MIN).max(RATE_PER_WAL_RATE_MIN * wal_rate);
+        self.needed_rate = RATE_PER_WAL_RATE_MIN * wal_rate;
 
         self.period_start = now;
         self.wal_before = wal;
@@ -151,7 +159,7 @@ impl Limiter {
     /// Charges a write of `bytes`, and returns the time for which it must wait.
     fn reserve(&mut self, now: Duration, bytes: usize) -> Duration {
         let start = self.free_at.max(now);
-        self.free_at = start + Duration::from_secs_f64(bytes as f64 / self.rate);
+        self.free_at = start + Duration::from_secs_f64(bytes as f64 / self.rate());
         self.has_limited |= start > now;
         start - now
     }
@@ -236,7 +244,10 @@ mod tests {
             wal.duration += if period == 1 { FAST_WRITE } else { PERIOD };
             limiter.end_period(period * PERIOD, wal);
         }
-        assert_eq!((limiter.rate / MIB).round(), 80.0);
+        assert_eq!((limiter.rate() / MIB).round(), 80.0);
+
+        limiter.end_period(21 * PERIOD, wal);
+        assert_eq!(limiter.rate(), RATE_MIN, "the allowance ends with the WAL's load");
     }
 
     #[test]
@@ -247,6 +258,6 @@ mod tests {
 
         let slow = WalWrites { count: 2, duration: PERIOD, ..fast };
         limiter.end_period(100 * PERIOD, slow);
-        assert_eq!(limiter.rate, FIRST_RATE);
+        assert_eq!(limiter.rate(), FIRST_RATE);
     }
 }
