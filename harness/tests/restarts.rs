@@ -29,7 +29,7 @@ fn a_rolling_restart_waits_for_no_election_fails_no_write_and_loses_no_lock() {
 fn the_take_files_fault_spares_a_starting_node_and_hits_a_serving_one() {
     let mut cluster = Setup::one_node().start();
     let splits = Splits::start(&cluster.servers()).unwrap();
-    let mut hands = Injector::new(&mut cluster, None, None, splits);
+    let mut hands = Injector::new(&mut cluster, None, splits);
     let event =
         |fault| Event { fault, begins: Duration::ZERO, ends: Duration::ZERO, shard: 0, random: 0 };
     let (kill, take_files) = (event(Fault::KillAll), event(Fault::TakeFiles));
