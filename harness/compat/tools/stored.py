@@ -356,7 +356,8 @@ def subscriptions(build: Build, copy: str) -> Facts:
 
 def auto_eviction(build: Build, copy: str) -> Facts:
     """Leaves a namespace that chooses its eviction algorithm."""
-    return build.tool(f"{ADMIN} cache namespace set {copy}-auto --budget 4KiB --eviction auto")
+    policy: Facts = build.tool(f"{ADMIN} cache namespace set {copy}-auto --budget 4KiB --eviction auto")
+    return policy
 
 
 KINDS = {
