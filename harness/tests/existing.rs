@@ -85,7 +85,8 @@ fn a_run_on_an_existing_cluster_leaves_it_as_it_was() {
 fn an_evicted_key_is_a_miss_and_no_violation() {
     let cluster = Setup::one_node().flags(&["--cache-size", "1MiB"]).start();
     for via in ["wire", "library", "http"] {
-        let flags = format!("--scenario cache-get --payload 20kB --seconds 300ms --via {via}");
+        // Up to 8 MiB of writes may exceed the budget before a key must be evicted.
+        let flags = format!("--scenario cache-get --payload 100kB --seconds 300ms --via {via}");
 
         let ran = bench(&cluster, &flags).output().expect("it runs");
 

@@ -24,6 +24,16 @@ fn threads_under_load(nodes: u32) -> Vec<String> {
     for http in &mut connect(&cluster, 2 * CORES) {
         assert_eq!(http.ask("GET /v1/cache", b"").expect("the node answers").status, 200);
     }
+
+    // An exchange with a peer during the bootstrap can outlast the node's start.
+    wait::until("the bootstrap's threads have ended", || {
+        !thread_names(&cluster).iter().any(|name| name.starts_with("tercet-bootstra"))
+    });
+    thread_names(&cluster)
+}
+
+/// Returns the sorted names of node 1's threads.
+fn thread_names(cluster: &Nodes) -> Vec<String> {
     let tasks = format!("/proc/{}/task", cluster.pid(1).expect("it runs"));
     let tasks = std::fs::read_dir(tasks).expect("it has threads").flatten();
     let names = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("comm")).ok());
