@@ -44,23 +44,28 @@ fn assert_profiles_under_load(flags: &[&str]) {
     let cluster = Setup::one_node().flags(flags).start();
     let load = begin_load(&cluster);
 
-    let folded = printed(tool(&cluster, "1 --seconds 1 --format folded -o -"));
+    // On a busy host, a short profile may have no sample in the engine, so it is repeated.
     let is_engine_in_loop = |line: &str| {
         let callees = line.split_once(";node::data_plane::").map(|(_, callees)| callees);
         line.starts_with("tercet-core-0;") && callees.is_some_and(|it| it.contains(ENGINE))
     };
-    assert!(folded.lines().any(is_engine_in_loop), "{folded}");
+    wait::until("the folded stacks show the engine", || {
+        let folded = printed(tool(&cluster, "1 --seconds 1 --format folded -o -"));
+        folded.lines().any(is_engine_in_loop)
+    });
 
     for (arguments, format) in [("", "svg"), (" -o cpu.pb", "pprof")] {
-        let report = printed(tool(&cluster, &format!("1 --seconds 1s --json{arguments}")));
-        let report: Value = serde_json::from_str(&report).expect("it is JSON");
-        assert_eq!(report["format"], format);
+        wait::until(&format!("the format {format} shows the engine"), || {
+            let report = printed(tool(&cluster, &format!("1 --seconds 1s --json{arguments}")));
+            let report: Value = serde_json::from_str(&report).expect("it is JSON");
+            assert_eq!(report["format"], format);
 
-        let file = cluster.data_dir().join(report["file"].as_str().expect("it names the file"));
-        let bytes = std::fs::read(file).expect("the file exists");
-        let content = String::from_utf8_lossy(&bytes);
-        assert_eq!(content.contains("<svg"), format == "svg");
-        assert!(content.contains("tercet-core-0") && content.contains(ENGINE), "{format}");
+            let file = cluster.data_dir().join(report["file"].as_str().expect("it names the file"));
+            let bytes = std::fs::read(file).expect("the file exists");
+            let content = String::from_utf8_lossy(&bytes);
+            assert_eq!(content.contains("<svg"), format == "svg");
+            content.contains("tercet-core-0") && content.contains(ENGINE)
+        });
     }
 
     // A signal that arrives after its profile must not end the node.
