@@ -218,7 +218,8 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
     fn poll_healing(&mut self) {
         let standing = self.ops()[WRITER];
         let Some((healing, reported)) = &mut self.healing else { return };
-        let (fault, bound) = (healing.fault, healing.bound);
+        let fault = healing.fault;
+        let bound = healing.bound;
         match healing.poll(standing) {
             Outcome::Awaited => {}
             Outcome::Late => {

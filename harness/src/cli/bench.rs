@@ -514,7 +514,8 @@ impl EvictionMark {
     /// Withdraws the reads of missing keys from `violations`, if evictions since this mark can
     /// explain them.
     fn excuse_misses(&self, servers: &Servers, violations: &mut Violations) {
-        let (misses, keys) = (violations.misses, violations.keys_missing());
+        let misses = violations.misses;
+        let keys = violations.keys_missing();
         if misses == 0 {
             return;
         }

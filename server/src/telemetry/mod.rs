@@ -1,5 +1,5 @@
-//! What a node reports about itself: logs, Prometheus metrics, OpenTelemetry spans, CPU profiles
-//! and the status document.
+//! A node's telemetry: logs, Prometheus metrics, OpenTelemetry spans, CPU profiles and the status
+//! document.
 
 pub mod logs;
 pub mod metrics;

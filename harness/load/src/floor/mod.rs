@@ -223,7 +223,8 @@ impl FloorMeter {
     /// # Errors
     /// When the I/O ring or the disk fails.
     pub fn stalls(&self, processors: usize) -> io::Result<Stalls> {
-        let (FloorMeter { appenders, writer, length, .. }, begun) = (self, Instant::now());
+        let FloorMeter { appenders, writer, length, .. } = self;
+        let begun = Instant::now();
         let append =
             || appends::measure(appenders, *writer, APPEND_BYTES_BUSY, Duration::ZERO, *length);
         let (appended, stalls) = stalls::measure_during(processors, || begun.elapsed(), append);

@@ -111,7 +111,8 @@ pub(super) fn suite(arguments: &SuiteArguments, flags: Vec<String>) -> Result<u6
 fn measure(arguments: &SuiteArguments, flags: Vec<String>, pace: &Pace) -> Result<Report, Failure> {
     let cluster = arguments.sized_for(arguments.cluster.nodes);
     let mut bench = Bench::start(&cluster, flags, Runner::Local, pace.floor)?;
-    let (cores, threads) = (bench.report.cores, cluster.generator_threads);
+    let cores = bench.report.cores;
+    let threads = cluster.generator_threads;
     eprintln!(
         "usable CPUs: {}, data threads per node: {cores}, generator threads: {threads}",
         cpu_budget()

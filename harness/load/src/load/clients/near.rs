@@ -299,7 +299,8 @@ mod tests {
         let mix = Mix::of(&LoadConfig::new(Scenario::NearCache, (1, 1)));
         assert_eq!(mix.hit_rate_max(1), 0.95);
         for near_caches in [1, 2, 16] {
-            let (wanted, mut random) = (Zipf::new(50, 0.99), Random::new(1));
+            let wanted = Zipf::new(50, 0.99);
+            let mut random = Random::new(1);
             let (mut copies, mut hits) = (vec![false; 50 * near_caches], Hits::default());
             for _ in 0..400_000 {
                 let key = wanted.draw(&mut random) as usize;
@@ -311,7 +312,8 @@ mod tests {
                 hits.add(Hits { hits: u64::from(*copy), reads: 1 });
                 *copy = true;
             }
-            let (rate, most) = (hits.rate(), mix.hit_rate_max(near_caches));
+            let rate = hits.rate();
+            let most = mix.hit_rate_max(near_caches);
             assert!(
                 (rate - most).abs() < 0.01,
                 "{near_caches} near caches: {rate}, and {most} at most"
