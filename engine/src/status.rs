@@ -381,6 +381,8 @@ pub struct MachineStatus {
     pub entries_lost: u64,
     /// The estimated cache hits under the current eviction policy and under the alternative one.
     pub shadow: ShadowStatus,
+    /// The number of namespaces in which the eviction policy `auto` has chosen LRU.
+    pub auto_lru: u64,
 }
 
 /// Hit counts that compare the cache's current eviction policy with the one that is not in use.

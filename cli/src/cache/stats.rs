@@ -19,7 +19,16 @@ use wire::text::Readable;
 
 /// The columns of the three tables of `stats`: entries, near caches and writes.
 const TABLES: [&[&str]; 3] = [
-    &["lines", "bytes", "hits", "misses", "hit_percent", "evictions", "other_policy_gain"],
+    &[
+        "lines",
+        "bytes",
+        "hits",
+        "misses",
+        "hit_percent",
+        "evictions",
+        "other_policy_gain",
+        "auto_lru",
+    ],
     &["agents", "copies", "granted", "withheld", "invalidations", "acknowledged", "timed_out"],
     &[
         "drops",
@@ -188,7 +197,7 @@ fn is_summed(column: &str) -> bool {
 /// Extracts a column's value from a replica's status.
 fn number(replica: &Value, column: &str) -> u64 {
     let number = match column {
-        "lines" | "evictions" | "write_backs" => &replica["machine"][column],
+        "lines" | "evictions" | "write_backs" | "auto_lru" => &replica["machine"][column],
         "bytes" | "hits" | "misses" => &replica["machine"][format!("line_{column}")],
         "owned" | "lost" => &replica["machine"][format!("lines_{column}")],
         _ => &replica["copies"][column],

@@ -575,6 +575,7 @@ impl Machine {
             write_backs: self.cache.write_backs(),
             entries_lost: self.cache.lost(),
             shadow: self.cache.shadows(),
+            auto_lru: self.cache.count_auto_lru(),
             ..with_locks_and_queues
         }
     }

@@ -76,14 +76,7 @@ pub fn offered_load(sweep: &Sweep) -> Result<String, String> {
             .label(name)
             .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], style));
     }
-    chart
-        .configure_series_labels()
-        .position(SeriesLabelPosition::UpperLeft)
-        .label_font(("sans-serif", 15))
-        .background_style(WHITE.mix(0.85))
-        .border_style(RGBColor(200, 200, 200))
-        .draw()
-        .map_err(failed)?;
+    draw_legend(&mut chart)?;
     root.present().map_err(failed)?;
     drop((chart, root));
     Ok(svg)
@@ -132,14 +125,7 @@ pub fn percentiles(scenarios: &[&ScenarioReport]) -> Result<String, String> {
             .label(label)
             .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], style));
     }
-    chart
-        .configure_series_labels()
-        .position(SeriesLabelPosition::UpperLeft)
-        .label_font(("sans-serif", 15))
-        .background_style(WHITE.mix(0.85))
-        .border_style(RGBColor(200, 200, 200))
-        .draw()
-        .map_err(failed)?;
+    draw_legend(&mut chart)?;
     root.present().map_err(failed)?;
     drop((chart, root));
     Ok(svg)
@@ -193,6 +179,20 @@ pub fn draw_rates(path: &Path, panels: &[RatesPanel<'_>]) -> Result<(), String> 
             .map_err(text)?;
     }
     root.present().map_err(text)
+}
+
+/// Draws the legend of a chart's labelled series in its upper left corner.
+pub(super) fn draw_legend<'a, 'svg: 'a>(
+    chart: &mut ChartContext<'a, SVGBackend<'svg>, impl CoordTranslate>,
+) -> Result<(), String> {
+    chart
+        .configure_series_labels()
+        .position(SeriesLabelPosition::UpperLeft)
+        .label_font(("sans-serif", 15))
+        .background_style(WHITE.mix(0.85))
+        .border_style(RGBColor(200, 200, 200))
+        .draw()
+        .map_err(failed)
 }
 
 pub(super) fn failed(error: DrawingAreaErrorKind<std::io::Error>) -> String {

@@ -1,7 +1,7 @@
 //! Draws the throughput and the p99 of a run against the payload size or the number of cores.
 
 use super::label::{Label, size};
-use super::picture::{COLORS, SIZE, failed};
+use super::picture::{COLORS, SIZE, draw_legend, failed};
 use super::{ScenarioReport, short, time};
 use plotters::coord::Shift;
 use plotters::prelude::*;
@@ -108,13 +108,7 @@ impl Panel {
                 .label(&curve.label)
                 .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], style));
         }
-        chart
-            .configure_series_labels()
-            .position(SeriesLabelPosition::UpperLeft)
-            .label_font(("sans-serif", 15))
-            .background_style(WHITE.mix(0.85))
-            .draw()
-            .map_err(failed)
+        draw_legend(&mut chart)
     }
 }
 

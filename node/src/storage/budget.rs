@@ -80,6 +80,11 @@ impl WriteBudget {
 
         std::thread::sleep(wait);
     }
+
+    /// Returns the sum of all callers' waits.
+    pub fn total_wait(&self) -> Duration {
+        self.limiter.lock().unwrap_or_else(PoisonError::into_inner).total_wait
+    }
 }
 
 /// Decides when each background write may begin. Times count from the budget's creation.
@@ -99,6 +104,8 @@ struct Limiter {
     usual_time: Option<Duration>,
     /// The number of periods in which the rate has grown since it was last halved.
     growths: u32,
+    /// The sum of the waits of all writes.
+    total_wait: Duration,
 }
 
 impl Limiter {
@@ -112,6 +119,7 @@ impl Limiter {
             has_limited: false,
             usual_time: None,
             growths: 0,
+            total_wait: Duration::ZERO,
         }
     }
 
@@ -160,8 +168,11 @@ impl Limiter {
     fn reserve(&mut self, now: Duration, bytes: usize) -> Duration {
         let start = self.free_at.max(now);
         self.free_at = start + Duration::from_secs_f64(bytes as f64 / self.rate());
-        self.has_limited |= start > now;
-        start - now
+
+        let wait = start - now;
+        self.has_limited |= !wait.is_zero();
+        self.total_wait += wait;
+        wait
     }
 }
 
@@ -248,6 +259,14 @@ mod tests {
 
         limiter.end_period(21 * PERIOD, wal);
         assert_eq!(limiter.rate(), RATE_MIN, "the allowance ends with the WAL's load");
+    }
+
+    #[test]
+    fn the_waits_of_all_writers_add_up() {
+        let mut limiter = Limiter::new();
+        let waits = [0; 3].map(|_| limiter.reserve(Duration::ZERO, FIRST_RATE as usize));
+        assert_eq!(waits.map(|it| it.as_secs()), [0, 1, 2]);
+        assert_eq!(limiter.total_wait, Duration::from_secs(3));
     }
 
     #[test]

@@ -293,20 +293,21 @@ impl FileThreads {
         state: &State,
     ) -> Result<FileThreads, Fatal> {
         let data_plane = &state.data_plane;
-        let counters = data_plane.counters();
-        let budget = Arc::new(WriteBudget::new(move || wal_writes(&counters)));
+        let budget = &state.write_budget;
 
         let segment_writers = Writers::new(dir.path(), &manifest, &state.facts, segments_max)
-            .start_segments(data_plane, Arc::clone(&budget), Arc::clone(&state.segments_made))
+            .start_segments(data_plane, Arc::clone(budget), Arc::clone(&state.segments_made))
             .map_err(|e| Fatal::WalWrite(format!("cannot start the segment threads: {e}")))?;
         let (manifest_updates, manifest_writer) =
             writers::start_manifest(Arc::clone(dir), manifest, check_every, state).map_err(
                 |e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")),
             )?;
-        let page_workers = PageWorkers::start(dir.path(), data_plane, &budget)
+        let page_workers = PageWorkers::start(dir.path(), data_plane, budget)
             .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
-        let snapshot_writers = SnapshotWriters::start(dir.path(), data_plane, budget)
-            .map_err(|e| Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}")))?;
+        let snapshot_writers = SnapshotWriters::start(dir.path(), data_plane, Arc::clone(budget))
+            .map_err(|e| {
+            Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}"))
+        })?;
 
         Ok(FileThreads {
             segment_writers,
@@ -630,6 +631,7 @@ struct State {
     leaders: RefCell<Leaders>,
     /// The number of WAL segments that the segment threads have created.
     segments_made: Arc<AtomicU64>,
+    write_budget: Arc<WriteBudget>,
     /// The number of times that the manifest was found damaged.
     manifests_damaged: Arc<AtomicU64>,
     spans: Arc<Tally>,
@@ -650,12 +652,14 @@ struct State {
 
 impl State {
     fn new(facts: Facts, data_plane: WeakDataPlane, nodes: Meta, guard: Arc<Guard>) -> State {
+        let counters = data_plane.counters();
         State {
             facts: Arc::new(facts),
             data_plane,
             notes: Cell::default(),
             leaders: RefCell::default(),
             segments_made: Arc::default(),
+            write_budget: Arc::new(WriteBudget::new(move || wal_writes(&counters))),
             manifests_damaged: Arc::default(),
             spans: Arc::default(),
             disk_advice: RefCell::default(),
@@ -746,9 +750,13 @@ impl State {
 
         let counters = self.data_plane.counters();
         let dropped_by_data_threads: u64 = counters.iter().map(|it| it.spans_dropped.get()).sum();
-        let segments_made = self.segments_made.load(Ordering::Relaxed);
-        let spans_exported = self.spans.exported();
-        let spans_dropped = self.spans.dropped() + dropped_by_data_threads;
+        let notes = NoteCounts {
+            segments_made: self.segments_made.load(Ordering::Relaxed),
+            background_wait_ms: self.write_budget.total_wait().as_millis() as u64,
+            spans_exported: self.spans.exported(),
+            spans_dropped: self.spans.dropped() + dropped_by_data_threads,
+            ..self.notes.get()
+        };
         let damaged_files = self.manifests_damaged.load(Ordering::Relaxed)
             + engines.iter().map(|it| it.scrub.damaged).sum::<u64>();
 
@@ -760,7 +768,7 @@ impl State {
             lacking,
             engines,
             counters,
-            notes: NoteCounts { segments_made, spans_exported, spans_dropped, ..self.notes.get() },
+            notes,
             phase: if is_stopping { Phase::Stopping } else { Phase::Running },
             fatal: fatal.or_else(|| self.data_plane.lost_files()),
             nodes: self.nodes.borrow().clone(),

@@ -585,6 +585,12 @@ impl Cache {
         all
     }
 
+    /// Counts the pools in which the policy `auto` has chosen LRU.
+    pub(in crate::machine) fn count_auto_lru(&self) -> u64 {
+        let replacements = self.pools.iter().map(|pool| &pool.replacement);
+        replacements.filter(|it| it.is_auto && it.is_lru).count() as u64
+    }
+
     /// Resets the replacement and adoption progress of every pool.
     pub(in crate::machine) fn reset_replacement(&mut self) {
         self.adoption = None;

@@ -4,7 +4,7 @@ use engine::entry::kind;
 use engine::level::Level;
 use engine::machine::{EvictionRound, Machine, MachineConfig, View, new_entry_cost};
 use engine::secret::Secret;
-use engine::status::ShadowStatus;
+use engine::status::MachineStatus;
 use engine::time::Elapsed;
 use wire::cache::namespaces::{EvictionPolicy, Policy};
 use wire::message::{CacheConfigure, CachePut, CacheSetAutoEviction, Expect, SessionOpen};
@@ -33,8 +33,12 @@ pub fn tercet_auto(trace: &[u32], room: usize) -> usize {
 }
 
 /// Replays the trace with the given eviction policy and a capacity of `room` entries. Returns the
-/// number of hits, and the state machine's estimate of how the other algorithm would have done.
-pub(super) fn serve(trace: &[u32], room: usize, eviction: EvictionPolicy) -> (usize, ShadowStatus) {
+/// number of hits, and the state machine's status at the end.
+pub(super) fn serve(
+    trace: &[u32],
+    room: usize,
+    eviction: EvictionPolicy,
+) -> (usize, MachineStatus) {
     let bytes_max = room as u64 * new_entry_cost(6 + VALUE.len());
     let secret = Secret::new([7; 16]);
     let config = MachineConfig { cluster: 1, cache_bytes_max: 2 * bytes_max, secret };
@@ -77,5 +81,5 @@ pub(super) fn serve(trace: &[u32], room: usize, eviction: EvictionPolicy) -> (us
         }
     }
     assert!(wakes.is_empty(), "nobody waits");
-    (hits, machine.status().shadow)
+    (hits, machine.status())
 }

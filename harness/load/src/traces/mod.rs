@@ -138,7 +138,7 @@ mod tests {
             [EvictionPolicy::S3Fifo, EvictionPolicy::Lru].map(|it| serve(&trace, 3_000, it));
         let gain = (fifo.0 as f64 - lru.0 as f64) / trace.len() as f64;
         assert!(gain > 0.05, "the policies differ by {gain}");
-        for (shadow, is) in [(fifo.1, -gain), (lru.1, gain)] {
+        for (shadow, is) in [(fifo.1.shadow, -gain), (lru.1.shadow, gain)] {
             let estimate = (shadow.other_hits as f64 - shadow.hits as f64) / shadow.reads as f64;
             assert!((estimate - is).abs() < 0.025, "it says {estimate}, and it is {is}");
         }
@@ -153,6 +153,9 @@ mod tests {
         let policies = [EvictionPolicy::S3Fifo, EvictionPolicy::Lru, EvictionPolicy::Auto];
         let [fifo, lru, auto] = policies.map(|it| serve(&trace, 1_000, it).0);
         assert!(auto > fifo.max(lru), "{auto} hits, against {fifo} and {lru}");
+
+        let auto_lru = |trace| serve(trace, 1_000, EvictionPolicy::Auto).1.auto_lru;
+        assert_eq!((auto_lru(&trace[..60_000]), auto_lru(&trace)), (1, 0));
     }
 
     #[test]

@@ -411,7 +411,7 @@ impl Scrape {
         out.single_counter("node_log_lines_dropped", what, super::logs::dropped() as f64)
     }
 
-    /// Encodes the control plane's counts of events and of trace spans.
+    /// Encodes the control plane's counts of events, waits and trace spans.
     fn events(&self, out: &mut Families<'_>) -> fmt::Result {
         let counts = &self.gathered.notes;
         let events = [
@@ -431,6 +431,12 @@ impl Scrape {
             "node_events",
             "Events by kind, such as leader changes, snapshots and expired sessions",
             rows,
+        )?;
+
+        out.single_counter(
+            "node_background_write_wait_seconds",
+            "Time for which snapshots, pages and new WAL segments have waited, to leave the disk's bandwidth to the WAL",
+            counts.background_wait_ms as f64 / 1e3,
         )?;
 
         let spans = [("exported", counts.spans_exported), ("dropped", counts.spans_dropped)];

@@ -135,6 +135,9 @@ pub struct NoteCounts {
     pub replicas_diverged: u64,
     /// The number of WAL segments that were created.
     pub segments_made: u64,
+    /// The total time for which background writes have waited for the write budget, in
+    /// milliseconds.
+    pub background_wait_ms: u64,
     /// The number of trace spans that the OpenTelemetry collector accepted.
     pub spans_exported: u64,
     /// The number of spans dropped because the collector did not accept them or a queue was full.
@@ -398,6 +401,7 @@ struct MachineRow {
     shadow_reads: u64,
     shadow_hits: u64,
     shadow_other_hits: u64,
+    auto_lru: u64,
 }
 
 /// A shard's near-cache counters: the copies of entries that clients hold, and their invalidations.
@@ -676,6 +680,7 @@ fn machine_row(machine: &MachineStatus) -> MachineRow {
         shadow_reads: machine.shadow.reads,
         shadow_hits: machine.shadow.hits,
         shadow_other_hits: machine.shadow.other_hits,
+        auto_lru: machine.auto_lru,
     }
 }
 
