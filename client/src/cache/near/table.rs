@@ -10,12 +10,14 @@
 //!
 //! Replacing a list takes time for each thread of the process. So a dropped entry stays in its list
 //! for a while: its key is usually read again soon, and one replacement then serves both changes.
+//! When many entries are dropped at once, as at a leader change, they leave their lists a few at a
+//! time. Otherwise the client's I/O thread, which also renews its locks, would pause for seconds.
 //!
 //! A hit writes to no memory that other threads read, except the returned value's reference count.
 //!
 //! # Invariants
-//! - After [`EntryTable::with`], the table has the same valid entries as [`CachedEntries`]. Its
-//!   dropped entries take at most `1 / DROPPED_PART` of the capacity in addition.
+//! - After [`EntryTable::with`], the table has the same valid entries as [`CachedEntries`]. With
+//!   its dropped entries, it exceeds the capacity by at most `1 / DROPPED_PART`.
 //! - A forked process uses no cached entry, because it would not see the invalidations that its
 //!   parent acknowledges.
 //!
@@ -44,6 +46,8 @@ const SLOT_BYTES: usize = 512;
 const SLOTS_MAX: usize = 1 << 20;
 /// Dropped entries may take one part in this many of the capacity.
 const DROPPED_PART: usize = 32;
+/// The number of lists that one call may replace or free just to return memory.
+const LISTS_AT_ONCE_MAX: usize = 64;
 
 /// A table of cached entries that all threads can read concurrently.
 pub struct EntryTable {
@@ -128,7 +132,12 @@ impl EntryTable {
         for cached in entries.drain_changes() {
             if cached.is_dropped() { dropped.push(&cached) } else { self.on_change(cached) }
         }
-        while let Some(cached) = dropped.pop_excess() {
+
+        // Make the room that new entries need. Then return a little more of the memory.
+        while let Some(cached) = dropped.pop_excess(entries.bytes_free()) {
+            self.on_change(cached);
+        }
+        for cached in std::iter::from_fn(|| dropped.pop_excess(0)).take(LISTS_AT_ONCE_MAX) {
             self.on_change(cached);
         }
         result
@@ -169,15 +178,35 @@ impl EntryTable {
     }
 }
 
+impl Drop for EntryTable {
+    /// Frees the lists without delaying the caller. To drop a slot takes as long as to replace its
+    /// list, even if it is empty.
+    fn drop(&mut self) {
+        let mut occupied = Vec::new();
+        for slot in std::mem::take(&mut self.slots) {
+            // An empty slot owns no memory.
+            let is_empty = slot.load().is_none();
+            if is_empty { std::mem::forget(slot) } else { occupied.push(slot) }
+        }
+
+        // If no thread can start, its closure is dropped here, which frees the lists too.
+        if occupied.len() > LISTS_AT_ONCE_MAX {
+            let builder = std::thread::Builder::new().name(String::from("tercet-free"));
+            let _detached = builder.spawn(move || drop(occupied));
+        }
+    }
+}
+
 impl Dropped {
     fn push(&mut self, cached: &Arc<CachedEntry<Bytes>>) {
         self.bytes += cached.cost();
         self.queue.push_back((Arc::downgrade(cached), cached.cost()));
     }
 
-    /// Takes the oldest entry that has not been freed yet, while the entries exceed their limit.
-    fn pop_excess(&mut self) -> Option<Arc<CachedEntry<Bytes>>> {
-        while self.bytes > self.bytes_max {
+    /// Takes the oldest entry that has not been freed yet, while the entries exceed their limit by
+    /// more than `spare_bytes`.
+    fn pop_excess(&mut self, spare_bytes: usize) -> Option<Arc<CachedEntry<Bytes>>> {
+        while self.bytes.saturating_sub(spare_bytes) > self.bytes_max {
             let (cached, cost) = self.queue.pop_front()?;
             self.bytes -= cost;
             if let Some(cached) = cached.upgrade() {
@@ -240,10 +269,8 @@ mod tests {
 
     #[test]
     fn entries_that_share_a_slot_are_all_found_until_they_are_dropped() {
-        let table = EntryTable {
-            slots: Box::new([ArcSwapOption::empty()]),
-            ..EntryTable::new([1; 16], 9999)
-        };
+        let mut table = EntryTable::new([1; 16], 9999);
+        table.slots = Box::new([ArcSwapOption::empty()]);
         on_invalidations(&table, 1, 1, LEASE_MS, b"");
         (1..=9_u8).for_each(|key| fill(&table, &[key], key.into()));
         fill(&table, &[5], 55);
@@ -264,6 +291,58 @@ mod tests {
         assert!((1..=10).contains(&listed(&table)), "{}", listed(&table));
         fill(&table, &[199], 2);
         assert_eq!(table.get(&[199]).map(|entry| entry.version), Some(2));
+    }
+
+    /// Caches a key for each of the numbers.
+    fn fill_all(table: &EntryTable, numbers: std::ops::Range<u16>) {
+        numbers.for_each(|number| fill(table, &number.to_le_bytes(), 1));
+    }
+
+    #[test]
+    fn the_entries_of_a_former_leader_leave_their_lists_a_few_at_a_time() {
+        // The dropped part has room for 76 entries.
+        let table = EntryTable::new([1; 16], 1 << 20);
+        on_invalidations(&table, 1, 1, LEASE_MS, b"");
+        fill_all(&table, 0..2_000);
+
+        on_invalidations(&table, 2, 1, LEASE_MS, b"");
+        assert!(table.get(&[0, 0]).is_none());
+        assert!(listed(&table) > 1_700, "{}", listed(&table));
+
+        (0..2_000 / LISTS_AT_ONCE_MAX).for_each(|_| table.with(|_| ()));
+        assert!(listed(&table) <= 76, "{}", listed(&table));
+    }
+
+    #[test]
+    fn dropped_entries_give_way_to_a_large_entry_at_once() {
+        let table = EntryTable::new([1; 16], 4 << 20);
+        on_invalidations(&table, 1, 1, LEASE_MS, b"");
+        fill_all(&table, 0..9_000);
+
+        let id = table.with(|entries| entries.begin_fill(Moment::now(), 0, b"large").0);
+        table.with(|entries| entries.on_filled(id, 1, u64::MAX, vec![7; 1 << 20].into()));
+
+        assert!(table.get(b"large").is_some());
+        let small_entries_max = ((3 << 20) + (4 << 20) / DROPPED_PART) / 426;
+        assert!(listed(&table) <= small_entries_max + 1, "{}", listed(&table));
+    }
+
+    #[test]
+    fn a_dropped_table_frees_its_values() {
+        for entries in [1, 2_000] {
+            let table = EntryTable::new([1; 16], 1 << 20);
+            on_invalidations(&table, 1, 1, LEASE_MS, b"");
+            fill_all(&table, 0..entries);
+            let value = table.get(&[0, 0]).unwrap().value;
+            assert!(!value.is_unique());
+
+            drop(table);
+            let is_freed = (0..6_000).any(|_| {
+                std::thread::sleep(Duration::from_millis(10));
+                value.is_unique()
+            });
+            assert!(is_freed, "with {entries} entries");
+        }
     }
 
     #[test]

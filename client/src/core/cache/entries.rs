@@ -361,6 +361,11 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         })
     }
 
+    /// Returns the part of the capacity that no entry uses, in bytes.
+    pub fn bytes_free(&self) -> usize {
+        self.bytes_max - self.bytes
+    }
+
     /// Returns the entries added or dropped since the last call. Call it after every change,
     /// because dropped entries occupy memory until then.
     pub fn drain_changes(&mut self) -> Drain<'_, Arc<CachedEntry<V>>> {
