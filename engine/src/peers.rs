@@ -91,6 +91,8 @@ struct Peer {
     full_until: Option<Time>,
     /// The number of consecutive slow round trips.
     slow_count: usize,
+    /// The pulse period in which the last of those ended, by this node's clock.
+    slow_period: Option<u64>,
     /// The durations of the most recent slow round trips.
     slow_round_trips: [Duration; SLOW_ROUND_TRIPS_MIN],
     suspicion: Suspicion,
@@ -118,11 +120,18 @@ impl Peer {
     /// Records whether the latest round trip was slow relative to the minimum election timeout. If
     /// the last `SLOW_ROUND_TRIPS_MIN` round trips were all slow, returns their median, which
     /// single outliers do not affect. Otherwise returns `None`.
-    fn track_slow_round_trips(&mut self, timeout_min: Duration) -> Option<Duration> {
+    fn track_slow_round_trips(&mut self, now: Time, timeout_min: Duration) -> Option<Duration> {
         let Some(slow) = self.round_trip.filter(|it| *it * ROUND_TRIPS_MIN > timeout_min) else {
             self.slow_count = 0;
             return None;
         };
+
+        // After a pause of this node, all pulses of that time arrive at once. They count as one.
+        let period = Some(period_of(now.0));
+        if self.slow_period == period {
+            return None;
+        }
+        self.slow_period = period;
 
         self.slow_round_trips[self.slow_count % SLOW_ROUND_TRIPS_MIN] = slow;
         self.slow_count += 1;
@@ -214,7 +223,7 @@ impl Peers {
         peer.round_trip = Some(Duration::from_nanos(round_trip_ns));
 
         // Report a slow link, unless one was reported recently.
-        let slow_median = peer.track_slow_round_trips(timeout_min);
+        let slow_median = peer.track_slow_round_trips(now, timeout_min);
         if let Some(round_trip) = slow_median
             && self.slow_link_muted_until.is_none_or(|until| until <= now)
         {
@@ -346,6 +355,22 @@ mod tests {
     }
 
     #[test]
+    fn a_pause_of_this_node_is_no_slow_link() {
+        let mut peers = Peers::default();
+        peers.link(Time(1), NodeId(2));
+
+        let mut effects = Effects::default();
+        let resumed = Time(100 * PULSE_EVERY_NS);
+        for nth in 1..100 {
+            let held = (nth - 1) * PULSE_EVERY_NS;
+            let pulse = Pulse { sent_at: nth * PULSE_EVERY_NS, echo: PULSE_EVERY_NS, held };
+            peers.on_pulse(resumed, NodeId(2), &pulse, Duration::from_millis(150), &mut effects);
+        }
+
+        assert!(!effects.notes.iter().any(|note| matches!(note, Note::SlowLink { .. })));
+    }
+
+    #[test]
     fn a_peer_with_several_linked_engines_is_suspected_no_sooner() {
         let phi = |engines| {
             let mut peers = Peers::default();
@@ -361,9 +386,9 @@ mod tests {
     #[test]
     fn a_slow_link_is_reported_with_its_median_round_trip() {
         let mut peer = Peer::default();
-        let reports = [40, 900].into_iter().chain([80; 18]).map(|ms| {
+        let reports = [40, 900].into_iter().chain([80; 18]).zip(0..).map(|(ms, period)| {
             peer.round_trip = Some(Duration::from_millis(ms));
-            peer.track_slow_round_trips(Duration::from_millis(150))
+            peer.track_slow_round_trips(Time(period * PULSE_EVERY_NS), Duration::from_millis(150))
         });
         assert!(reports.flatten().eq([Duration::from_millis(80)]));
     }
