@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use wire::text::Readable;
 
 /// The maximum size of a profile, in bytes.
 const PROFILE_BYTES_MAX: u64 = 256 << 20;
@@ -40,6 +41,9 @@ pub fn profile(common: &Common, asked: &Profile, output: &Output) -> Done {
     let fetched = fetch(common, &endpoint, prefix, asked, format);
     output.progress("");
     let bytes = fetched?;
+    if bytes.is_empty() {
+        output.note(&format!("the profile has no samples, because node {node} was idle"))?;
+    }
 
     if is_piped {
         output.bytes(&Value::Null, &bytes, "")?;
@@ -105,6 +109,12 @@ fn check_file(file: &Path) -> Result<(), Failure> {
         return Err(Failure::Usage(why));
     }
 
+    let extension = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
+    if matches!(&*extension, "png" | "jpg" | "jpeg" | "pdf") {
+        let why = format!("a profile cannot be saved as .{extension}. For a picture, use .svg");
+        return Err(Failure::Usage(why));
+    }
+
     let directory = file.parent().filter(|it| !it.as_os_str().is_empty());
     let changed = if file.exists() { file } else { directory.unwrap_or(Path::new(".")) };
     rustix::fs::access(changed, rustix::fs::Access::WRITE_OK)
@@ -120,7 +130,15 @@ fn find_endpoint(common: &Common, id: u32) -> Result<Endpoint, Failure> {
         return Err(Failure::Other(exit::FAILED, why));
     };
 
-    let status = common.transport.probe(&node.address)?.status.unwrap_or_default();
+    let probed = common.transport.probe(&node.address).map_err(|why| match Failure::from(why) {
+        failure if failure.status() == exit::UNAVAILABLE => {
+            let address = node.address.readable();
+            let why = format!("node {id} does not answer at {address}. Check `tercet status`");
+            Failure::Other(exit::UNAVAILABLE, why)
+        }
+        failure => failure,
+    })?;
+    let status = probed.status.unwrap_or_default();
     let status: Value = serde_json::from_str(&status).unwrap_or_default();
     let Some(listen) = status["http"].as_str().and_then(|it| it.parse::<SocketAddr>().ok()) else {
         let why = format!("node {id} does not report its HTTP address. Specify it with --http");

@@ -96,9 +96,11 @@ fn one_profile_runs_at_a_time_until_its_caller_disconnects_or_the_node_stops() {
     node.is(200, "GET /readyz", "");
     node.is(200, "GET /metrics", "");
 
-    // The node takes a disconnect within 100 ms of the request for a half-close.
-    std::thread::sleep(std::time::Duration::from_millis(200));
     drop(first);
+    node.until(&format!("{ROUTE}?seconds=1"), |answer| answer.status == 200);
+
+    // A disconnect right after the request counts too.
+    drop(node.begin(&format!("{ROUTE}?seconds=298")));
     node.until(&format!("{ROUTE}?seconds=1"), |answer| answer.status == 200);
 
     // Only kernels with checkpoint support list a process's timers.
@@ -131,6 +133,7 @@ fn a_bad_request_for_a_profile_is_refused_with_its_cause() {
         ("1 --seconds 6m", 2, "from 1 to 300"),
         ("1 --format png", 2, "svg, pprof, folded"),
         ("1 --json -o -", 2, "standard output"),
+        ("1 -o cpu.png", 2, "cannot be saved as .png"),
         ("1 -o .", 2, "is a directory"),
         ("1 -o missing/cpu.svg", 1, "missing/cpu.svg"),
         ("7", 1, "no node 7. Its nodes are 1"),

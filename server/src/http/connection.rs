@@ -173,7 +173,9 @@ fn at_eof_while_sending(response: &Answer) -> AtEof {
 
 fn asks_to_wait(request: &Request<Incoming>) -> bool {
     let has_wait = |query: &str| query.split('&').any(|pair| pair.starts_with("wait="));
-    request.uri().query().is_some_and(has_wait) || request.headers().contains_key("prefer")
+    request.uri().query().is_some_and(has_wait)
+        || request.headers().contains_key("prefer")
+        || request.uri().path() == "/v1/cluster/profile"
 }
 
 /// True if this is an API request in the form that a browser's `EventSource` sends.
