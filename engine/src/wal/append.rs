@@ -5,7 +5,7 @@ use super::high_water_mark::HighWaterMark;
 use super::record::{self, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use super::room::Room;
 use super::spans::Spans;
-use super::{Durability, Flight, GroupRow, PENDING, Record, Wal, Write, batch};
+use super::{Durability, Flight, GroupRow, PENDING, Place, Record, Wal, Write, batch};
 use crate::entry;
 use crate::ids::{GroupId, Index, Position};
 
@@ -187,17 +187,14 @@ fn choose_durability(wal: &mut Wal, write: &Write) -> Durability {
     // A high-water mark may name only what is synced in the segments. An empty batch means that the
     // engine is idle, and should release its part of the journal.
     let needs_segment_sync = write.high_water_mark.is_some() || wal.ends_with_empty_batch;
-    if !needs_segment_sync {
-        wal.unsynced_slot = Some(write.slot);
-        return Durability::Journal;
+    if needs_segment_sync {
+        return Durability::Segment;
     }
 
-    match wal.unsynced_slot.take() {
-        Some(previous_slot) if previous_slot != write.slot => {
-            Durability::TwoSegments { previous_slot }
-        }
-        _ => Durability::Segment,
-    }
+    wal.first_journaled.get_or_insert(Place { slot: write.slot, offset: write.offset });
+    let flight = wal.in_flight.as_mut().expect("the batch was just placed");
+    flight.durability = Durability::Journal;
+    flight.durability
 }
 
 /// True if the pending batch has records, or an empty batch was requested. An empty batch proves to
@@ -284,7 +281,11 @@ fn start_flight(wal: &mut Wal, segment: u64) {
     }
 
     assert!(wal.in_flight.is_none(), "one batch is in flight at a time");
-    wal.in_flight = Some(Flight { position: wal.pending_position, first_live: wal.first_live });
+    wal.in_flight = Some(Flight {
+        position: wal.pending_position,
+        first_live: wal.first_live,
+        durability: Durability::Segment,
+    });
     core::mem::swap(&mut wal.pending, &mut wal.sealed_bytes);
 
     begin_batch(wal);

@@ -3,7 +3,7 @@
 //!
 //! # How it works
 //!
-//! An engine writes each batch to its segment as usual, but without a sync. It also copies the
+//! An engine keeps each batch in memory, to write many to its segment at once. It also copies the
 //! batch into the journal's pending *block*. One block is in flight at a time, and the batches that
 //! arrive meanwhile form the next. Once a block is synced, its batches are durable.
 //!

@@ -363,18 +363,14 @@ pub struct Write {
     pub durability: Durability,
 }
 
-/// A way to make a write durable, once its bytes are in its segment.
+/// A way to make a write durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Durability {
-    /// The caller syncs the segment.
+    /// The caller writes and syncs the batch in its segment, and also all earlier batches that are
+    /// durable only in the [`journal`]. Those may belong to the previous segment.
     Segment,
-    /// The caller syncs the segment, and also the previous one, whose last batches may be durable
-    /// only in the journal.
-    TwoSegments {
-        /// The slot of the previous segment.
-        previous_slot: u32,
-    },
-    /// The caller offers the batch to the [`journal`]. If that declines, it syncs the segment.
+    /// The caller offers the batch to the journal, and need not write it to its segment yet. If the
+    /// journal declines, this is the same as `Segment`.
     Journal,
 }
 
@@ -383,8 +379,9 @@ pub enum Durability {
 pub enum Closing {
     /// The caller performs this write, and then asks for the next step.
     Write(Write),
-    /// The caller syncs the segment in this slot, and then asks for the next step.
-    Sync(u32),
+    /// The caller writes and syncs the batches that are durable only in the journal, and then asks
+    /// for the next step.
+    Sync,
     /// The caller stores this high-water mark in both files, which ends the stop.
     Done(HighWaterMark),
 }
@@ -535,8 +532,8 @@ pub struct Wal {
     is_high_water_raise_requested: bool,
     /// The node's journal, once the WAL uses it.
     journal: Option<JournalId>,
-    /// The slot of the segment whose last batches may be durable only in the journal.
-    unsynced_slot: Option<u32>,
+    /// The first batch that may be durable only in the journal. So may all later ones.
+    first_journaled: Option<Place>,
     /// True if the previous run closed the WAL.
     was_closed: bool,
     /// True if the segments were deleted while they were open.
@@ -554,6 +551,14 @@ struct Flight {
     position: Position,
     /// Segments with numbers below this one become free once this batch is synced.
     first_live: u64,
+    durability: Durability,
+}
+
+/// The start of a batch on disk.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    slot: u32,
+    offset: u64,
 }
 
 impl Wal {
@@ -639,8 +644,8 @@ impl Wal {
         }
 
         // The last mark names no journal, so the segments must be complete without it.
-        if let Some(slot) = self.unsynced_slot.take() {
-            return Closing::Sync(slot);
+        if self.first_journaled.take().is_some() {
+            return Closing::Sync;
         }
 
         let is_closed = self.pending_records == 0;
@@ -793,6 +798,9 @@ impl Wal {
         assert!(position > self.synced, "positions only grow");
 
         self.synced = position;
+        if flight.durability == Durability::Segment {
+            self.first_journaled = None;
+        }
         self.segments.release(flight.first_live);
         assert!(self.synced <= self.sealed, "only what was sealed is synced");
     }

@@ -141,7 +141,7 @@ fn resume_writing(
         high_water: replayed.last,
         is_high_water_raise_requested: false,
         journal: None,
-        unsynced_slot: None,
+        first_journaled: None,
         was_closed,
         has_lost_files: false,
         sealed_bytes: AlignedVec::new(),

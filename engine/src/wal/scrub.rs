@@ -9,6 +9,7 @@
 
 use super::Wal;
 use super::batch::{self, PAGE_BYTES};
+use super::segments::Live;
 use alloc::vec::Vec;
 
 /// The synced part of a segment in use.
@@ -85,12 +86,17 @@ impl Wal {
     pub fn synced_segments(&self) -> Vec<SyncedSegment> {
         let newest = self.segments.live.back().map_or(0, |it| it.number);
         let newest_end = self.segments.end - self.in_flight().len() as u64;
+        let end_of = |live: &Live| match self.first_journaled {
+            Some(first) if first.slot == live.slot => first.offset,
+            _ if live.number == newest => newest_end,
+            _ => live.end,
+        };
 
         let in_use = self.segments.live.iter().filter(|it| self.is_in_use(it.number));
         let synced = in_use.map(|live| SyncedSegment {
             slot: live.slot,
             number: live.number,
-            end: if live.number == newest { newest_end } else { live.end },
+            end: end_of(live),
             bytes: live.bytes,
             seed: live.seed,
         });

@@ -473,7 +473,7 @@ fn create_wal(
     loop {
         let Write { slot, offset, position, .. } = match wal.close() {
             Closing::Write(write) => write,
-            Closing::Sync(_) => unreachable!("a restored WAL has no journal"),
+            Closing::Sync => unreachable!("a restored WAL has no journal"),
             Closing::Done(mark) => return Ok(mark),
         };
         let segment = OpenOptions::new().write(true).open(segments::path(engine_dir, slot))?;

@@ -105,7 +105,7 @@ impl Stored {
                     self.files.write(write, self.node.engine.in_flight());
                     synced = Some(write.position);
                 }
-                Closing::Sync(_) => unreachable!("the engine has no journal"),
+                Closing::Sync => unreachable!("the engine has no journal"),
                 Closing::Done(mark) => return Files { mark: Some(mark), ..self.files },
             }
         }

@@ -4,7 +4,7 @@ use super::world::{GROUPS, Oracle, World, copies, forget_commit, open_with};
 use crate::wal::batch::PAGE_BYTES;
 use crate::wal::high_water_mark::{self, HighWaterMark};
 use crate::wal::journal::{self, Block, Journal, JournalId, Limits, Missing};
-use crate::wal::{Closing, Durability, WalError};
+use crate::wal::{Closing, Durability, SegmentVerifier, WalError};
 use std::collections::BTreeMap;
 use wire::random::Random;
 
@@ -26,7 +26,7 @@ const fn limits(pages: usize) -> Limits {
 type Segments = BTreeMap<u32, Vec<u8>>;
 
 struct Engine {
-    /// The WAL. Its `disk` is the page cache.
+    /// The WAL. Its `disk` also has the batches that are not synced there yet.
     world: World,
     /// The segments as of their last sync.
     synced_segments: Segments,
@@ -35,8 +35,8 @@ struct Engine {
 }
 
 impl Engine {
-    fn sync_segment(&mut self, slot: u32) {
-        self.synced_segments.insert(slot, self.world.disk[&slot].clone());
+    fn sync_segments(&mut self) {
+        self.synced_segments.clone_from(&self.world.disk);
     }
 
     fn finish_write(&mut self) {
@@ -107,10 +107,7 @@ impl Node {
         }
 
         engine.finish_write();
-        engine.sync_segment(write.slot);
-        if let Durability::TwoSegments { previous_slot } = write.durability {
-            engine.sync_segment(previous_slot);
-        }
+        engine.sync_segments();
         self.journal.on_segments_synced(number as u32);
         self.disk_writes += 1;
     }
@@ -191,6 +188,21 @@ fn matches(found: &Oracle, expected: &Oracle) -> bool {
 }
 
 #[test]
+fn the_scrub_expects_no_batch_that_only_the_journal_has() {
+    let mut node = Node::new(1, LARGE);
+    for round in 0..200 {
+        node.run(1);
+        for engine in node.engines.iter().filter(|it| !it.synced_segments.is_empty()) {
+            for segment in engine.world.wal.synced_segments() {
+                let mut verifier = SegmentVerifier::new(segment);
+                verifier.feed(&engine.synced_segments[&segment.slot][..segment.end as usize]);
+                assert!(verifier.is_intact(), "round {round}: {segment:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_power_failure_during_any_block_loses_no_synced_batch() {
     for (seed, limits) in (0..6).zip([SMALL, LARGE].into_iter().cycle()) {
         let mut node = Node::new(seed, limits);
@@ -265,7 +277,7 @@ fn a_wal_that_was_closed_needs_no_journal() {
         let mark = loop {
             match engine.world.wal.close() {
                 Closing::Write(_) => unreachable!("nothing is pending"),
-                Closing::Sync(slot) => engine.sync_segment(slot),
+                Closing::Sync => engine.sync_segments(),
                 Closing::Done(mark) => break mark,
             }
             syncs += 1;

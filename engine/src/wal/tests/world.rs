@@ -294,7 +294,7 @@ impl World {
                     self.sealed = self.now.clone();
                     self.sync();
                 }
-                Closing::Sync(_) => {}
+                Closing::Sync => {}
                 Closing::Done(mark) => {
                     return self.high_water_marks.fill(Some(mark.to_bytes().to_vec()));
                 }

@@ -126,8 +126,8 @@ impl Hosted {
             Closing::Write(write) => unsafe {
                 self.wal.start(ring, &write, self.engine.in_flight(), token)
             },
-            Closing::Sync(slot) => {
-                self.wal.sync_last_segment(slot)?;
+            Closing::Sync => {
+                self.wal.store_tail()?;
                 self.close_wal(None, ring, token)
             }
             Closing::Done(mark) => self.wal.store_last_mark(mark),

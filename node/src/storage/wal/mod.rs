@@ -21,8 +21,9 @@
 //!   dirties a whole folio. With large folios, each sync would write a megabyte. To get 4 KiB
 //!   folios, the segment is zeroed with small writes, and mapped with `MADV_RANDOM`.
 //!
-//! On a node with a [`journal`], neither applies. A write is copied into the page cache, and
-//! becomes durable in the journal or by `fdatasync`, as its [`Durability`] says.
+//! On a node with a [`journal`], most batches become durable there, and wait in memory (`Tail`).
+//! When a segment must be synced, one ring write with `RWF_DSYNC` stores them all. It bypasses the
+//! page cache only if the writer is direct.
 //!
 //! A new WAL's first two segments are not allocated in advance. They are sparse
 //! ([`segments::ensure_sparse`]), so a write to them may have to allocate blocks. Both `RWF_DSYNC`
@@ -64,11 +65,12 @@ use engine::ids::Position;
 use engine::limits::WAL_BATCH_BYTES_MAX;
 use engine::wal::high_water_mark::{HIGH_WATER_MARK_COPIES, HighWaterMark};
 use engine::wal::{Durability, Write};
+use journal::tail::{Pages, Tail};
 use memmap2::{Advice, MmapMut, MmapOptions, MmapRaw};
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -137,12 +139,8 @@ struct InFlight {
     position: Position,
     /// The operation whose completion comes next.
     awaited: Operation,
-    /// The slot of the segment that is being written.
-    slot: u32,
     /// The token that identifies this write's completions on the I/O ring.
     token: u64,
-    /// The slot of the previous segment, if that is still to be synced.
-    unsynced_previous_slot: Option<u32>,
     /// The mark to write once the segment's bytes are durable, if any.
     high_water_mark: Option<HighWaterMark>,
     /// The number of copies of the high-water mark written so far.
@@ -152,8 +150,8 @@ struct InFlight {
 /// An operation on the I/O ring that is a step of a write.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
-    /// A write with `RWF_DSYNC`.
-    DirectWrite { length: u32 },
+    /// A write with `RWF_DSYNC` to the segment in `slot`.
+    DurableWrite { slot: u32, length: u32 },
     /// The `fdatasync` of a segment, or of a copy of the high-water mark.
     Sync,
     /// A read of the eventfd that the journal signals once it has written the batch.
@@ -164,7 +162,7 @@ impl Operation {
     /// The result with which the operation's completion reports success.
     fn success_result(self) -> i32 {
         match self {
-            Operation::DirectWrite { length } => length.cast_signed(),
+            Operation::DurableWrite { length, .. } => length.cast_signed(),
             Operation::Sync => SYNC_SUCCEEDED,
             Operation::JournalSignal => EVENT_READ,
         }
@@ -176,7 +174,8 @@ pub struct Wal {
     engine_dir: PathBuf,
     writer: Writer,
     segment_bytes: u64,
-    journal: Option<journal::Member>,
+    /// The node's journal, with the batches that the segments still lack.
+    journal: Option<(journal::Member, Tail)>,
     /// The open segments, indexed by slot.
     segments: Vec<Option<Segment>>,
     in_flight: Option<InFlight>,
@@ -200,6 +199,10 @@ impl Wal {
         segment_bytes: u64,
         journal: Option<journal::Member>,
     ) -> io::Result<Wal> {
+        let journal = match journal {
+            Some(member) => Some((member, Tail::new()?)),
+            None => None,
+        };
         let mut wal = Wal {
             engine_dir: engine_dir.to_path_buf(),
             writer,
@@ -225,7 +228,7 @@ impl Wal {
     /// When the segment can't be opened, or is too short.
     pub fn reopen(&mut self, slot: u32) -> io::Result<()> {
         let path = segments::path(&self.engine_dir, slot);
-        let flags = if self.writes_directly() { libc::O_DIRECT } else { 0 };
+        let flags = if self.writer == Writer::Direct { libc::O_DIRECT } else { 0 };
         let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path)?;
         segments::check_size(&path, &file, self.segment_bytes)?;
 
@@ -259,13 +262,18 @@ impl Wal {
         self.high_water_files = Some(high_water_files);
     }
 
-    /// Syncs a segment during an orderly stop. This blocks.
+    /// Writes and syncs the batches that only the journal has, during an orderly stop. This blocks.
     ///
     /// # Errors
-    /// [`Fatal`] if the sync fails.
-    pub fn sync_last_segment(&mut self, slot: u32) -> Result<(), Fatal> {
-        let synced = self.segment(slot).file.sync_data();
-        synced.map_err(|error| self.fail(&error))
+    /// [`Fatal`] if that fails.
+    pub fn store_tail(&mut self) -> Result<(), Fatal> {
+        let Some(pages) = self.journal.as_mut().and_then(|(_, tail)| tail.take()) else {
+            return Ok(());
+        };
+
+        let file = &segment_in(&self.segments, pages.slot).file;
+        let stored = file.write_all_at(pages.bytes, pages.offset).and_then(|()| file.sync_data());
+        stored.map_err(|error| self.fail(&error))
     }
 
     /// Writes and syncs the high-water mark of an orderly stop, one copy after the other. This
@@ -315,16 +323,10 @@ impl Wal {
         let submitted = unsafe { self.submit(ring, write, bytes, token) };
         let awaited = submitted.map_err(|error| self.fail(&error))?;
 
-        let unsynced_previous_slot = match write.durability {
-            Durability::TwoSegments { previous_slot } => Some(previous_slot),
-            Durability::Segment | Durability::Journal => None,
-        };
         self.in_flight = Some(InFlight {
             position: write.position,
             awaited,
-            slot: write.slot,
             token,
-            unsynced_previous_slot,
             high_water_mark: write.high_water_mark,
             mark_copies_written: 0,
         });
@@ -347,32 +349,35 @@ impl Wal {
         if let Some(fatal) = &self.failed {
             return Err(fatal.clone());
         }
-        self.check_result(&in_flight, result).map_err(|error| self.fail(&error))?;
+        self.check_result(in_flight.awaited, result).map_err(|error| self.fail(&error))?;
+        if in_flight.awaited == Operation::JournalSignal {
+            return Ok(Some(in_flight.position));
+        }
 
-        let next_file = self.prepare_next_sync(&mut in_flight);
-        if let Some(file) = next_file.map_err(|error| self.fail(&error))? {
-            ring.fdatasync(file, in_flight.token).map_err(|error| self.fail(&error))?;
-            self.in_flight = Some(InFlight { awaited: Operation::Sync, ..in_flight });
+        let next = self.submit_next(ring, &mut in_flight);
+        if let Some(awaited) = next.map_err(|error| self.fail(&error))? {
+            self.in_flight = Some(InFlight { awaited, ..in_flight });
             return Ok(None);
         }
 
-        // The segments' sync has covered all earlier batches, so the journal may drop them.
-        if let Some(journal) = &self.journal
-            && in_flight.awaited == Operation::Sync
-        {
+        // The segments now have all earlier batches too, so the journal may drop them.
+        if let Some((journal, _)) = &self.journal {
             journal.on_segments_synced();
         }
         Ok(Some(in_flight.position))
     }
 
-    /// Succeeds if the awaited operation has succeeded, given the `result` of its completion.
-    fn check_result(&self, in_flight: &InFlight, result: i32) -> io::Result<()> {
+    /// Succeeds if the `awaited` operation has succeeded, given the `result` of its completion.
+    fn check_result(&self, awaited: Operation, result: i32) -> io::Result<()> {
         if result < 0 {
             return Err(io::Error::from_raw_os_error(-result));
         }
 
-        let expected = in_flight.awaited.success_result();
-        if result < expected && self.segment(in_flight.slot).is_sparse {
+        let expected = awaited.success_result();
+        if let Operation::DurableWrite { slot, .. } = awaited
+            && result < expected
+            && segment_in(&self.segments, slot).is_sparse
+        {
             // Report a short write to a sparse segment as a full disk. If the kernel can allocate
             // only some of the blocks, it shortens the write and returns no error.
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
@@ -381,14 +386,19 @@ impl Wal {
             return Err(io::Error::other(format!("{result} of {expected} bytes were written")));
         }
 
-        self.journal.as_ref().map_or(Ok(()), journal::Member::check)
+        self.journal.as_ref().map_or(Ok(()), |(journal, _)| journal.check())
     }
 
-    /// Returns the next file that a write must sync once its own bytes are durable: the previous
-    /// segment, and then each copy of the high-water mark. Writes that copy first.
-    fn prepare_next_sync(&self, in_flight: &mut InFlight) -> io::Result<Option<RawFd>> {
-        if let Some(slot) = in_flight.unsynced_previous_slot.take() {
-            return Ok(Some(self.segment(slot).file.as_raw_fd()));
+    /// Submits the next operation of a write whose own bytes are durable in their segment: a write
+    /// of the earlier batches that only the journal has, and then a sync of each copy of the
+    /// high-water mark. Returns `None` if the write is complete.
+    fn submit_next(
+        &mut self,
+        ring: &mut Ring,
+        in_flight: &mut InFlight,
+    ) -> io::Result<Option<Operation>> {
+        if let Some(operation) = self.submit_tail(ring, in_flight.token)? {
+            return Ok(Some(operation));
         }
 
         let mark = match in_flight.high_water_mark {
@@ -401,18 +411,8 @@ impl Wal {
         let file = &files[in_flight.mark_copies_written];
         file.write_all_at(&mark.to_bytes(), 0)?;
         in_flight.mark_copies_written += 1;
-        Ok(Some(file.as_raw_fd()))
-    }
-
-    fn segment(&self, slot: u32) -> &Segment {
-        let segment = self.segments.get(slot as usize).and_then(Option::as_ref);
-        segment.expect("the engine writes to segments that are ready")
-    }
-
-    /// True if writes bypass the page cache. With a journal they must not, because most of them
-    /// should reach the disk only later, and together.
-    fn writes_directly(&self) -> bool {
-        self.writer == Writer::Direct && self.journal.is_none()
+        ring.fdatasync(file.as_raw_fd(), in_flight.token)?;
+        Ok(Some(Operation::Sync))
     }
 
     /// True while a write is in flight.
@@ -431,12 +431,15 @@ impl Wal {
         bytes: &[u8],
         token: u64,
     ) -> io::Result<Operation> {
-        let segment = self.segment(write.slot);
-        let fd = segment.file.as_raw_fd();
+        if let Some(operation) = self.submit_with_tail(ring, write, bytes, token)? {
+            return Ok(operation);
+        }
 
-        if !self.writes_directly() {
+        if self.writer == Writer::Mapped && self.journal.is_none() {
+            let segment = segment_in(&self.segments, write.slot);
             segment.store(write.offset, bytes)?;
-            return self.submit_sync(ring, write, bytes, token);
+            ring.fdatasync(segment.file.as_raw_fd(), token)?;
+            return Ok(Operation::Sync);
         }
 
         // The direct writer needs a page-aligned buffer, so it copies other bytes to `staging`.
@@ -451,33 +454,46 @@ impl Wal {
             &staging[..bytes.len()]
         };
 
-        let length = u32::try_from(bytes.len()).expect("a WAL batch is below 4 GiB");
+        let pages = Pages { slot: write.slot, offset: write.offset, bytes };
         // SAFETY: `bytes` is either the caller's buffer or its aligned copy in `self.staging`. The
         // caller keeps its buffer in place until the completion, and `self.staging` is not touched
         // again before then.
-        unsafe { ring.write_durably(fd, bytes, write.offset, token)? };
-        Ok(Operation::DirectWrite { length })
+        unsafe { write_durably(ring, &self.segments, &pages, token) }
     }
 
-    /// Submits the operation that makes a write durable, whose `bytes` are in the page cache.
-    fn submit_sync(
-        &self,
+    /// Adds a batch to the tail, and has it made durable: by the journal, or else by a write of the
+    /// whole tail. Returns `None` if the node has no journal, or the tail cannot take the batch.
+    fn submit_with_tail(
+        &mut self,
         ring: &mut Ring,
         write: &Write,
         bytes: &[u8],
         token: u64,
-    ) -> io::Result<Operation> {
-        if write.durability == Durability::Journal {
-            let journal = self.journal.as_ref().expect("the engine was offered the journal");
-            let signal = journal.append(write, bytes);
-            if let Some(signal) = signal {
-                ring.read_event(signal, token)?;
-                return Ok(Operation::JournalSignal);
-            }
+    ) -> io::Result<Option<Operation>> {
+        let Some((journal, tail)) = &mut self.journal else { return Ok(None) };
+        let is_in_tail = tail.append(write, bytes);
+        if !is_in_tail {
+            return Ok(None);
         }
 
-        ring.fdatasync(self.segment(write.slot).file.as_raw_fd(), token)?;
-        Ok(Operation::Sync)
+        if write.durability == Durability::Journal
+            && let Some(signal) = journal.append(write, bytes)
+        {
+            ring.read_event(signal, token)?;
+            return Ok(Some(Operation::JournalSignal));
+        }
+        self.submit_tail(ring, token)
+    }
+
+    /// Submits a write of the batches that the segments lack. Returns `None` if there are none.
+    fn submit_tail(&mut self, ring: &mut Ring, token: u64) -> io::Result<Option<Operation>> {
+        let Some(pages) = self.journal.as_mut().and_then(|(_, tail)| tail.take()) else {
+            return Ok(None);
+        };
+
+        // SAFETY: only the start of the next write changes the tail's buffer, and that follows this
+        // completion. Like `staging`, the buffer lives as long as the WAL.
+        unsafe { write_durably(ring, &self.segments, &pages, token) }.map(Some)
     }
 
     fn fail(&mut self, error: &io::Error) -> Fatal {
@@ -485,6 +501,30 @@ impl Wal {
         self.failed = Some(fatal.clone());
         fatal
     }
+}
+
+fn segment_in(segments: &[Option<Segment>], slot: u32) -> &Segment {
+    let segment = segments.get(slot as usize).and_then(Option::as_ref);
+    segment.expect("the engine writes to segments that are ready")
+}
+
+/// Submits a write with `RWF_DSYNC` to one of `segments`.
+///
+/// # Safety
+/// The bytes must stay in place and unchanged until the completion is drained.
+unsafe fn write_durably(
+    ring: &mut Ring,
+    segments: &[Option<Segment>],
+    pages: &Pages<'_>,
+    token: u64,
+) -> io::Result<Operation> {
+    let Pages { slot, offset, bytes } = *pages;
+    let fd = segment_in(segments, slot).file.as_raw_fd();
+    let length = u32::try_from(bytes.len()).expect("a WAL batch is below 4 GiB");
+
+    // SAFETY: the caller keeps the bytes in place.
+    unsafe { ring.write_durably(fd, bytes, offset, token)? };
+    Ok(Operation::DurableWrite { slot, length })
 }
 
 /// Converts a WAL I/O error to the fatal error that stops the node.

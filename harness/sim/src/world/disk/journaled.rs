@@ -1,4 +1,4 @@
-//! Batches that are durable in the node's journal, and only cached in their segment.
+//! Batches that are durable in the node's journal, but not yet in their segment.
 
 use super::{Disk, PAGE};
 use engine::ids::Position;
@@ -8,7 +8,7 @@ use engine::wal::journal::{self, Missing};
 /// A page of a segment that was written, but not synced.
 #[derive(Clone)]
 pub(super) struct UnsyncedPage {
-    slot: u32,
+    pub slot: u32,
     offset: usize,
     /// The page's contents before the write.
     previous: Vec<u8>,
@@ -26,8 +26,14 @@ impl Disk {
         self.store_write(bytes).position
     }
 
-    pub(super) fn sync_segment(&mut self, slot: u32) {
-        self.unsynced.retain(|page| page.slot != slot);
+    /// Reverts the unsynced pages in `bytes`, a copy of the start of a segment. The server has not
+    /// written those to the file.
+    pub(super) fn hide_unsynced_pages(&self, slot: u32, bytes: &mut [u8]) {
+        for page in self.unsynced.iter().rev().filter(|page| page.slot == slot) {
+            if let Some(copy) = bytes.get_mut(page.offset..page.offset + PAGE) {
+                copy.copy_from_slice(&page.previous);
+            }
+        }
     }
 
     /// Reverts a random subset of the unsynced pages, as a power failure does.

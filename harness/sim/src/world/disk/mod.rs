@@ -20,9 +20,7 @@ use engine::time::Time;
 use engine::wal::high_water_mark::{
     self, Copies, HIGH_WATER_MARK_BYTES, HIGH_WATER_MARK_COPIES, HighWaterMark,
 };
-use engine::wal::{
-    Closing, Durability, Found, Replay, Torn, Wal, WalConfig, WalError, Write, batch, inspect,
-};
+use engine::wal::{Closing, Found, Replay, Torn, Wal, WalConfig, WalError, Write, batch, inspect};
 use journaled::UnsyncedPage;
 use rot::Rot;
 use std::collections::{BTreeMap, BTreeSet};
@@ -219,7 +217,7 @@ impl Disk {
             let synced = self.last.filter(|_| !engine.in_flight().is_empty());
             match engine.close(synced.map(|write| write.position)) {
                 Closing::Write(write) => self.begin_write(write, engine.in_flight()),
-                Closing::Sync(slot) => self.sync_segment(slot),
+                Closing::Sync => self.unsynced.clear(),
                 Closing::Done(mark) => break mark,
             }
         };
@@ -367,10 +365,7 @@ impl Disk {
             return Progress::Done;
         }
         let write = self.store_write(bytes);
-        self.sync_segment(write.slot);
-        if let Durability::TwoSegments { previous_slot } = write.durability {
-            self.sync_segment(previous_slot);
-        }
+        self.unsynced.clear();
 
         let Some(high_water) = write.high_water_mark else { return Progress::Done };
         self.high_water_write = Some(HighWaterWrite { high_water, copies: 0 });
@@ -395,7 +390,7 @@ impl Disk {
     /// zero-filling ends.
     pub fn begin_segment(&mut self, slot: u32) {
         self.segments.remove(&slot);
-        self.sync_segment(slot);
+        self.unsynced.retain(|page| page.slot != slot);
         self.refresh(File::Segment(slot), 0..usize::MAX);
         self.sparse.retain(|sparse| *sparse != slot);
         self.older.take_if(|(older, _)| *older == slot);

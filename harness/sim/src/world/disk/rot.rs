@@ -53,6 +53,7 @@ impl Disk {
             FileCheck::Segment(segment) => {
                 let Some(bytes) = self.segments.get(&segment.slot) else { return false };
                 let mut bytes = bytes[..segment.end as usize].to_vec();
+                self.hide_unsynced_pages(segment.slot, &mut bytes);
                 let rotten = self.rot_in(File::Segment(segment.slot));
                 rotten.and_then(|at| bytes.get_mut(at)).into_iter().for_each(|byte| *byte ^= 1);
 

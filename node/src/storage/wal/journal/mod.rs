@@ -21,6 +21,7 @@
 
 pub mod probe;
 pub mod replay;
+pub(super) mod tail;
 #[cfg(test)]
 mod tests;
 
@@ -41,8 +42,9 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A journal is created only if it takes at most 1 / this of the disk's free space.
-const FREE_PER_FILE_MIN: u64 = 4;
+/// A journal is created only if it takes at most 1 / this of the disk's free space. On a fuller
+/// disk, it could take the room that the node needs to accept writes.
+const FREE_PER_FILE_MIN: u64 = 16;
 
 /// The path of a node's journal.
 pub fn path(data_dir: &Path) -> PathBuf {

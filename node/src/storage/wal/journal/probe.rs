@@ -54,10 +54,11 @@ impl Rates {
 impl fmt::Display for Rates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Rates { writers, together, alone } = self;
-        write!(f, "the disk syncs {together:.0} writes a second for {writers} writers")?;
-        match alone {
-            Some(alone) => write!(f, ", and {alone:.0} for one"),
-            None => Ok(()),
+        write!(f, "the disk syncs {together:.0} writes a second")?;
+        match (writers, alone) {
+            (1, _) => Ok(()),
+            (_, Some(alone)) => write!(f, " for {writers} writers, and {alone:.0} for one"),
+            (_, None) => write!(f, " for {writers} writers"),
         }
     }
 }

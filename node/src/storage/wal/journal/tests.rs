@@ -72,26 +72,36 @@ impl Running {
     }
 }
 
-/// Makes 20 votes, which fill one segment and open another. Then erases the batches that were not
-/// synced in the newest segment, as a power failure may.
-fn vote_and_lose_power(data_dir: &Path) {
+/// Fills one segment with votes, and opens another. The last three votes are only in the journal.
+fn vote_20_times(data_dir: &Path) -> Running {
     let journal = Journal::start(data_dir, 1, Writer::Mapped, Duration::ZERO).unwrap();
     let mut running = Running::start(data_dir, journal);
     let writes = Vec::from_iter((1..=20).map(|term| running.vote(term).unwrap()));
-    assert_eq!(writes[16].durability, Durability::TwoSegments { previous_slot: 0 });
+    assert_eq!((writes[16].slot, writes[16].durability), (1, Durability::Segment));
+    assert!(writes[17..].iter().all(|write| write.durability == Durability::Journal));
+    running
+}
 
-    let newest = segments::path(&segments::engine_dir(data_dir, 0), 1);
-    let newest = File::options().write(true).open(newest).unwrap();
-    for write in &writes[17..] {
-        assert_eq!(write.durability, Durability::Journal);
-        newest.write_all_at(&[0; PAGE_BYTES], write.offset).unwrap();
-    }
+/// Counts the pages of a segment that are not blank.
+fn pages_written(data_dir: &Path, slot: u32) -> usize {
+    let bytes = std::fs::read(segments::path(&segments::engine_dir(data_dir, 0), slot)).unwrap();
+    bytes.chunks(PAGE_BYTES).filter(|page| page.iter().any(|byte| *byte != 0)).count()
+}
+
+#[test]
+fn batches_reach_their_segment_only_when_it_is_synced() {
+    let dir = TempDir::new();
+    let mut running = vote_20_times(dir.path());
+    assert_eq!([0, 1].map(|slot| pages_written(dir.path(), slot)), [16, 1]);
+
+    running.files.store_tail().unwrap();
+    assert_eq!(pages_written(dir.path(), 1), 4);
 }
 
 #[test]
 fn a_replay_restores_what_the_segments_have_lost_and_removes_the_journal() {
     let dir = TempDir::new();
-    vote_and_lose_power(dir.path());
+    drop(vote_20_times(dir.path()));
 
     for _ in 0..2 {
         assert_eq!(replay::finish(dir.path(), 1, SEGMENT_BYTES).unwrap(), Outcome::Finished);
@@ -104,7 +114,7 @@ fn a_replay_restores_what_the_segments_have_lost_and_removes_the_journal() {
 fn a_file_that_is_missing_at_one_start_and_put_back_loses_nothing() {
     for name in ["JOURNAL", "engine-00", "engine-00/wal/0001.seg"] {
         let dir = TempDir::new();
-        vote_and_lose_power(dir.path());
+        drop(vote_20_times(dir.path()));
         let file = dir.path().join(name);
         let elsewhere = dir.path().join("elsewhere");
 
