@@ -107,15 +107,16 @@ fn policy_row(namespace: &[u8], policy: Policy, eviction: EvictionPolicy) -> (Va
 }
 
 /// Describes a namespace's eviction and budget. Returns `None` for an ordinary namespace that
-/// evicts and has no budget, which is the default.
+/// evicts by S3-FIFO and has no budget, which is the default.
 fn describe_eviction(namespace: &[u8], policy: Policy, eviction: EvictionPolicy) -> Option<String> {
     let evicts = eviction != EvictionPolicy::Never;
+    let is_s3_fifo = eviction == EvictionPolicy::S3Fifo;
     let eviction = if evicts { eviction.name() } else { "no eviction" };
     if policy.bytes_max > 0 {
         return Some(format!("{eviction} within {} bytes per shard", policy.bytes_max));
     }
 
     // Unlike other namespaces, a Redis database does not evict by default.
-    let is_default = evicts && !wire::cache::redis::is_database(namespace);
+    let is_default = is_s3_fifo && !wire::cache::redis::is_database(namespace);
     (!is_default).then(|| eviction.to_owned())
 }

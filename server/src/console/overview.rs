@@ -50,6 +50,8 @@ pub struct NodeDetails {
     pub not_ready_because: Option<String>,
     /// The writes that the node refuses for lack of memory or disk space, and the remedy.
     shortage: Option<String>,
+    /// The remedy if the disk has become the node's limit.
+    pub disk_advice: Option<String>,
     /// The number of damaged files that the node has found since its start.
     damaged_files: u64,
     /// The address of the node's console.
@@ -413,6 +415,7 @@ impl NodeDetails {
             version: text("version").unwrap_or_default(),
             uptime: Duration::from_millis(number(&status["uptime_ms"])),
             not_ready_because: text("not_ready_because"),
+            disk_advice: text("disk_advice"),
             http: console_address(&text("http").unwrap_or_default(), address),
             scheme: match status["security"]["mode"].as_str() {
                 None | Some("open") => "http",

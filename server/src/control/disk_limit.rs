@@ -33,19 +33,27 @@ fn advice(writes: WalWrites, period: Duration) -> Option<String> {
     })
 }
 
-/// Keeps `State::disk_advice` up to date.
+/// Keeps `State::disk_advice` up to date, and logs the first advice.
 pub(super) async fn watch(state: Rc<State>) {
     if state.facts.has_group_commit || state.facts.engines == 1 {
         return;
     }
 
+    let mut has_logged = false;
     loop {
         let began = Instant::now();
         let before = wal_writes(&state.data_plane.counters());
         executor::sleep(PERIOD).await;
 
         let writes = wal_writes(&state.data_plane.counters()).since(before);
-        state.disk_advice.replace(advice(writes, began.elapsed()));
+        let advice = advice(writes, began.elapsed());
+        if let Some(text) = &advice
+            && !has_logged
+        {
+            tracing::warn!("this node is slow, because {text}");
+            has_logged = true;
+        }
+        state.disk_advice.replace(advice);
     }
 }
 

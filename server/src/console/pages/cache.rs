@@ -9,7 +9,7 @@ use crate::console::sheet::{Action, Card, Care, Cell, Content, Search, Sheet, Sq
 use crate::console::show;
 use client::MesiState;
 use client::cache::{List, Listed};
-use client::namespaces::Namespace;
+use client::namespaces::{EvictionPolicy, Namespace};
 use futures_lite::future::zip;
 use std::collections::BTreeMap;
 use wire::message::CacheState;
@@ -358,21 +358,24 @@ fn staleness(overview: &Overview) -> Card {
 }
 
 async fn namespaces(cx: &Sources<'_>) -> Card {
-    let row = |Namespace { name, policy, hits, misses, .. }: &Namespace| {
+    let row = |(namespace, eviction): &(Namespace, EvictionPolicy)| {
+        let Namespace { name, policy, hits, misses, .. } = namespace;
         let keys_page = Page::Cache([&name[..], b"/"].concat());
         vec![
             Cell::with_class("name", show::name(name)).href(keys_page.href()),
             Cell::text(show::term(policy.sharing)),
+            Cell::text(eviction.name()),
             Cell::number(show::millis(policy.ttl_ms.into())),
             Cell::number(show::percent(*hits as f64, (hits + misses) as f64)),
         ]
     };
 
-    let card = match cx.query(async |client| client.cache().namespaces().list().await).await {
+    let listed = cx.query(async |client| client.cache().namespaces().list_with_eviction().await);
+    let card = match listed.await {
         Err(why) => Card::failed("Namespaces", why),
         Ok(all) => Card::table(
             "Namespaces",
-            &["Name", "Sharing", "Time to live", "Hits"],
+            &["Name", "Sharing", "Eviction", "Time to live", "Hits"],
             all.iter().map(row),
         )
         .or_empty("No namespace has a policy. A key's namespace is the part before its first /."),

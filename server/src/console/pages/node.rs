@@ -42,13 +42,23 @@ pub fn sheet(overview: &Overview, configured: &Configured) -> Sheet {
                 .note(format!("threads: {}, {pinned}", facts.threads)),
             Tile::new("I/O backend", facts.io.into()).note(facts.io_why.as_str()),
             Tile::new("WAL writer", facts.writer.into()).note(writer_why),
-            Tile::new("Group commit", if facts.has_group_commit { "on" } else { "off" }.into())
-                .note(facts.group_commit_why.as_str()),
+            group_commit(overview),
             Tile::new("Memory", show::or_nothing(memory.map(|it| show::bytes(it as f64))))
                 .note(format!("CPU {} % of one core", show::or_nothing(cpu.map(show::number)))),
         ],
         cards: vec![profile(overview), log(), configuration(configured, overview)],
         ..Sheet::default()
+    }
+}
+
+/// Renders the node's choice of group commit, or the advice to change it.
+fn group_commit(overview: &Overview) -> Tile {
+    let facts = &overview.facts;
+    let tile = Tile::new("Group commit", if facts.has_group_commit { "on" } else { "off" }.into());
+
+    match overview.nodes.get(&facts.node.0).and_then(|it| it.disk_advice.as_deref()) {
+        Some(advice) => tile.tone(Tone::Warn).note(advice),
+        None => tile.note(facts.group_commit_why.as_str()),
     }
 }
 
