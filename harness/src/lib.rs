@@ -13,6 +13,20 @@
 //! - The harness has checkers, but no second implementation of the product.
 //! - A run with a failed check is a failure, whatever its speed.
 
+/// Replaces the standard macro, which panics if standard error is closed. A run must still clean up
+/// after its terminal or its pipe has gone.
+macro_rules! eprint {
+    ($($argument:tt)*) => {{
+        let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!($($argument)*));
+    }};
+}
+
+/// Like `eprint`, with a line break.
+macro_rules! eprintln {
+    () => { eprint!("\n") };
+    ($($argument:tt)*) => { eprint!("{}\n", format_args!($($argument)*)) };
+}
+
 pub mod chaos;
 pub mod cli;
 pub mod report;

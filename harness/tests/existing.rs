@@ -3,6 +3,8 @@
 use client::Client;
 use fixture::{Nodes, Setup, program, servers};
 use rustix::process::{Pid, Signal, kill_process};
+use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use wait::TIMEOUT;
@@ -113,6 +115,65 @@ fn an_interrupted_run_leaves_the_cluster_as_it_was() {
             assert_eq!(&contents(client), before, "{scenario}, interrupted");
         }
     });
+}
+
+fn report(file: &Path) -> serde_json::Value {
+    let text = std::fs::read(file).expect("the report was written");
+    serde_json::from_slice(&text).expect("it is JSON")
+}
+
+#[test]
+fn a_run_whose_terminal_closes_cleans_up_and_saves_its_finished_loads() {
+    beside_other_data(Setup::one_node(), |cluster, client, before| {
+        let file = cluster.data_dir().join("run.json");
+        let loads = ["cache-put"; 100].join(",");
+        let flags = format!("--scenario {loads} --seconds 200ms --json {}", file.display());
+        let mut running = bench(cluster, &flags).spawn().expect("it starts");
+
+        let lines = BufReader::new(running.stderr.take().expect("it is piped")).lines();
+        assert!(lines.map_while(Result::ok).any(|line| line.starts_with("cache-put")));
+        drop(running.stdout.take());
+        kill_process(Pid::from_child(&running), Signal::TERM).expect("it is running");
+
+        assert_eq!(running.wait().expect("it ends").code(), Some(130));
+        assert_eq!(&contents(client), before);
+        assert_eq!(report(&file)["scenarios"][0]["name"], "cache-put");
+    });
+}
+
+#[test]
+fn a_stall_at_the_end_of_a_measurement_is_its_highest_latency() {
+    let cluster = Setup::one_node().start();
+    let client = cluster.client();
+    let node = cluster.pid(1).and_then(|pid| Pid::from_raw(pid.cast_signed()));
+    let node = node.expect("the node runs");
+    let file = cluster.data_dir().join("run.json");
+
+    for via in ["wire", "library"] {
+        let flags = format!("--scenario mixed --via {via} --seconds 3 --json {}", file.display());
+        let running = bench(&cluster, &flags).spawn().expect("it starts");
+        wait::until("the load has begun", || !contents(&client).keys.is_empty());
+
+        kill_process(node, Signal::STOP).expect("the node runs");
+        std::thread::sleep(Duration::from_secs(4));
+        kill_process(node, Signal::CONT).expect("the node runs");
+
+        let ran = running.wait_with_output().expect("it ends");
+        assert!(ran.status.success(), "{via}: {}", String::from_utf8_lossy(&ran.stderr));
+        let max_us = report(&file)["scenarios"][0]["latency_us"]["max"].as_f64();
+        assert!(max_us > Some(1e6), "{via}: {max_us:?}");
+    }
+}
+
+#[test]
+fn a_file_that_cannot_be_written_is_refused_before_the_run() {
+    let cluster = Setup::one_node().start();
+
+    let flags = "--scenario locks --seconds 600 --json /dev/null/run.json";
+    let refused = bench(&cluster, flags).output().expect("it runs");
+
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("not a directory"));
+    assert_eq!(refused.status.code(), Some(1));
 }
 
 #[test]

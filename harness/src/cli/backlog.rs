@@ -1,8 +1,9 @@
 //! `tercet-bench queue-backlog`: benchmarks a queue with far more messages than fit in the nodes'
 //! memory.
 
-use super::bench::{interrupts, write};
 use super::cluster::{cluster_config, data_dir};
+use super::files::write;
+use super::signals::interrupts;
 use super::units;
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;

@@ -4,8 +4,9 @@
 
 use super::cluster::{WalChoice, cluster_config, data_dir};
 use super::existing::Existing;
+use super::signals::interrupts;
 use super::{ClusterArguments, Failure};
-use crate::checks::{Evictions, Violations};
+use crate::checks::Evictions;
 use crate::cluster::containers::Containers;
 use crate::cluster::launch::usable_cpus;
 use crate::cluster::usage::Usage;
@@ -13,19 +14,18 @@ use crate::cluster::{Cluster, ClusterConfig, Home, Servers};
 use crate::floor::{Floor, FloorMeter, frame_bytes};
 use crate::load::clients::library;
 use crate::load::names::Names;
+use crate::load::record::KEY_NOT_WRITTEN;
 use crate::load::{self, Access, Go, LoadConfig, LoadError, LoadReport, Progress, Via};
 use crate::report::histograms::Histograms;
 use crate::report::machine::{Disk, Origin, since_epoch};
 use crate::report::server::Server;
-use crate::report::{ClusterReport, Latency, Report, ScenarioReport, distribution};
+use crate::report::{ClusterReport, Latency, Report, ScenarioReport, caveats, distribution};
 use crate::scenario::Scenario;
 use indicatif::{ProgressBar, ProgressStyle};
 use node::storage::wal::Writer;
-use std::fs;
-use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -33,20 +33,6 @@ use std::time::{Duration, Instant};
 const BAR_STEPS: f64 = 100.0;
 /// The number of parts into which a load without rounds is divided, as a measure of its noise.
 const INTERVALS: usize = 10;
-
-/// Returns a flag that is set on Ctrl-C or SIGTERM.
-pub(super) fn interrupts() -> Arc<AtomicBool> {
-    // All callers share one flag, so that a later one also sees an earlier signal.
-    static FLAG: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
-        let flag = Arc::new(AtomicBool::new(false));
-        for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
-            // If this fails, a signal ends the process at once, and the kernel stops the nodes.
-            let _ = signal_hook::flag::register(signal, Arc::clone(&flag));
-        }
-        flag
-    });
-    Arc::clone(&FLAG)
-}
 
 /// The environment in which the nodes run.
 #[derive(Clone, Copy)]
@@ -182,7 +168,7 @@ impl Bench {
         };
         let bench = Bench::new(report, flags, interrupts());
         let (nodes, shards) = (bench.report.nodes, bench.report.shards);
-        eprintln!("loading {nodes} nodes with {shards} shards under the prefix {prefix}");
+        eprintln!("loading a cluster (nodes: {nodes}, shards: {shards}) under the prefix {prefix}");
         Bench { servers: servers.clone(), prefix: prefix.clone(), ..bench }
     }
 
@@ -237,7 +223,7 @@ impl Bench {
         }
 
         let access = Access { prefix: &self.prefix, ..Access::of(&self.servers) };
-        let deleted = library::delete_all(&access);
+        let deleted = library::delete_keys(&access);
         let failed = |why| Failure::CleanUp { prefix: self.prefix.clone(), why: Box::new(why) };
         deleted.map(drop).map_err(failed)
     }
@@ -273,9 +259,20 @@ impl Bench {
         if let Some(baseline) = self.scenarios.iter().find(|it| is_baseline(it)) {
             report.compare(baseline);
         }
+        check_served(&report).map_err(|why| self.failure(config.scenario, why))?;
+
         print_summary(&report);
+        for caveat in caveats::of(&report, self.report.shards) {
+            self.warn(format!("{}: {caveat}", report.label()));
+        }
         self.scenarios.push(report);
         Ok(())
+    }
+
+    /// Prints a warning, and adds it to the report.
+    fn warn(&mut self, warning: String) {
+        eprintln!("warning: {warning}");
+        self.notes.push(warning);
     }
 
     /// Runs one load. Returns its results, with the floor (the hardware's limit) and the nodes'
@@ -362,7 +359,7 @@ impl Bench {
 
         let mut loaded = loaded?;
         if let Some(mark) = keys_written.as_ref().or(own_mark.as_ref()) {
-            mark.excuse_misses(servers, &mut loaded.violations);
+            mark.excuse_misses(servers, &mut loaded);
         }
         Ok(loaded)
     }
@@ -468,6 +465,10 @@ impl Bench {
     /// Records the build and the settings of each node.
     fn record_servers(&mut self) {
         let statuses = library::statuses(&self.servers);
+        if statuses.is_empty() && !self.servers.addresses.is_empty() {
+            self.warn("the servers' build is unknown. Their status needs cluster:read".into());
+        }
+
         self.report.id = statuses.iter().find_map(|it| it["cluster"].as_str()).map(String::from);
         self.report.servers = statuses.iter().map(Server::of).collect();
         self.report.prefixes = vec![self.prefix.clone()];
@@ -511,27 +512,47 @@ impl EvictionMark {
         EvictionMark { at: Instant::now(), evictions: Evictions::of(&library::statuses(servers)) }
     }
 
-    /// Withdraws the reads of missing keys from `violations`, if evictions since this mark can
-    /// explain them.
-    fn excuse_misses(&self, servers: &Servers, violations: &mut Violations) {
-        let misses = violations.misses;
-        let keys = violations.keys_missing();
+    /// Counts the reads of missing keys as misses instead of violations, if evictions since this
+    /// mark can explain them.
+    fn excuse_misses(&self, servers: &Servers, load: &mut LoadReport) {
+        let misses = load.violations.misses;
+        let keys = load.violations.keys_missing();
         if misses == 0 {
             return;
         }
 
+        // A caller who may not read the nodes' status knows no bound on the evictions.
         let now = EvictionMark::now(servers);
-        let evictions = now.evictions.since(&self.evictions, now.at - self.at);
-        let is_excused = violations.excuse_misses(evictions);
-        if is_excused {
-            eprintln!(
-                "warning: {misses} reads missed, because the cache has evicted keys. To measure \
-                 only hits, lower --keys or --payload"
-            );
+        let (evictions, cause) = if self.evictions.is_empty() && now.evictions.is_empty() {
+            (u64::MAX, "the cache has probably evicted keys; to check that needs cluster:read")
         } else {
-            eprintln!("{keys} keys are missing, but the nodes report only {evictions} evictions");
+            (now.evictions.since(&self.evictions, now.at - self.at), "the cache has evicted keys")
+        };
+
+        let is_excused = load.violations.excuse_misses(evictions);
+        if !is_excused {
+            eprintln!("missing keys: {keys}, but evictions that the nodes report: {evictions}");
+            return;
         }
+        load.misses = misses;
+        eprintln!(
+            "warning: {misses} reads missed, because {cause}. To measure only hits, lower --keys \
+             or --payload"
+        );
     }
+}
+
+/// Fails if a load could not write its keys, or had only errors. A violation is the more important
+/// result, so a load that has one passes.
+fn check_served(report: &ScenarioReport) -> Result<(), LoadError> {
+    let has_only_errors = report.operations == 0 && report.errors_total > 0;
+    let has_failed = has_only_errors || report.errors.contains_key(KEY_NOT_WRITTEN);
+    if !has_failed || report.violations_total > 0 {
+        return Ok(());
+    }
+
+    let errors = || format!("{:?}", report.errors);
+    Err(LoadError::Refused(report.refusal.clone().unwrap_or_else(errors)))
 }
 
 /// Records and prints the time that the nodes took to start and to elect leaders.
@@ -605,13 +626,4 @@ fn bar(via: Via, config: &LoadConfig) -> ProgressBar {
     bar.set_style(style.expect("the template is well-formed").progress_chars("=> "));
     bar.set_prefix(format!("{} {via} {} x {}", config.scenario, config.connections, config.depth));
     bar
-}
-
-/// Writes a file, creating its directory if necessary.
-pub(super) fn write(path: &Path, text: &str) -> Result<(), Failure> {
-    let file = |why| Failure::File { path: path.to_path_buf(), why };
-    if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-        fs::create_dir_all(dir).map_err(file)?;
-    }
-    fs::write(path, text).map_err(file)
 }

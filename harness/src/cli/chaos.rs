@@ -1,8 +1,9 @@
 //! `tercet-bench chaos`: real nodes under faults and load.
 
 use super::Failure;
-use super::bench::{interrupts, write};
 use super::cluster::{NodeArguments, create_data_dir};
+use super::files::write;
+use super::signals::interrupts;
 use crate::chaos::kills::{KillsConfig, kills};
 use crate::chaos::near::NearReport;
 use crate::chaos::profiles::ProfileReport;

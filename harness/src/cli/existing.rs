@@ -8,8 +8,8 @@
 use super::Failure;
 use crate::cluster::ask::{Ask, Topology};
 use crate::cluster::{Credentials, Servers};
-use crate::load::clients::library::delete_all;
-use crate::load::{Access, LoadError};
+use crate::load::clients::library::{delete_keys, delete_queues};
+use crate::load::{Access, LoadConfig, LoadError};
 use crate::scenario::{Interfaces, Scenario};
 use client::ConnectionString;
 use std::hash::{BuildHasher, RandomState};
@@ -30,8 +30,8 @@ pub(super) struct Existing {
 impl Existing {
     /// Finds the cluster. Each element of `given` is `host:port`, or just a host to use the default
     /// port. Alternatively, `given` is a connection string that was split at its commas, or
-    /// `@FILE`.
-    pub fn find(given: &[String]) -> Result<Existing, Failure> {
+    /// `@FILE`. The run's prefix will begin with `within`.
+    pub fn find(given: &[String], within: &str) -> Result<Existing, Failure> {
         let invalid = |why: client::Error| Failure::Servers(why.to_string());
         let string = ConnectionString::parse(&given.join(",")).map_err(invalid)?;
         let (names, credentials) = (string.addresses(), Credentials::of(&string).map_err(invalid)?);
@@ -53,7 +53,7 @@ impl Existing {
         }
         let silent = || Failure::Servers(format!("no node answers at {}", names.join(", ")));
         let topology = topology.ok_or_else(silent)?;
-        let prefix = format!("bench-{:08x}/", RandomState::new().hash_one(names) as u32);
+        let prefix = format!("{within}bench-{:08x}/", RandomState::new().hash_one(names) as u32);
         Ok(Existing { servers: Servers { addresses, credentials }, prefix, topology })
     }
 
@@ -67,12 +67,18 @@ impl Existing {
         Ok(())
     }
 
-    /// Deletes the keys and queues that the run created.
-    pub fn clean_up(&self) -> Result<(), Failure> {
+    /// Deletes the keys and queues that `loads` created. It touches no service that they do not
+    /// use, because the caller may have no permission for it.
+    pub fn clean_up(&self, loads: &[LoadConfig]) -> Result<(), Failure> {
         let prefix = &self.prefix;
-        let deleted = delete_all(&Access { prefix, ..Access::of(&self.servers) });
+        let access = Access { prefix, ..Access::of(&self.servers) };
         let failed = |why| Failure::CleanUp { prefix: prefix.clone(), why: Box::new(why) };
-        let (keys, queues) = deleted.map_err(failed)?;
+
+        let has_keys = loads.iter().any(|load| load.scenario.uses_keys());
+        let keys = if has_keys { delete_keys(&access).map_err(failed)? } else { 0 };
+        let has_queues = loads.iter().any(|load| load.scenario.pushes());
+        let queues = if has_queues { delete_queues(&access).map_err(failed)? } else { 0 };
+
         eprintln!("deleted {keys} keys and {queues} queues under {prefix}");
         Ok(())
     }

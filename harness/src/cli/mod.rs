@@ -5,6 +5,7 @@ mod bench;
 mod chaos;
 mod cluster;
 mod existing;
+mod files;
 mod help;
 mod nodes;
 mod crowds;
@@ -12,6 +13,7 @@ mod pair;
 mod run;
 mod restarts;
 mod saved;
+mod signals;
 mod size;
 mod soak;
 mod split;
@@ -46,7 +48,7 @@ const EXIT_NOT_RUN: u8 = 4;
 const EXIT_MISSED: u8 = 5;
 /// The exit code if a change beyond the threshold cannot be told from noise.
 const EXIT_UNDECIDED: u8 = 7;
-/// The exit code after Ctrl-C or SIGTERM.
+/// The exit code after Ctrl-C, SIGTERM or SIGHUP.
 const EXIT_INTERRUPTED: u8 = 130;
 
 /// Benchmarks Tercet, and checks its guarantees under load.
@@ -203,7 +205,7 @@ enum Failure {
     /// The figures of a diff that are beyond the threshold, but whose noise is unknown.
     #[error("cannot tell these changes from noise. Give several runs for each side: {0}")]
     Undecided(String),
-    /// The command was interrupted by Ctrl-C or SIGTERM.
+    /// The command was interrupted by Ctrl-C, SIGTERM or SIGHUP.
     #[error("interrupted")]
     Interrupted,
 }

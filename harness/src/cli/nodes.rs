@@ -1,7 +1,7 @@
 //! `tercet-bench nodes`: starts a cluster for manual experiments.
 
-use super::bench::interrupts;
 use super::cluster::{cluster_config, data_dir};
+use super::signals::interrupts;
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::cluster::resp::layout_flag;

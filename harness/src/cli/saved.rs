@@ -1,11 +1,12 @@
 //! `tercet-bench diff` and `tercet-bench merge`, which work on saved reports.
 
-use super::bench::write;
+use super::files::write;
 use super::{Failure, units};
 use crate::report::saved::diff::{Diff, Figure, Gate};
 use crate::report::saved::{Saved, merge};
 use crate::report::table;
 use clap::Args;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 #[derive(Args, Debug)]
@@ -17,8 +18,8 @@ pub(super) struct DiffArguments {
     /// The run or runs to compare with the baseline.
     #[arg(value_name = "B[,B...]")]
     after: PathBuf,
-    /// Fail if a figure got worse by more than this, beyond its noise, or if B has new errors or
-    /// violations.
+    /// Fail if a figure got worse by more than this, beyond its noise, or if B lacks a load, or
+    /// has new errors or violations.
     #[arg(long, value_name = "PERCENT", value_parser = units::fraction)]
     threshold: Option<f64>,
     /// The figures to compare.
@@ -77,5 +78,12 @@ fn read_list(list: &Path) -> Result<Vec<Saved>, Failure> {
         Some(text) if !list.exists() => text.split(',').map(Path::new).collect(),
         _ => vec![list],
     };
+
+    // A run that counts twice would seem to have no noise.
+    let mut seen = BTreeSet::new();
+    if let Some(repeated) = paths.iter().find(|path| !seen.insert(**path)) {
+        return Err(Failure::Flags(format!("{} is given twice", repeated.display())));
+    }
+
     paths.into_iter().map(|path| Saved::read(path).map_err(Failure::Saved)).collect()
 }

@@ -1,9 +1,9 @@
 //! `tercet-bench soak`.
 
 use super::Failure;
-use super::bench::interrupts;
 use super::cluster::{NodeArguments, create_data_dir};
 use super::restarts::print_figures;
+use super::signals::interrupts;
 use crate::soak::{self, Plan};
 use clap::{Args, value_parser};
 use std::time::Duration;

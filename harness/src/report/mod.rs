@@ -8,6 +8,7 @@
 //! offered-load.svg   the page's picture of latency against offered load
 //! ```
 
+pub mod caveats;
 pub mod histograms;
 pub mod html;
 mod label;
@@ -222,6 +223,10 @@ pub struct ScenarioReport {
     pub errors_total: u64,
     /// The number of failures that no retry fixed, by error name.
     pub errors: BTreeMap<String, u64>,
+    /// The server's text for the first request that it refused, for good or for a while.
+    pub refusal: Option<String>,
+    /// The number of reads that missed because their key was evicted, in the warm-up too.
+    pub misses: u64,
     /// The number of correctness violations that the checks found.
     pub violations_total: u64,
     /// Descriptions of the first correctness violations that were found.
@@ -300,6 +305,11 @@ impl Latency {
             mean: histogram.mean() / 1e3,
         }
     }
+
+    /// Raises the highest latency to that of a request which ended after the measurement.
+    fn with_straggler(self, latency_ns: u64) -> Latency {
+        Latency { max: self.max.max(latency_ns as f64 / 1e3), ..self }
+    }
 }
 
 /// Returns a histogram's distribution, as pairs of quantile and microseconds.
@@ -312,6 +322,15 @@ impl StepReport {
     fn of(histogram: &Histogram<u64>, seconds: f64) -> StepReport {
         let ops_per_s = histogram.len() as f64 / seconds.max(1e-9);
         StepReport { ops_per_s, latency_us: Latency::of(histogram) }
+    }
+
+    /// Returns the results of those named histograms that are not empty.
+    fn by_name<'a>(
+        histograms: impl IntoIterator<Item = (&'static str, &'a Histogram<u64>)>,
+        seconds: f64,
+    ) -> BTreeMap<&'static str, StepReport> {
+        let used = histograms.into_iter().filter(|(_, histogram)| !histogram.is_empty());
+        used.map(|(name, histogram)| (name, StepReport::of(histogram, seconds))).collect()
     }
 }
 
@@ -343,8 +362,10 @@ impl ScenarioReport {
         if !self.told_by_step {
             return Vec::new();
         }
-        let of_floor = |it: &StepReport| {
-            let Some(floor) = self.floor else { return String::new() };
+        let of_floor = |name: &str, it: &StepReport| {
+            // The floor of a mix is that of its most frequent request, and this span has two.
+            let floor = self.floor.filter(|_| name != Span::ReadModifyWrite.name());
+            let Some(floor) = floor else { return String::new() };
             let text = |us: f64| format!("{:.2} x {}", it.latency_us.p50 / us.max(1e-9), time(us));
             let rested = floor.rested_p50_us.map(|us| format!("; after pauses {}", text(us)));
             text(floor.p50_us) + &rested.unwrap_or_default()
@@ -358,7 +379,7 @@ impl ScenarioReport {
         // Omit the step rows if there is only one step, because its figures equal the scenario's.
         let steps = self.steps.iter().filter(|_| self.steps.len() > 1);
         let steps = steps.map(|(name, it)| (*name, it, hits(name)));
-        steps.chain(self.spans.iter().map(|(name, it)| (*name, it, of_floor(it)))).collect()
+        steps.chain(self.spans.iter().map(|(name, it)| (*name, it, of_floor(name, it)))).collect()
     }
 
     /// Records how this load compares with `off`, a baseline run of the same load with one feature
@@ -387,11 +408,8 @@ impl ScenarioReport {
         let all = record.all();
         let (ops_per_s, operations) = (record.ops_per_s(), all.len());
         let seconds = record.measured_ns as f64 / 1e9;
-        let of = |histogram: &Histogram<u64>| StepReport::of(histogram, seconds);
-        let steps = Step::ALL.into_iter().filter(|step| !record.step(*step).is_empty());
-        let spans = Span::ALL.into_iter().filter(|span| !record.of_span(*span).is_empty());
         let per_op = |part: fn(&Usage) -> f64| usage_per_op(cost, operations, part);
-        let latency_us = Latency::of(&all);
+        let latency_us = Latency::of(&all).with_straggler(record.straggler_ns_max);
         ScenarioReport {
             name: config.scenario.name().into(),
             via: load.via,
@@ -417,11 +435,16 @@ impl ScenarioReport {
             operations,
             errors_total: record.errors_total(),
             errors: record.errors.clone(),
+            refusal: record.refusal.clone(),
+            misses: load.misses,
             violations_total: load.violations.total,
             violations: load.violations.first.iter().map(ToString::to_string).collect(),
             latency_us,
-            steps: steps.map(|step| (step.name(), of(record.step(step)))).collect(),
-            spans: spans.map(|span| (span.name(), of(record.of_span(span)))).collect(),
+            steps: StepReport::by_name(Step::ALL.map(|it| (it.name(), record.step(it))), seconds),
+            spans: StepReport::by_name(
+                Span::ALL.map(|it| (it.name(), record.of_span(it))),
+                seconds,
+            ),
             told_by_step: config.scenario.is_reported_by_step(),
             distribution: distribution(&all),
             histograms: None,

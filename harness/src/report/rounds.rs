@@ -60,6 +60,8 @@ impl ScenarioReport {
             errors: Default::default(),
             violations_total: sum(|it| it.violations_total),
             violations: rounds.iter().flat_map(|it| it.violations.clone()).collect(),
+            refusal: rounds.iter().find_map(|it| it.refusal.clone()),
+            misses: sum(|it| it.misses),
             retries: sum(|it| it.retries),
             reconnects: sum(|it| it.reconnects),
             redelivered: sum(|it| it.redelivered),

@@ -2,6 +2,7 @@
 
 mod audit;
 mod bad;
+mod bench;
 mod console;
 mod external;
 mod identities;

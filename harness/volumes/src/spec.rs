@@ -61,7 +61,9 @@ impl VolumeSpec {
                 self.bytes_per_s = Some(125 << 20);
             }
             ("iops", _) => {
-                let count = value.parse().ok().filter(|count| *count >= WRITES_PER_S_MIN);
+                // The decimal units of sizes have the same factors as those of counts.
+                let count = size(&format!("{value}B")).ok().and_then(|it| it.try_into().ok());
+                let count = count.filter(|count| *count >= WRITES_PER_S_MIN);
                 let wrong = || {
                     format!("iops is a whole number of at least {WRITES_PER_S_MIN}, not {value:?}")
                 };
@@ -133,6 +135,7 @@ mod tests {
 
     #[test]
     fn cloud_stands_for_settings_that_later_ones_override() {
+        assert_eq!(described("iops=3k"), described("iops=3000"));
         assert_eq!(described("cloud"), described("iops=3000, bandwidth=125 MiB/s"));
         assert_eq!(
             described("cloud,IOPS=6000,size=1GiB").unwrap(),

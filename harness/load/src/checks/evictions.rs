@@ -41,6 +41,11 @@ impl Evictions {
         Evictions { counters }
     }
 
+    /// Returns true if no node has reported its counters.
+    pub fn is_empty(&self) -> bool {
+        self.counters.is_empty()
+    }
+
     /// Returns the highest number of keys that can have been evicted since `earlier` was read,
     /// which was `elapsed` ago.
     pub fn since(&self, earlier: &Evictions, elapsed: Duration) -> u64 {

@@ -5,6 +5,7 @@ use super::ciphers::Ciphers;
 use super::clients::topics;
 use super::core::{Core, Phase};
 use super::finish::{abandon, finish};
+use super::record::KEY_NOT_WRITTEN;
 use super::replies::heartbeat;
 use super::router::{Found, Job, Router, topology};
 use super::threads::StartLine;
@@ -97,6 +98,7 @@ pub(super) fn run(
         via: Via::Wire,
         record: core.record,
         violations: core.violations,
+        misses: 0,
         reconnects: core.reconnects,
         redelivered: core.check_queue.redelivered(),
         cycles: core.check_cycles.closed(),
@@ -141,7 +143,9 @@ impl Drive<'_> {
         let until = Instant::now() + CONNECT_MAX;
         while self.down > 0 {
             let wait_max = until.saturating_duration_since(Instant::now());
-            let found = self.router.wait(wait_max).ok_or(LoadError::NoCluster)?;
+            let Some(found) = self.router.wait(wait_max) else {
+                return Err(self.router.refusal().map_or(LoadError::NoCluster, LoadError::Refused));
+            };
             self.install_socket(found)?;
         }
         Ok(())
@@ -304,7 +308,7 @@ impl Drive<'_> {
         match self.core.phase {
             Phase::Fill if self.core.all_idle() => self.begin_wait()?,
             Phase::Fill if now_ns > self.phase_end_ns => {
-                self.core.record.error("lines-not-written");
+                self.core.record.error(KEY_NOT_WRITTEN);
                 return Ok(true);
             }
             Phase::Wait if now_ns >= self.phase_end_ns => self.begin_load(),

@@ -230,6 +230,8 @@ pub struct LoadReport {
     pub record: Record,
     /// The violated guarantees.
     pub violations: Violations,
+    /// The number of reads that missed because their key was evicted.
+    pub misses: u64,
     /// The number of reconnects.
     pub reconnects: u64,
     /// The number of message redeliveries.
@@ -288,6 +290,9 @@ pub enum LoadError {
     /// No node answers.
     #[error("no node of the cluster answers within {} s", CONNECT_MAX.as_secs())]
     NoCluster,
+    /// The cluster refused the load's connections or requests. The field is its reason.
+    #[error("the cluster refused the load: {0}")]
+    Refused(String),
     /// The load was not prepared in time for [`LoadConfig::start_at`].
     #[error(
         "the load was ready {:.1} s after its measurement should have begun. Choose a later --start-at",

@@ -14,6 +14,9 @@ const FIGURES: u8 = 3;
 /// The precision of an interval's histogram, which then takes 15 KB.
 const INTERVAL_FIGURES: u8 = 2;
 
+/// The name of the error for a key that could not be written before the load.
+pub const KEY_NOT_WRITTEN: &str = "lines-not-written";
+
 static EMPTY: LazyLock<Histogram<u64>> = LazyLock::new(histogram);
 
 /// The latency histograms and error counts of one load.
@@ -26,6 +29,8 @@ pub struct Record {
     spans: Vec<Option<Histogram<u64>>>,
     /// The number of failures that no retry fixed, by error name.
     pub errors: BTreeMap<String, u64>,
+    /// The server's text for the first request that it refused, for good or for a while.
+    pub refusal: Option<String>,
     /// The number of requests that succeeded after a retry.
     pub retries: u64,
     /// The number of requests that an open loop scheduled but never started, because no slot became
@@ -33,6 +38,9 @@ pub struct Record {
     pub unserved: u64,
     /// The longest time without a single success while measuring, in nanoseconds.
     pub silence_ns_max: u64,
+    /// The highest latency of a request that was in flight at the end of the measurement, in
+    /// nanoseconds. A closed loop does not otherwise count such a request.
+    pub straggler_ns_max: u64,
     /// The duration of the measurement, in nanoseconds.
     pub measured_ns: u64,
     /// The latencies of all steps in each of the equal parts of the measurement. The variation
@@ -40,6 +48,7 @@ pub struct Record {
     pub intervals: Vec<Histogram<u32>>,
     /// The duration of each of `intervals`, in nanoseconds.
     pub interval_ns: u64,
+    is_open_loop: bool,
     begun_ns: u64,
     success_last_ns: u64,
 }
@@ -50,12 +59,15 @@ impl Default for Record {
             steps: vec![None; Step::ALL.len()],
             spans: vec![None; Span::ALL.len()],
             errors: BTreeMap::new(),
+            refusal: None,
             retries: 0,
             unserved: 0,
             silence_ns_max: 0,
+            straggler_ns_max: 0,
             measured_ns: 0,
             intervals: Vec::new(),
             interval_ns: 0,
+            is_open_loop: false,
             begun_ns: 0,
             success_last_ns: 0,
         }
@@ -78,6 +90,7 @@ impl Record {
         Record {
             intervals: (0..config.intervals).map(interval).collect(),
             interval_ns: interval_ns.unwrap_or_default() as u64,
+            is_open_loop: config.rate.is_some(),
             ..Record::default()
         }
     }
@@ -107,6 +120,8 @@ impl Record {
             for (what, count) in record.errors {
                 *all.errors.entry(what).or_default() += count;
             }
+            all.refusal = all.refusal.or(record.refusal);
+            all.straggler_ns_max = all.straggler_ns_max.max(record.straggler_ns_max);
             all.retries += record.retries;
             all.unserved += record.unserved;
             all.measured_ns = all.measured_ns.max(record.measured_ns);
@@ -125,13 +140,25 @@ impl Record {
         let latency = now_ns.saturating_sub(begun_ns).max(1);
         self.step_mut(step).saturating_record(latency);
 
-        let number = now_ns.saturating_sub(self.begun_ns).checked_div(self.interval_ns);
+        let counts_at = self.counts_at(begun_ns, now_ns);
+        let number = counts_at.saturating_sub(self.begun_ns).checked_div(self.interval_ns);
         if let Some(interval) = number.and_then(|it| self.intervals.get_mut(it as usize)) {
             interval.saturating_record(latency);
         }
 
         self.silence_until(now_ns);
         self.success_last_ns = now_ns;
+    }
+
+    /// Returns the time at which a request counts: in an open loop when it was due, and in a closed
+    /// loop when it ended.
+    pub fn counts_at(&self, begun_ns: u64, ended_ns: u64) -> u64 {
+        if self.is_open_loop { begun_ns } else { ended_ns }
+    }
+
+    /// Records a request that began before the end of the measurement, and succeeded after it.
+    pub fn straggler(&mut self, begun_ns: u64, now_ns: u64) {
+        self.straggler_ns_max = self.straggler_ns_max.max(now_ns.saturating_sub(begun_ns));
     }
 
     /// Records a span that began with one request at `begun_ns`, and ended with the reply to
@@ -242,6 +269,15 @@ mod tests {
 
         let all = Record::merge(threads.into());
         assert_eq!(Vec::from_iter(all.intervals.iter().map(Histogram::len)), [4, 1]);
+    }
+
+    #[test]
+    fn in_an_open_loop_a_success_counts_in_the_interval_in_which_it_was_due() {
+        let config = LoadConfig::new(crate::scenario::Scenario::CacheGet, (1, 1));
+        let mut record = Record::for_load(&LoadConfig { intervals: 2, rate: Some(1.0), ..config });
+        record.success(Step::Get, 600_000_000, 4_000_000_000);
+
+        assert_eq!(Vec::from_iter(record.intervals.iter().map(Histogram::len)), [0, 1]);
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! Handles replies: checks and records successes, and retries or reroutes refused requests.
 
 use super::core::{Core, Phase, Session};
+use super::record::KEY_NOT_WRITTEN;
 use super::slot::State;
 use crate::checks::{Grant, Violation};
 use crate::scenario::{Span, Step};
 use wire::message::{Alive, Delivery, Done, Error, ShardLayout, Value};
+use wire::text::Readable;
 use wire::{Code, Header};
 
 /// The time after which a refused request is no longer retried, in nanoseconds.
@@ -78,6 +80,7 @@ impl Core {
         }
         if header.kind == Error::KIND {
             let error = Error::decode(body)?;
+            self.keep_refusal(&error);
             self.on_refusal(index, error.code, error.retry_ms);
             return Ok(());
         }
@@ -196,6 +199,17 @@ impl Core {
         Ok(())
     }
 
+    /// Keeps the text of the first error reply that is no ordinary result or redirect.
+    fn keep_refusal(&mut self, error: &Error<'_>) {
+        let is_ordinary = matches!(
+            Code::from_number(error.code),
+            Some(Code::KeyUnknown | Code::QueueEmpty | Code::NotLeader | Code::Deadlock)
+        );
+        if !is_ordinary && self.record.refusal.is_none() {
+            self.record.refusal = Some(error.text.readable());
+        }
+    }
+
     /// Handles an error reply by retrying, rerouting or giving up.
     fn on_refusal(&mut self, index: u32, code: u16, retry_ms: u32) {
         let slot = &mut self.slots[index as usize];
@@ -291,9 +305,7 @@ impl Core {
         let slot = &self.slots[index as usize];
         self.ops += 1;
         if self.phase != Phase::Fill {
-            // A closed loop counts requests that ended in the measured interval. An open loop
-            // counts those that were scheduled in it.
-            let counts_at = if self.open_loop { slot.begun_ns } else { self.now_ns };
+            let counts_at = self.record.counts_at(slot.begun_ns, self.now_ns);
             if self.measure_ns.contains(&counts_at) {
                 self.record.success(slot.step, slot.begun_ns, self.now_ns);
                 self.record.retries += u64::from(slot.attempts > 1);
@@ -309,6 +321,8 @@ impl Core {
                 {
                     self.record.span(Span::ReadModifyWrite, slot.previous_begun_ns, self.now_ns);
                 }
+            } else if (slot.begun_ns..=counts_at).contains(&self.measure_ns.end) {
+                self.record.straggler(slot.begun_ns, self.now_ns);
             }
         }
         let next = match self.lock_sets.is_empty() {
@@ -332,7 +346,7 @@ impl Core {
 
     /// Counts a permanent failure of the step, and restarts the slot's cycle.
     pub(super) fn fail(&mut self, index: u32, what: &str) {
-        self.record.error(what);
+        self.record.error(if self.phase == Phase::Fill { KEY_NOT_WRITTEN } else { what });
         let slot = &self.slots[index as usize];
         self.check_locks.given_up(slot.lock, index + 1);
         let next = match self.lock_sets.is_empty() {

@@ -6,11 +6,13 @@ use crate::cluster::ask::{Ask, AskError, Topology};
 use crate::cluster::{Credentials, Servers, Socket};
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 use wire::Code;
 use wire::layout::Layout;
 use wire::message::{Done, SessionOpen};
+use wire::text::Readable;
 use wire::topology::engine_of_group;
 
 /// The timeout of one request to a node.
@@ -46,6 +48,8 @@ pub struct Found {
 pub struct Router {
     jobs: Option<SyncSender<Job>>,
     found: Receiver<Found>,
+    /// The text with which a node has last refused a connection.
+    refusal: Arc<Mutex<Option<String>>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -54,10 +58,12 @@ impl Router {
     pub fn start(servers: Servers, connections: usize, session_ttl_ms: u32) -> Router {
         let (jobs, to_do) = sync_channel(connections);
         let (done, found) = sync_channel(connections);
+        let refusal = Arc::new(Mutex::new(None));
+        let noted = Arc::clone(&refusal);
         let thread = std::thread::Builder::new().name("router".into());
-        let thread = thread.spawn(move || work(servers, session_ttl_ms, &to_do, &done));
+        let thread = thread.spawn(move || work(servers, session_ttl_ms, &to_do, &done, &noted));
         let thread = thread.expect("a process may have one more thread");
-        Router { jobs: Some(jobs), found, thread: Some(thread) }
+        Router { jobs: Some(jobs), found, refusal, thread: Some(thread) }
     }
 
     /// Queues a job for the router thread.
@@ -74,6 +80,11 @@ impl Router {
     /// Waits up to `wait_max` for a finished job.
     pub fn wait(&self, wait_max: Duration) -> Option<Found> {
         self.found.recv_timeout(wait_max).ok()
+    }
+
+    /// Returns the text with which a node has last refused a connection, if any has.
+    pub fn refusal(&self) -> Option<String> {
+        self.refusal.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -92,6 +103,7 @@ fn work(
     session_ttl_ms: u32,
     to_do: &Receiver<Job>,
     done: &SyncSender<Found>,
+    refusal: &Mutex<Option<String>>,
 ) {
     let mut pending: Vec<Job> = Vec::new();
     loop {
@@ -117,6 +129,11 @@ fn work(
                     }
                     Err(AskError::Refused { code: Some(Code::SessionUnknown), .. }) => {
                         done.send(Found { conn: job.conn, stream: None }).is_err()
+                    }
+                    Err(AskError::Refused { text, .. }) => {
+                        *refusal.lock().unwrap_or_else(PoisonError::into_inner) =
+                            Some(text.readable());
+                        true
                     }
                     Err(_) => true,
                 }

@@ -82,6 +82,11 @@ impl Scenario {
         matches!(self, CachePut | CacheGet | CacheMixed | YcsbA | YcsbB | YcsbC | YcsbF)
     }
 
+    /// Returns true if the scenario writes or reads the keys that `--keys` counts.
+    pub fn uses_keys(self) -> bool {
+        self.facts().distribution.is_some()
+    }
+
     /// Returns true if the payload size affects the scenario.
     pub fn has_payload(self) -> bool {
         self != Scenario::Locks && !self.waits()
@@ -99,7 +104,7 @@ impl Scenario {
 
     /// Returns true if the scenario enqueues messages.
     pub fn pushes(self) -> bool {
-        matches!(self, Scenario::Queue | Scenario::QueuePush | Scenario::Mixed)
+        matches!(self, Scenario::Queue | Scenario::QueuePush | Scenario::Mixed | Scenario::Http)
             || self.uses_topics()
     }
 

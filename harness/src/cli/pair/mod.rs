@@ -16,7 +16,7 @@ mod systems;
 pub(super) mod tls;
 
 use super::Failure;
-use super::bench::interrupts;
+use super::signals::interrupts;
 use crate::cluster::Cluster;
 use crate::load::{self, Access, Go, LoadConfig, Progress};
 use crate::report::Latency;

@@ -7,9 +7,12 @@ use crate::scenario::{CONTENDED_NAMES, Distribution, Scenario};
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
+use wire::text::is_printable;
 
 /// The shortest measurement.
 const MEASURE_MIN: Duration = Duration::from_millis(10);
+/// The longest `--prefix`.
+const PREFIX_BYTES_MAX: usize = 100;
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct RunArguments {
@@ -36,6 +39,10 @@ pub(in crate::cli) struct RunArguments {
         "volume", "cgroup",
     ])]
     pub(super) servers: Vec<String>,
+    /// The text with which the random prefix begins, such as billing/. It is for a caller whose
+    /// permissions cover only some names.
+    #[arg(long, requires = "servers", value_name = "TEXT", value_parser = prefix)]
+    pub(super) prefix: Option<String>,
     /// Have the local nodes require TLS and tokens.
     #[arg(long, conflicts_with = "docker")]
     pub(super) tls: bool,
@@ -56,7 +63,7 @@ pub(in crate::cli) struct RunArguments {
     /// Begin the warm-up at this time, so that generators on several machines measure together:
     /// 2030-01-31T14:05:00Z, or Unix seconds. The keys are written before.
     #[arg(long, requires = "servers", value_name = "TIME", value_parser = units::time)]
-    start_at: Option<SystemTime>,
+    pub(super) start_at: Option<SystemTime>,
     /// The size of a message payload or cache value, from 16 bytes to 1MiB. A list runs every
     /// scenario with each size.
     #[arg(long, default_value = "128", value_delimiter = ',', value_name = "SIZE[,SIZE...]")]
@@ -144,7 +151,7 @@ impl RunArguments {
             check_applies("--read-ratio", loads, |it| it.facts().read_ratio.is_some())?;
         }
         if self.distribution.is_some() {
-            check_applies("--distribution", loads, |it| it.facts().distribution.is_some())?;
+            check_applies("--distribution", loads, Scenario::uses_keys)?;
         }
         if self.payload.len() > 1 {
             check_applies("a list for --payload", loads, Scenario::has_payload)?;
@@ -159,6 +166,15 @@ impl RunArguments {
             Err(_) => Ok(()),
         }
     }
+}
+
+/// Parses `--prefix`. Braces would be a hash tag, which puts all names into one shard.
+fn prefix(text: &str) -> Result<String, String> {
+    let is_allowed = |c: char| is_printable(c) && !matches!(c, '{' | '}');
+    if text.len() > PREFIX_BYTES_MAX || !text.chars().all(is_allowed) {
+        return Err(format!("a prefix is at most {PREFIX_BYTES_MAX} bytes of text without braces"));
+    }
+    Ok(text.into())
 }
 
 /// Checks that `flag` applies to at least one of `loads`.

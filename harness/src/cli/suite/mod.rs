@@ -19,7 +19,8 @@ mod setups;
 
 pub(super) use further::QUEUES;
 
-use super::bench::{Bench, Runner, write};
+use super::bench::{Bench, Runner};
+use super::files::write;
 use super::{ClusterArguments, Failure};
 use crate::cluster::place::{cpu_budget, share};
 use crate::load::{LoadConfig, Via};

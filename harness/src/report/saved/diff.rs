@@ -33,8 +33,8 @@ pub struct Diff {
     /// A line that describes each run.
     runs: Vec<String>,
     rows: Vec<Row>,
-    /// The titles of the loads that have errors only in B.
-    newly_failing: Vec<String>,
+    /// The loads that B lacks, or that have errors only in B: each title with the cause.
+    failing_loads: Vec<String>,
     warnings: Vec<String>,
 }
 
@@ -43,7 +43,7 @@ pub struct Diff {
 pub enum Gate {
     /// No figure is known to be worse by more than the threshold.
     Passed,
-    /// Some figures are worse by more than the threshold, or a load has new errors.
+    /// Some figures are worse by more than the threshold, or a load is missing or has new errors.
     Failed(String),
     /// Some figures are worse by more than the threshold, but their noise is unknown.
     Undecided(String),
@@ -90,7 +90,7 @@ impl Diff {
         let mut diff = Diff {
             runs: [describe("A", before), describe("B", after)].concat(),
             rows: Vec::new(),
-            newly_failing: Vec::new(),
+            failing_loads: Vec::new(),
             warnings: Vec::new(),
         };
         diff.check_runs(before, after);
@@ -115,8 +115,7 @@ impl Diff {
             let rows = self.rows.iter().filter(move |row| row.verdict == verdict);
             rows.map(|row| format!("{}, {}", row.title, row.figure.name()))
         };
-        let errors = self.newly_failing.iter().map(|title| format!("{title}, errors"));
-        let failed: Vec<_> = listed(Verdict::Regression).chain(errors).collect();
+        let failed = Vec::from_iter(listed(Verdict::Regression).chain(self.failing_loads.clone()));
         let suspects: Vec<_> = listed(Verdict::Suspect).collect();
 
         if !failed.is_empty() {
@@ -139,7 +138,7 @@ impl Diff {
         }
     }
 
-    /// Warns of errors, and of differences between two loads that are compared.
+    /// Warns of errors, of misses, and of differences between two loads that are compared.
     fn check_loads(&mut self, before: &Repeats<'_>, after: &Repeats<'_>) {
         let differences = setup::of_loads(before[0], after[0]).into_iter();
         self.warnings.extend(differences.map(|it| format!("the set-ups differ in {it}")));
@@ -151,7 +150,13 @@ impl Diff {
             self.warnings.push(format!("{title} has {ours} errors in A and {theirs} in B"));
         }
         if ours == 0 && theirs > 0 {
-            self.newly_failing.push(title);
+            self.failing_loads.push(format!("{title}, errors"));
+        }
+
+        let misses = |side: &Repeats<'_>| side.iter().map(|it| it.misses).sum::<u64>();
+        let (ours, theirs) = (misses(before), misses(after));
+        if ours > 0 || theirs > 0 {
+            self.warnings.push(format!("{title} has {ours} misses in A and {theirs} in B"));
         }
     }
 
@@ -178,7 +183,11 @@ impl Diff {
                 Some(at) if count(&unpaired) == 1 && count(&after) == 1 => {
                     pairs.push((ours.clone(), after.remove(at)));
                 }
-                _ => self.warnings.push(format!("only A has {}", ours[0].title())),
+                _ => {
+                    let title = ours[0].title();
+                    self.warnings.push(format!("only A has {title}"));
+                    self.failing_loads.push(format!("{title}, missing"));
+                }
             }
         }
         self.warnings.extend(after.iter().map(|it| format!("only B has {}", it[0].title())));
@@ -215,6 +224,10 @@ impl Row {
             Spread::of(side.iter().map(|load| figure.value(&whole(load)))).median
         };
         let (before, after) = (median(before), median(after));
+
+        // The interval is that of the samples' mean. After a stall, a percentile of the whole
+        // measurement can be far from the mean of its parts.
+        let interval = interval.map(|it| it.including(after / before - 1.0));
 
         // A loss is a change for the worse: a lower rate, or a higher latency.
         let loss = |change: f64| if figure == Figure::Rate { -change } else { change };

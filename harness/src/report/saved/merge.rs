@@ -93,6 +93,7 @@ impl<'a> Part<'a> {
         record.retries = load.retries;
         record.unserved = load.unserved;
         record.silence_ns_max = (load.silence_ms_max * 1e6) as u64;
+        record.straggler_ns_max = (load.latency_us.max * 1e3) as u64;
         record.measured_ns = (load.seconds * 1e9) as u64;
         Ok(Part { path, load, config, record, started_at_ms })
     }
@@ -179,6 +180,7 @@ fn combine(parts: &[Part<'_>]) -> ScenarioReport {
     let measured = LoadReport {
         via: parts[0].load.via,
         record: Record::merge(parts.iter().map(|part| part.record.clone()).collect()),
+        misses: sum(|it| it.misses),
         reconnects: sum(|it| it.reconnects),
         redelivered: sum(|it| it.redelivered),
         drained: sum(|it| it.drained),

@@ -79,6 +79,7 @@ struct Load {
     histograms: Option<Histograms>,
     errors_total: u64,
     errors: BTreeMap<String, u64>,
+    misses: u64,
     violations_total: u64,
     violations: Vec<String>,
     silence_ms_max: f64,

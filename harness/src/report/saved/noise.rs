@@ -54,6 +54,14 @@ impl Interval {
         let factor = (quantile * variance.sqrt()).exp();
         Some(Interval { low: ratio / factor - 1.0, high: ratio * factor - 1.0 })
     }
+
+    /// Widens the interval, if necessary, so that it contains `change`.
+    pub fn including(self, change: f64) -> Interval {
+        if !change.is_finite() {
+            return self;
+        }
+        Interval { low: self.low.min(change), high: self.high.max(change) }
+    }
 }
 
 impl Estimate {

@@ -72,6 +72,27 @@ fn new_errors_fail_the_gate() {
 }
 
 #[test]
+fn a_load_that_b_lacks_fails_the_gate() {
+    let after = puts(&[99.0, 100.0, 101.0]);
+    let mut before = after.clone();
+    before.scenarios.push(Load { name: "locks".into(), ..after.scenarios[0].clone() });
+
+    assert!(
+        matches!(diff(&[before], &[after]).gate(), Gate::Failed(it) if it.ends_with("missing"))
+    );
+}
+
+#[test]
+fn the_interval_contains_the_change_of_the_whole_measurement() {
+    let before = puts(&[99.0, 100.0, 101.0]);
+    let mut after = before.clone();
+    after.scenarios[0].latency_us.p50 *= 3.0;
+
+    let text = diff(&[before], &[after]).to_string();
+    assert!(text.contains("to +200.0 %"), "{text}");
+}
+
+#[test]
 fn differences_of_the_setups_are_warned_of_as_plain_text() {
     let before = puts(&[100.0]);
     let mut after = before.clone();

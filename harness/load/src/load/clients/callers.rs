@@ -276,6 +276,7 @@ impl<'a, C: Caller> Worker<'a, C> {
         // Nothing drains the queues afterwards, so a worker receives once for each of its sends.
         let may_end_before = |step: Step| step.holds_nothing_before() && step != Step::Receive;
         while !(may_end_before(step) && shared_phase.is_over()) {
+            let began_in_time = !shared_phase.is_over();
             let begun_ns = since(*begun);
             let outcome = self.call(step).await;
             let tally = &mut *self.tally.borrow_mut();
@@ -293,6 +294,8 @@ impl<'a, C: Caller> Worker<'a, C> {
                 if step == Step::Put && scenario.writes_what_it_read() {
                     tally.record.span(Span::ReadModifyWrite, previous_begun_ns, ended_ns);
                 }
+            } else if began_in_time && shared_phase.is_over() {
+                tally.record.straggler(begun_ns, since(*begun));
             }
             previous_begun_ns = begun_ns;
             step = cycle.next(step, self.random.draw());

@@ -65,23 +65,36 @@ pub fn write_keys(access: &Access<'_>, keys: usize, value_bytes: usize) -> Resul
     Ok(())
 }
 
-/// Deletes all keys and queues whose names begin with the prefix of `access`, and returns how many
-/// of each there were.
+/// Deletes all keys whose names begin with the prefix of `access`, and returns their number.
 ///
 /// # Errors
 /// The error of the first call that failed.
-pub fn delete_all(access: &Access<'_>) -> Result<(usize, usize), Error> {
-    assert!(access.prefix.ends_with('/'), "only a namespace of the benchmark is emptied");
-    let client = connect(&access.servers())?;
+pub fn delete_keys(access: &Access<'_>) -> Result<usize, Error> {
+    let client = connect_to_delete(access)?;
     let cache = client.cache();
     let entries: Vec<_> = cache.list().prefix(access.prefix).each().collect::<Result<_, _>>()?;
     pipeline(entries.iter().map(|entry| cache.delete(&entry.key).send()))?;
+    client.close();
+    Ok(entries.len())
+}
+
+/// Like [`delete_keys`], for queues and topics.
+///
+/// # Errors
+/// The error of the first call that failed.
+pub fn delete_queues(access: &Access<'_>) -> Result<usize, Error> {
+    let client = connect_to_delete(access)?;
     let queues = client.topics().list(access.prefix).wait()?;
     for queue in &queues {
         client.topic(&queue.name).delete().wait()?;
     }
     client.close();
-    Ok((entries.len(), queues.len()))
+    Ok(queues.len())
+}
+
+fn connect_to_delete(access: &Access<'_>) -> Result<Client, Error> {
+    assert!(access.prefix.ends_with('/'), "only a namespace of the benchmark is emptied");
+    connect(&access.servers())
 }
 
 /// Returns the status document of each node that answers.
