@@ -3,7 +3,7 @@
     python3 -m harness.compat.tools.crashed PROGRAMS
 
 The result is harness/compat/stored/crashed-N.tar.xz, named after the build's feature level. Its last writes are only in
-the journal: the segments are put back as they were before those writes, as if the page cache had been lost.
+the journal: the segments are put back as they were before those writes, as after a power failure.
 """
 
 import json
