@@ -408,6 +408,8 @@ impl ScenarioReport {
         let all = record.all();
         let (ops_per_s, operations) = (record.ops_per_s(), all.len());
         let seconds = record.measured_ns as f64 / 1e9;
+        let steps = Step::ALL.map(|it| (it.name(), record.step(it)));
+        let spans = Span::ALL.map(|it| (it.name(), record.of_span(it)));
         let per_op = |part: fn(&Usage) -> f64| usage_per_op(cost, operations, part);
         let latency_us = Latency::of(&all).with_straggler(record.straggler_ns_max);
         ScenarioReport {
@@ -440,11 +442,8 @@ impl ScenarioReport {
             violations_total: load.violations.total,
             violations: load.violations.first.iter().map(ToString::to_string).collect(),
             latency_us,
-            steps: StepReport::by_name(Step::ALL.map(|it| (it.name(), record.step(it))), seconds),
-            spans: StepReport::by_name(
-                Span::ALL.map(|it| (it.name(), record.of_span(it))),
-                seconds,
-            ),
+            steps: StepReport::by_name(steps, seconds),
+            spans: StepReport::by_name(spans, seconds),
             told_by_step: config.scenario.is_reported_by_step(),
             distribution: distribution(&all),
             histograms: None,
