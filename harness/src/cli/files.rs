@@ -11,7 +11,7 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), Failure> {
     written.map_err(|why| Failure::File { path: path.to_path_buf(), why })
 }
 
-/// Fails if [`write`] would, so that a run does not measure in vain. It changes no file.
+/// Fails if [`write()`] would, so that a run does not measure in vain. It changes no file.
 pub(super) fn check_writable(path: &Path) -> Result<(), Failure> {
     let checked = create_parent(path).and_then(|()| match fs::metadata(path) {
         // Opening a named pipe would wait for its reader, and closing it would end that reader.
