@@ -154,7 +154,8 @@ impl Diff {
         }
 
         let misses = |side: &Repeats<'_>| side.iter().map(|it| it.misses).sum::<u64>();
-        let (ours, theirs) = (misses(before), misses(after));
+        let ours = misses(before);
+        let theirs = misses(after);
         if ours > 0 || theirs > 0 {
             self.warnings.push(format!("{title} has {ours} misses in A and {theirs} in B"));
         }
