@@ -129,6 +129,34 @@ messages! { PEERS:
         rows: bytes = b"\x03\0\0\0\x05\0\0\0\0\0\0\0\x00\xca\x9a\x3b\0\0\0\0",
     }
 
+    /// Asks a node to relay this connection to a member of its cluster. A client sends it as the
+    /// first frame, and nothing more until the answer: [`RelayReady`], or an error.
+    0x10c Relay<'a> {
+        /// The member's advertised address, exactly as in the topology.
+        address: bytes = b"10.0.0.3:7400",
+        /// The client's credentials, as in its hello.
+        credentials: bytes = b"",
+    }
+
+    /// Tells a member that the sender relays this connection for a client. It is the first frame,
+    /// and is answered with [`RelayReady`].
+    0x10d Relayed<'a> {
+        /// The cluster's id.
+        cluster: id = id(0x10),
+        /// The id of the member that the sender expects at this address.
+        to: u32 = 3,
+        /// The client's address, as UTF-8 "ip:port".
+        caller: bytes = b"10.0.9.1:50312",
+    }
+
+    /// The reply to [`Relay`] and [`Relayed`]. It ends their TLS session, if there is one, without
+    /// a closing alert. From the next byte on, the socket is a new connection from the client to
+    /// the member, with a TLS handshake and a hello of its own.
+    0x10e RelayReady {
+        /// The member's node id.
+        node: u32 = 3,
+    }
+
     /// A Raft request for a vote or a pre-vote.
     0x110 Vote {
         /// The term that the candidate is campaigning for.
@@ -508,6 +536,68 @@ messages! { PEERS:
     0x16a Rebuild {
         /// The replica's incarnation.
         incarnation: id = id(0x80),
+    }
+
+    /// The measurements and the health of the sender's engine. It follows about every second
+    /// [`Pulse`], and shows that the sender knows [`LinkMark`] and [`Fragment`].
+    0x16b Vitals {
+        /// The sender's wall clock, in milliseconds since 1970; 0 = unknown.
+        unix_ms: u64 = 1_700_000_000_000,
+        /// The duration of its longest recent WAL write, in microseconds.
+        write_us: u32 = 400,
+        /// The mean delay of its event loop, in microseconds.
+        loop_us: u32 = 60,
+        /// The round trip within which it reaches a majority of the voting nodes, in microseconds.
+        distance_us: u32 = 250,
+        /// The number of voting nodes that it hears, including itself.
+        reach: u32 = 3,
+        /// Bits: 1 = it has little room left, 2 = a replica is behind, 4 = it is far from a
+        /// majority, 8 = a link is broken that other nodes have.
+        flags: u8 = 4,
+        /// The reason why it is sick: 0 = none, 1 = isolated, 2 = stalled disk, 3 = full, 4 =
+        /// starved of CPU time, 5 = behind, 6 = no leader.
+        ailment: u8 = 0,
+    }
+
+    /// A position in the bulk data on a link: log entries, snapshots and pages. Answered at once
+    /// with [`LinkAck`], on the same group.
+    0x16c LinkMark {
+        /// The bytes of bulk data that the sender has sent on the link.
+        offset: u64 = 1 << 20,
+        /// The part of them that was not acknowledged, in bytes.
+        in_flight: u64 = 64 << 10,
+        /// The sender's clock at the time of sending, in nanoseconds.
+        sent_at: u64 = 123_456_789,
+        /// The backlog flag: 1 = data for catching up still waits for the link.
+        has_backlog: u8 = 1,
+    }
+
+    /// The reply to [`LinkMark`], which repeats its fields.
+    0x16d LinkAck {
+        /// The mark's `offset`.
+        offset: u64 = 1 << 20,
+        /// The mark's `in_flight`.
+        in_flight: u64 = 64 << 10,
+        /// The mark's `sent_at`.
+        sent_at: u64 = 123_456_789,
+    }
+
+    /// A part of a large frame of the group in the header. A group's fragments are sent in order,
+    /// and other frames may pass between them.
+    0x16e Fragment<'a> {
+        /// The part's offset in the frame, in bytes.
+        offset: u32 = 4,
+        /// The frame's size with its header, in bytes.
+        total: u32 = 7,
+        /// The part's data.
+        bytes: bytes = b"abc",
+    }
+
+    /// The size of a replica on a node that is full. It is sent to the leader every 1 s, which
+    /// lets the replica catch up once the leader's state is smaller.
+    0x16f ReplicaSize {
+        /// The memory of the replica's state plus its message bodies, in bytes.
+        bytes: u64 = 64 << 20,
     }
 
     /// The largest holder of one of a shard's resources. These messages precede [`ShardUsage`].

@@ -65,6 +65,17 @@ pub enum Change {
     RespEpoch(Epoch),
     /// A server's refusal of that conversion, with the reason.
     RespRefusal(String),
+    /// Keeps leadership off this node. Needs feature level 24.
+    Cordon(u32),
+    /// Ends the [`Change::Cordon`] of this node.
+    Uncordon(u32),
+    /// Keeps the leadership of a Raft group on a node. Needs feature level 24.
+    PinLeader {
+        /// The group: 0 is the meta shard, and shard `s` is group `s + 1`.
+        group: u32,
+        /// The node; 0 = hand the group back to the balancer.
+        node: u32,
+    },
 }
 
 impl Settings {
@@ -115,6 +126,11 @@ impl Change {
             Change::RespLayout(layout) => (8, "resp-layout", layout as u64),
             Change::RespEpoch(epoch) => (9, "resp-epoch", epoch.0),
             Change::RespRefusal(_) => (10, "resp-refusal", 0),
+            Change::Cordon(node) => (11, "cordon", node.into()),
+            Change::Uncordon(node) => (12, "uncordon", node.into()),
+            Change::PinLeader { group, node } => {
+                (13, "pin-leader", u64::from(group) << 32 | u64::from(node))
+            }
         }
     }
 
@@ -155,12 +171,23 @@ impl Change {
                 }),
                 9 => Change::RespEpoch(Epoch(from.u64()?)),
                 10 => Change::RespRefusal(take_text(&mut from)?),
+                11 => Change::Cordon(take_node(&mut from)?),
+                12 => Change::Uncordon(take_node(&mut from)?),
+                13 => {
+                    let node = from.u32()?;
+                    Change::PinLeader { group: from.u32()?, node }
+                }
                 _ => return Err(WireError::Malformed),
             };
             changes.push(change);
         }
         Ok(changes)
     }
+}
+
+/// Reads a node id, which has the width of any other value.
+fn take_node(from: &mut Reader<'_>) -> Result<u32, WireError> {
+    u32::try_from(from.u64()?).map_err(|_| WireError::Malformed)
 }
 
 impl fmt::Display for Change {
@@ -170,6 +197,9 @@ impl fmt::Display for Change {
                 write!(f, "{} = {text:?}", self.name())
             }
             Change::RespLayout(layout) => write!(f, "{} = {layout}", self.name()),
+            Change::PinLeader { group, node } => {
+                write!(f, "{} of group {group} = {node}", self.name())
+            }
             _ => {
                 let (_, name, number) = self.parts();
                 write!(f, "{name} = {number}")

@@ -49,10 +49,11 @@ macro_rules! requests_before { ([$($first:tt)*] [$($second:tt)*]) => { super::qu
             node: u32 = 4,
         }
 
-        /// Asks a shard's leader to transfer leadership. Leadership eventually returns to the
-        /// replica that the placement prefers. The request fails with `node-behind` if the target
-        /// is unreachable or too far behind, and with `busy` within 1 s of the leader's election or
-        /// of the last transfer. Answered with [`Done`] once the transfer has started.
+        /// Asks a shard's leader to transfer leadership. The balancer may undo that,
+        /// unless [`ClusterConfigure`] has pinned the leader. The request fails with `node-behind`
+        /// if the target is unreachable, sick, cordoned or too far behind, and with `busy` within
+        /// 1 s of the leader's election or of the last transfer. Answered with [`Done`] once the
+        /// transfer has started.
         0x53 LeaderMove "transfer leadership": level 1 -> Done {
             /// The Raft group: 0 is the meta shard, and shard `s` is group `s + 1`.
             group: u32 = 3,
@@ -117,7 +118,9 @@ macro_rules! requests_before { ([$($first:tt)*] [$($second:tt)*]) => { super::qu
         0x58 ClusterConfigure<'a> "change cluster settings": level 17 -> Done {
             /// The changes, each a u8 setting and a u64 value: 1 = cache-total, 2 = cache-size, 3 =
             /// locks-max, 4 = queues-max, 5 = waiters-max, 6 = replicas. Setting 7, leader-zone,
-            /// has a u16 length and UTF-8 text instead.
+            /// has a u16 length and UTF-8 text instead. From feature level 24, 11 cordons the node
+            /// with this id and 12 uncordons it. Setting 13 pins a leader: the value's high half
+            /// is the group, and its low half the node, or 0 to end the pin.
             changes: bytes in (0..=1024) = b"\x06\x05\0\0\0\0\0\0\0",
         }
 
