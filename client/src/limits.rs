@@ -21,6 +21,19 @@ pub const TOPOLOGY_MAX: Duration = Duration::from_secs(1);
 /// The time for which a connection with an outstanding request may stay silent before the client
 /// closes it. The client caps this time at one third of the session's TTL.
 pub const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// The unanswered bytes from which a connection's silence may be due to a slow upload.
+pub const UPLOAD_BYTES_MIN: usize = 32 << 10;
+/// The slowest upload that keeps a silent connection open, in bytes per second.
+pub const UPLOAD_BYTES_PER_SECOND_MIN: usize = 8 << 10;
+/// The time after which an unused companion connection is closed.
+pub const COMPANION_IDLE_MAX: Duration = Duration::from_secs(30);
+/// The time after the loss of a connection from which its node is tried through a relay. If the
+/// node has died, its shards have new leaders by then.
+pub const RELAY_AFTER: Duration = Duration::from_secs(1);
+/// The time within which a relay must have reached the member.
+pub const RELAY_MAX: Duration = Duration::from_secs(2);
+/// The interval at which the direct way to a node is tried while a relay is in use.
+pub const DIRECT_RETRY_EVERY: Duration = Duration::from_secs(5);
 /// The maximum amount by which a replica's round-trip time may exceed the leader's. A more distant
 /// replica is sent no reads.
 pub const REPLICA_FARTHER_MAX: Duration = Duration::from_millis(20);

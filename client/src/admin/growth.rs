@@ -120,6 +120,17 @@ impl Transport {
         })
     }
 
+    /// Keeps the leadership of `group` on `node` while that is healthy, or with `None` lets the
+    /// cluster choose the leader again. Needs feature level 24.
+    pub fn leader_pin(
+        &self,
+        addresses: &[String],
+        group: u32,
+        node: Option<u32>,
+    ) -> Result<(), Error> {
+        self.cluster_configure(addresses, &[Change::PinLeader { group, node: node.unwrap_or(0) }])
+    }
+
     /// Like [`cluster_split`](super::cluster_split), through this transport.
     pub fn cluster_split(&self, addresses: &[String], shards: u32) -> Result<(), Error> {
         self.call(

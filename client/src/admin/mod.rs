@@ -282,7 +282,7 @@ impl Transport {
             let is_same = |other: NodeConnection| {
                 other.welcome.node == node && other.welcome.cluster == cluster
             };
-            let is_reachable = open(self, &only.address, 0).is_ok_and(is_same);
+            let is_reachable = open(&self.without_relays(), &only.address, 0).is_ok_and(is_same);
             if !is_reachable {
                 only.address = address.into();
             }

@@ -42,6 +42,7 @@
 //! # Left to the driver
 //! - The handshake. The driver sends the hello, waits for the welcome and passes it in. It adds
 //!   the credential, and reports a refusal to [`Core::on_closed`] as [`ConnectionError::Said`].
+//! - Reaching a relay, if the driver has called [`Core::use_relays`].
 //! - Error text. Failures are data, and are formatted only when they are displayed.
 //!
 //! # Sources
@@ -204,7 +205,10 @@ pub struct Core<A> {
     lease: Duration,
     /// The maximum time for which a connection may be silent while a reply is due.
     silence_max: Duration,
-    half_silence_max: Duration,
+    /// The part of that time after which the connection is suspect.
+    suspect_after: Duration,
+    /// See [`Core::use_relays`].
+    uses_relays: bool,
     /// How long a session outlasts its lease. See [`Core::outlast_outages`].
     outage_grace: Duration,
     phase: Phase,
@@ -285,7 +289,8 @@ impl<A: ShardRequest> Core<A> {
         let mut core = Core {
             lease,
             silence_max,
-            half_silence_max: silence_max / 2,
+            suspect_after: silence_max / 4,
+            uses_relays: false,
             outage_grace: Duration::ZERO,
             phase: Phase::Running,
             layout,
@@ -420,6 +425,7 @@ impl<A: ShardRequest> Core<A> {
         self.tick_sessions(now);
         self.tick_fetch(now);
         self.tick_links(now);
+        self.tick_relays(now);
         self.tick_subscriptions(now);
     }
 

@@ -1,14 +1,14 @@
 //! The parts of the nodes' statuses that describe splits, zones, non-voting replicas and state
 //! checks.
 
-use super::{MemberKind, State, View, as_number, epoch, groups, number, sorted, text};
+use super::{MemberKind, Sickness, State, View, as_number, epoch, groups, number, sorted, text};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::cache::redis::KeyLayout;
 
-/// Cluster state that a [`View`] omits: splits, zones, non-voting replicas, and the results of the
-/// checks for diverged replicas. It is empty if the nodes run an older release that does not report
-/// these.
+/// Cluster state that a [`View`] omits: splits, zones, non-voting replicas, the nodes' health, the
+/// choice of leaders, and the results of the checks for diverged replicas. It is empty if the nodes
+/// run an older release that does not report these.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Growth {
@@ -27,6 +27,18 @@ pub struct Growth {
     pub resp_layout: Option<RespLayout>,
     /// Maps a node that answers, but acknowledges no writes, to its error.
     pub failures: BTreeMap<u32, String>,
+    /// The nodes that report that they are sick.
+    pub sick: BTreeMap<u32, Sickness>,
+    /// Maps a node whose wall clock differs from the majority's to the time by which it is ahead.
+    pub clocks_ahead_ms: BTreeMap<u32, i64>,
+    /// The nodes that an operator keeps leadership off.
+    pub cordoned: BTreeSet<u32>,
+    /// Maps a group to the node to which an operator has transferred its leadership.
+    pub pins: BTreeMap<u32, u32>,
+    /// Maps a group to the reason why its preferred node does not lead it: `pinned` if the leader
+    /// is the operator's choice, or else that the preferred node is `down`, `sick`, `cordoned`,
+    /// `far`, has a `broken-link`, or is `returning`.
+    pub leader_reasons: BTreeMap<u32, String>,
     observers: BTreeMap<u32, Vec<u32>>,
     /// Maps a group to the nodes whose replica has committed writes that a leader lacks.
     ahead: BTreeMap<u32, Vec<u32>>,
@@ -147,6 +159,7 @@ impl Growth {
         growth.resp_layout =
             statuses.iter().flatten().filter_map(RespLayout::of).max_by_key(|it| it.version);
         growth.old_clients = old_clients(statuses);
+        growth.read_health(statuses);
         growth
     }
 
@@ -223,7 +236,7 @@ pub(super) fn failures(statuses: &[Option<Value>]) -> BTreeMap<u32, String> {
 
 /// Maps each group to its leader's row. If several replicas claim to lead, the one with the highest
 /// term wins.
-fn leader_rows(statuses: &[Option<Value>]) -> BTreeMap<u32, &Value> {
+pub(super) fn leader_rows(statuses: &[Option<Value>]) -> BTreeMap<u32, &Value> {
     let mut leaders = BTreeMap::<u32, &Value>::new();
     for row in statuses.iter().flatten().flat_map(groups) {
         let Some(group) = number(row, "group") else { continue };

@@ -6,8 +6,10 @@
 //! is the meta shard, and shard `s` is group `s + 1`.
 
 mod growth;
+mod health;
 
 pub use growth::{Growth, OldClient, RespLayout, Revert, Split};
+pub use health::{Sickness, describe_skew};
 
 use super::{Probe, Topology};
 use crate::runtime::net::transport::Transport;
@@ -85,7 +87,7 @@ pub struct Group {
     /// The preferred leader.
     pub preferred: Option<u32>,
     /// True if the status reports an uncommitted membership change, or a non-voting replica that is
-    /// still to be added.
+    /// still to be added on a node that is not known to be down.
     pub changing: bool,
 }
 
@@ -209,7 +211,7 @@ impl Group {
             hears_of_leader,
             wanted: row["wanted"].as_array().map(|ids| ids.iter().filter_map(as_number).collect()),
             preferred: number(row, "preferred"),
-            changing: row["changing"] == true || lacks_observers(row),
+            changing: row["changing"] == true || lacks_observers(row, nodes),
         }
     }
 
@@ -465,11 +467,12 @@ fn is_serving_leader(row: &Value) -> bool {
     row["role"] == "leader" && row["serves"] != false
 }
 
-/// Returns whether a group's status row names an observer that has not joined the group yet.
-fn lacks_observers(row: &Value) -> bool {
-    let intended = growth::ids(&row["observers"]);
+/// Returns whether a group's status row names an observer that has not joined the group yet. One
+/// whose node is down does not count, because nothing waits for it.
+fn lacks_observers(row: &Value, nodes: &[Node]) -> bool {
     let joined = growth::observers(row);
-    joined.len() < intended.len()
+    let is_down = |id: u32| nodes.iter().any(|node| node.id == id && node.error.is_some());
+    growth::ids(&row["observers"]).into_iter().any(|id| !joined.contains(&id) && !is_down(id))
 }
 
 /// Returns the members in a group's status row, except for the observers, which are the permanently

@@ -495,7 +495,7 @@ impl<A: ShardRequest> Core<A> {
             let request_id = request_id(self.requests_sent, id);
             let epoch = self.map.as_ref().map_or(0, |map| map.epoch);
             call.send_attempt(now, link_id, link, request_id, epoch, identity);
-            if link.needs_on_sent() {
+            if !link.is_dirty {
                 self.on_sent(now, link_id);
             }
             return;

@@ -338,7 +338,7 @@ impl<A: ShardRequest> Core<A> {
                 // heartbeat due as soon as the connection is up.
                 Ok(link) if !self.links[link.0].is_up => retry_at,
                 Ok(link) if shard_knows_session => {
-                    by_link.entry(link).or_default().push(shard);
+                    by_link.entry(self.heartbeat_link(now, link)).or_default().push(shard);
                     now + lease / HEARTBEATS_PER_TTL
                 }
                 // `SessionOpen` is normally resent with a call, but after a split or an outage

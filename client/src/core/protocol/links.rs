@@ -1,8 +1,9 @@
-//! The core's view of connections: flow-control credit, unanswered requests and the detection of
-//! silence.
+//! The core's view of connections: opening and closing, flow-control credit and unanswered
+//! requests.
 
 use super::calls::{Call, Stage, WindowSlot};
 use super::denials::Denial;
+use super::relays::Detour;
 use super::session::CallClass;
 use crate::core::base::slab::Slab;
 use crate::core::base::time::Moment;
@@ -10,7 +11,8 @@ use crate::core::types::outcome::{ConnectionError, Event, Obstacle};
 use crate::core::types::request::ShardRequest;
 use crate::core::{CallId, Core, LinkId, Phase, SessionKey, SubscriptionId};
 use crate::limits::{
-    CALL_FRAME_BYTES_MAX, CREDIT_GIVE_BACK, CREDIT_RESERVED, CREDIT_RESERVED_BYTES, REST_MAX,
+    CALL_FRAME_BYTES_MAX, CREDIT_GIVE_BACK, CREDIT_RESERVED, CREDIT_RESERVED_BYTES, RELAY_AFTER,
+    REST_MAX,
 };
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -30,6 +32,15 @@ pub(in crate::core) struct LinkKey {
     pub engine: u32,
     /// The index of this connection among the parallel connections to the engine.
     pub lane: u32,
+    /// True if the connection goes through another node.
+    pub is_relayed: bool,
+}
+
+impl LinkKey {
+    /// The key of a direct connection.
+    pub fn new(address: Arc<str>, engine: u32, lane: u32) -> LinkKey {
+        LinkKey { address, engine, lane, is_relayed: false }
+    }
 }
 
 /// The number of low bits of a request id that contain the call's index in the call table. The high
@@ -60,7 +71,7 @@ pub(in crate::core) struct Sent {
     pub at: Moment,
     bytes: u32,
     /// True if the reply is due at once, so that its absence suggests a broken connection.
-    prompt: bool,
+    pub prompt: bool,
     /// True if the request may wait at the server for a long time. Flow control counts such
     /// requests separately from ordinary ones.
     long_wait: bool,
@@ -95,6 +106,8 @@ pub(in crate::core) struct SentHeartbeat {
 /// The client's state for one connection to a node.
 pub(in crate::core) struct Link {
     pub key: LinkKey,
+    /// The address of the node that relays the connection.
+    pub relay: Option<Arc<str>>,
     /// True once the node's welcome has completed the handshake.
     pub is_up: bool,
     /// The id of the node that sent the welcome.
@@ -120,10 +133,12 @@ pub(in crate::core) struct Link {
     pub other_requests: BTreeMap<u64, (Purpose, Sent)>,
     /// The number of unanswered frames that expect an immediate reply. `heartbeats_in_flight`
     /// counts the unanswered heartbeats.
-    replies_due: u32,
-    heartbeats_in_flight: u32,
-    /// The time at which the last frame was received.
+    pub replies_due: u32,
+    pub heartbeats_in_flight: u32,
+    /// The time at which the last frame, or a part of one, was received.
     pub heard_at: Moment,
+    /// The last time at which a reply was found to be overdue.
+    pub suspected_at: Moment,
     /// The shortest round-trip time measured on this connection. Only the requests in
     /// `Link::other_requests`, such as heartbeats, are measured.
     pub round_trip: Option<Duration>,
@@ -145,9 +160,10 @@ pub(in crate::core) struct Link {
 }
 
 impl Link {
-    fn new(key: LinkKey, now: Moment) -> Link {
+    fn new(key: LinkKey, relay: Option<Arc<str>>, now: Moment) -> Link {
         Link {
             key,
+            relay,
             is_up: false,
             node: 0,
             has_subscription: false,
@@ -160,6 +176,7 @@ impl Link {
             replies_due: 0,
             heartbeats_in_flight: 0,
             heard_at: now,
+            suspected_at: Moment(0),
             round_trip: None,
             last_error: None,
             out: Vec::new(),
@@ -269,13 +286,14 @@ impl Link {
         }
     }
 
-    /// Returns true if `Core::on_sent` must be called for the frame just written. That is the case
-    /// if the driver has not been told that this connection has output (`is_dirty`), or if exactly
-    /// one request awaits an immediate reply, so that the timer that detects a silent connection
-    /// may have to start.
-    #[inline]
-    pub fn needs_on_sent(&self) -> bool {
-        !self.is_dirty || self.replies_due == 1
+    /// True if any request is open, so that the node's silence matters.
+    pub fn expects_frames(&self) -> bool {
+        self.unanswered > 0 || self.long_waits > 0 || self.has_subscription
+    }
+
+    /// The size of the unanswered frames, without those of long waits.
+    pub fn unanswered_bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Frees the flow-control credit of a request frame that has been answered.
@@ -346,8 +364,10 @@ fn reconnect_delay(failures: u32) -> Duration {
 
 /// The reconnection backoff of an address that has failed.
 pub(in crate::core) struct Backoff {
-    failures: u32,
+    /// The number of consecutive failed attempts to connect.
+    pub failures: u32,
     until: Moment,
+    pub detour: Detour,
     /// The most recent error.
     pub why: ConnectionError,
     /// The current series of credential refusals by this address, if any.
@@ -371,11 +391,29 @@ impl<A: ShardRequest> Core<A> {
             return Err(backoff.until);
         }
 
-        let id = LinkId(self.links.insert(Link::new(key.clone(), now)));
-        self.link_by_key.insert(key.clone(), id);
-        let address = Arc::clone(&key.address);
-        self.event(Event::Connect { link: id, address, engine: key.engine });
-        Ok(id)
+        Ok(self.open_link(now, key.clone(), None))
+    }
+
+    /// Tells the driver to open a connection.
+    pub(in crate::core) fn open_link(
+        &mut self,
+        now: Moment,
+        key: LinkKey,
+        relay: Option<Arc<str>>,
+    ) -> LinkId {
+        let id = LinkId(self.links.insert(Link::new(key.clone(), relay, now)));
+        self.event(Event::Connect {
+            link: id,
+            address: Arc::clone(&key.address),
+            engine: key.engine,
+        });
+        self.link_by_key.insert(key, id);
+        id
+    }
+
+    /// Returns the connections that satisfy `holds`.
+    pub(in crate::core) fn links_that(&self, holds: impl Fn(&Link) -> bool) -> Vec<LinkId> {
+        self.links.iter().filter(|(_, link)| holds(link)).map(|(key, _)| LinkId(key)).collect()
     }
 
     /// Returns the number of requests on a connection whose reply is due at once. Requests that
@@ -407,11 +445,14 @@ impl<A: ShardRequest> Core<A> {
         link.credit_bytes = bytes.saturating_sub(CREDIT_RESERVED_BYTES);
 
         // Record that the address works, and what the welcome says about its node.
-        self.backoffs.remove(&link.key.address);
-        if let Some(seeds) = &mut self.seeds {
-            seeds.on_welcome(now, &link.key.address, welcome.cluster);
-        }
         let address = Arc::clone(&link.key.address);
+        if !link.key.is_relayed {
+            self.backoffs.remove(&address);
+            self.end_detour(now, &address);
+        }
+        if let Some(seeds) = &mut self.seeds {
+            seeds.on_welcome(now, &address, welcome.cluster);
+        }
         self.check_lone_node(&address, welcome.node);
         self.on_engine_count(address, welcome);
 
@@ -478,14 +519,21 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Puts the address of `link`, which has closed with `why`, in backoff. Returns the error to
-    /// report as the cause of the close.
+    /// Puts the address of `link`, which has closed with `why`, in backoff if the address is to
+    /// blame. Returns the error to report as the cause of the close.
     fn begin_backoff(
         &mut self,
         now: Moment,
         link: &mut Link,
         why: ConnectionError,
     ) -> ConnectionError {
+        if matches!(why, ConnectionError::Unwanted) {
+            return why;
+        }
+        if link.key.is_relayed {
+            self.on_relayed_link_lost(now, link);
+            return why;
+        }
         let previous = self.backoffs.get(&link.key.address);
 
         // Only a failed attempt to connect lengthens the backoff.
@@ -501,7 +549,11 @@ impl<A: ShardRequest> Core<A> {
             None => (link.last_error.take().unwrap_or(why), backoff_end),
         };
 
-        let backoff = Backoff { failures, until, why: cause.clone(), denial };
+        // A node that has only just gone has probably died, and then no relay reaches it either.
+        let relay_at = if link.is_up { now + RELAY_AFTER } else { now };
+        let detour = previous.map_or(Detour::starting_at(relay_at), |it| it.detour);
+
+        let backoff = Backoff { failures, until, detour, why: cause.clone(), denial };
         self.backoffs.insert(Arc::clone(&link.key.address), backoff);
         cause
     }
@@ -554,6 +606,11 @@ impl<A: ShardRequest> Core<A> {
     pub(in crate::core) fn disconnect(&mut self, now: Moment, id: LinkId, why: ConnectionError) {
         self.event(Event::Close { link: id });
         self.on_closed(now, id, why);
+    }
+
+    /// Closes a connection that is no longer needed. Its address gets no backoff.
+    pub(in crate::core) fn close_unwanted(&mut self, now: Moment, id: LinkId) {
+        self.disconnect(now, id, ConnectionError::Unwanted);
     }
 
     pub(in crate::core) fn on_call_lost(
@@ -627,21 +684,15 @@ impl<A: ShardRequest> Core<A> {
         self.on_sent(now, to);
     }
 
-    /// Notifies the driver of new output on a connection. If needed, also starts the timer that
-    /// detects an unresponsive connection.
+    /// Notifies the driver of new output on a connection, and schedules a check that the connection
+    /// responds. `tick_links` repeats that check while any request is open.
     pub(in crate::core) fn on_sent(&mut self, now: Moment, id: LinkId) {
         let link = self.links.get_mut(id.0).expect("the caller found it");
         if !link.is_dirty {
             link.is_dirty = true;
             self.out.dirty.push(id);
         }
-
-        if link.replies_due == 1 {
-            // Exactly one request awaits an immediate reply, so schedule a check that the
-            // connection still responds. With more such requests, a check is already scheduled:
-            // `tick_links` repeats it while any reply is due.
-            self.schedule_tick(now + self.half_silence_max);
-        }
+        self.schedule_tick(now + self.suspect_after);
     }
 
     /// Moves a call's unanswered request to `Link::other_requests` when the call is resent or ends.
@@ -686,59 +737,6 @@ impl<A: ShardRequest> Core<A> {
         self.send_own_request(now, id, header, Purpose::Topology, |out| {
             Topology { known }.encode(out)
         });
-    }
-
-    /// Returns the time since which a connection has been silent while a reply was due.
-    fn waits_since(&self, id: LinkId) -> Option<Moment> {
-        let link = self.links.get(id.0)?;
-        let tries = self.calls.iter().filter(|(_, call)| call.is_in_flight_on(id));
-        let tries = tries.filter_map(|(_, call)| call.sent.as_ref());
-        let all = link.other_requests.values().map(|(_, sent)| sent).chain(tries);
-        let oldest = all.filter(|sent| sent.prompt).map(|sent| sent.at).min()?;
-        Some(oldest.max(link.heard_at))
-    }
-
-    /// Probes silent connections with a heartbeat, and closes those that stay silent.
-    pub(in crate::core) fn tick_links(&mut self, now: Moment) {
-        let expects_frames =
-            |link: &Link| link.is_up && (link.replies_due > 0 || link.has_subscription);
-        let watched = self.links.iter().filter(|(_, link)| expects_frames(link));
-        let watched: Vec<LinkId> = watched.map(|(key, _)| LinkId(key)).collect();
-
-        for id in watched {
-            self.check_silence(now, id);
-        }
-    }
-
-    /// Probes a connection after half of the allowed silence, and closes it once a reply has been
-    /// due for all of it.
-    fn check_silence(&mut self, now: Moment, id: LinkId) {
-        let Some(link) = self.links.get(id.0) else { return };
-        if now.since(link.heard_at) < self.half_silence_max {
-            return self.schedule_tick(link.heard_at + self.half_silence_max);
-        }
-
-        // If no reply is due, the connection only carries an idle subscription.
-        let Some(since) = self.waits_since(id) else { return self.send_probe(now, id) };
-
-        let silent_for = now.since(since);
-        if silent_for < self.half_silence_max {
-            self.schedule_tick(since + self.half_silence_max);
-        } else if silent_for < self.silence_max {
-            // A heartbeat that is already in flight serves as the probe.
-            if link.heartbeats_in_flight == 0 {
-                self.send_probe(now, id);
-            }
-            self.schedule_tick(since + self.silence_max);
-        } else {
-            self.disconnect(now, id, ConnectionError::Silent(silent_for));
-        }
-    }
-
-    /// Sends a heartbeat only to get a reply from the node. It names the core's first session, and
-    /// expects no shard to confirm it.
-    fn send_probe(&mut self, now: Moment, id: LinkId) {
-        self.send_heartbeat(now, id, SessionKey(0), Vec::new());
     }
 }
 

@@ -11,6 +11,7 @@
 //! The other files:
 //!
 //! - `lifecycle` opens, renews and ends sessions.
+//! - `liveness` finds silent connections, and `relays` reaches a node through another.
 //! - `proxied` shares sessions among gateways, and `waits` has the sessions in which a gateway's
 //!   calls wait.
 //! - `seeds` checks the configured addresses at startup.
@@ -23,7 +24,9 @@ pub(super) mod calls;
 pub(super) mod denials;
 mod lifecycle;
 pub(super) mod links;
+mod liveness;
 pub(super) mod proxied;
+mod relays;
 pub(super) mod replicas;
 mod replies;
 pub(super) mod routes;

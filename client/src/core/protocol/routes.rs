@@ -91,7 +91,7 @@ impl<A: ShardRequest> Core<A> {
 
     fn find_leader_link(&mut self, now: Moment, shard: u32) -> Result<LinkId, NoRoute> {
         let key = self.route(shard).map_err(|why| NoRoute { why, backoff_until: None })?;
-        let link = self.link_to(now, &key);
+        let link = self.link_to_member(now, &key);
         let link = link.map_err(|until| NoRoute {
             why: self.unreachable(key.address),
             backoff_until: Some(until),
@@ -137,7 +137,7 @@ impl<A: ShardRequest> Core<A> {
         let node = self.map.as_ref()?.nodes.get(&node)?;
         let engine = engine_of_group(shard + 1, node.engines);
         let lane = shard / node.engines % self.settings.lanes;
-        Some(LinkKey { address: self.address_of(node), engine, lane })
+        Some(LinkKey::new(self.address_of(node), engine, lane))
     }
 
     fn address_of(&self, node: &Node) -> Arc<str> {
@@ -235,8 +235,8 @@ impl<A: ShardRequest> Core<A> {
     /// Fetches the topology from the next node, alternating between open connections and all known
     /// addresses.
     fn begin_fetch(&mut self, now: Moment) {
-        let open_links = self.links.iter().filter(|(_, link)| link.is_up);
-        let open_links: Vec<LinkId> = open_links.map(|(key, _)| LinkId(key)).collect();
+        let open_links =
+            self.links_that(|link| link.is_up && self.is_responsive(&link.key.address));
         let rotation = self.fetch.cursor;
         self.fetch.cursor += 1;
 
@@ -265,7 +265,8 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// Returns a connection to `engine` on any node, and opens one if necessary. Addresses are
-    /// tried round-robin from index `rotation`, skipping those in backoff.
+    /// tried round-robin from index `rotation`, skipping those in backoff. Those that do not
+    /// respond come last.
     pub(in crate::core) fn any_link(
         &mut self,
         now: Moment,
@@ -275,13 +276,20 @@ impl<A: ShardRequest> Core<A> {
         let mut addresses = self.addresses();
         let from = rotation % addresses.len();
         addresses.rotate_left(from);
+        addresses.sort_by_key(|address| !self.is_responsive(address));
 
         for address in addresses {
-            if let Ok(link) = self.link_to(now, &LinkKey { address, engine, lane: 0 }) {
+            if let Ok(link) = self.link_to(now, &LinkKey::new(address, engine, 0)) {
                 return Some(link);
             }
         }
         None
+    }
+
+    /// False if a connection to `address` is suspect, or the address is reached through a relay.
+    fn is_responsive(&self, address: &Arc<str>) -> bool {
+        let mut links = self.links.iter().filter(|(_, link)| link.key.address == *address);
+        links.all(|(_, link)| !link.is_suspect() && !link.key.is_relayed)
     }
 
     /// Returns the addresses in the cluster map, followed by the remaining seed addresses.
@@ -378,6 +386,7 @@ impl<A: ShardRequest> Core<A> {
         let is_outdated = self.map.as_ref().is_some_and(|old| map.epoch < old.epoch);
         if !is_outdated {
             self.install_map(now, link, map);
+            self.leave_suspect_links(now);
         }
 
         // The first topology completes the startup.

@@ -121,8 +121,7 @@ impl<A: ShardRequest> Core<A> {
         self.seeds = None;
 
         // Send the layout requests, which `on_connected` omits while the check is in progress.
-        let up = self.links.iter().filter(|(_, link)| link.is_up).map(|(key, _)| LinkId(key));
-        for link in up.collect::<Vec<_>>() {
+        for link in self.links_that(|link| link.is_up) {
             self.request_layout_updates(now, link);
         }
         self.request_topology(now);
@@ -131,20 +130,14 @@ impl<A: ShardRequest> Core<A> {
     /// Closes all connections to the seed addresses, except `kept`.
     fn close_seed_links(&mut self, now: Moment, kept: Option<LinkId>) {
         for link in self.seed_links() {
-            if Some(link) == kept {
-                continue;
+            if Some(link) != kept {
+                self.close_unwanted(now, link);
             }
-
-            // `disconnect` starts a backoff, as after a failure. Remove it, because this address
-            // has not failed and a call may need it at once.
-            let address = Arc::clone(&self.links[link.0].key.address);
-            self.disconnect(now, link, ConnectionError::Unwanted);
-            self.backoffs.remove(&address);
         }
     }
 
     fn seed_keys(&self) -> Vec<LinkKey> {
-        let key = |address: &Arc<str>| LinkKey { address: Arc::clone(address), engine: 0, lane: 0 };
+        let key = |address: &Arc<str>| LinkKey::new(Arc::clone(address), 0, 0);
         self.settings.addresses.iter().map(key).collect()
     }
 

@@ -1,6 +1,7 @@
 //! Tests of the core, with scripted frames and time.
 
 mod denials;
+mod liveness;
 mod proxied;
 mod near;
 mod subscriptions;

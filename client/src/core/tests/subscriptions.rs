@@ -94,7 +94,7 @@ fn a_subscription_leaves_a_node_that_ends_it_or_falls_silent() {
     world.push(&asked, 6);
     assert!(world.pushed().is_empty(), "that subscription has ended");
 
-    world.pass(world.core.half_silence_max);
+    world.pass(world.core.silence_max / 2);
     assert!(world.kinds().contains(&Heartbeat::KIND), "it is probed with a heartbeat");
     world.pass(world.core.silence_max);
     let events: Vec<Event> = std::iter::from_fn(|| world.core.next_event()).collect();

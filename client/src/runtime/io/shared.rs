@@ -16,7 +16,7 @@ use crate::limits::{DIALS_END_MAX, THREADS_END_MAX};
 use crate::runtime::call::{Completion, Outcome, SlotId, Slots};
 use crate::runtime::clock::Moment;
 use crate::runtime::config::Config;
-use crate::runtime::net::connections::Read;
+use crate::runtime::net::connections::{Read, RelayRequest};
 use crate::runtime::net::handshake::look_up;
 use crate::runtime::net::poller::{Poller, Reader};
 use std::cell::Cell;
@@ -193,6 +193,9 @@ impl Shared {
 
         if todo.starts_resolver {
             self.start_resolver();
+        }
+        while let Some(request) = todo.relay_requests.pop() {
+            self.ask_relay(request);
         }
     }
 
@@ -380,6 +383,19 @@ impl Shared {
             self.spawn("tercet-lookup", |it| &mut it.lookup_threads, |it| it.resolve(look_up));
         if let Err(why) = started {
             self.resolve(|_| Err(why.clone()));
+        }
+    }
+
+    #[cold]
+    fn ask_relay(self: &Arc<Shared>, request: RelayRequest) {
+        let link = request.link;
+        let finish = move |shared: &Arc<Shared>, relayed| {
+            shared.with(|inner, now| inner.connections.on_relayed(now, link, relayed));
+        };
+
+        let ask = move |shared: &Arc<Shared>| finish(shared, request.run());
+        if let Err(why) = self.spawn("tercet-relay", |it| &mut it.lookup_threads, ask) {
+            finish(self, Err(crate::core::ConnectionError::io(&why)));
         }
     }
 

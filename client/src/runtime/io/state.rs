@@ -20,7 +20,7 @@ use crate::runtime::call::{
 use crate::runtime::clock::Moment;
 use crate::runtime::config::Config;
 use crate::runtime::error::Error;
-use crate::runtime::net::connections::{Connections, Read, Write};
+use crate::runtime::net::connections::{Connections, Read, RelayRequest, Write};
 use crate::runtime::net::handshake::WRONG_PORT;
 use crate::runtime::net::inbox::Body;
 use bytes::Bytes;
@@ -66,13 +66,15 @@ pub(crate) struct Todo {
     pub write: Option<Write>,
     pub wakes_io_thread: bool,
     pub starts_resolver: bool,
+    pub relay_requests: Vec<RelayRequest>,
     pub is_session_closed: bool,
 }
 
 impl Todo {
     pub fn is_empty(&self) -> bool {
         let has_flag = self.wakes_io_thread || self.starts_resolver || self.is_session_closed;
-        self.completions.is_empty() && self.write.is_none() && !has_flag
+        let has_io = self.write.is_some() || !self.relay_requests.is_empty();
+        self.completions.is_empty() && !has_io && !has_flag
     }
 }
 
@@ -117,6 +119,7 @@ impl Inner {
         registries: Vec<Registry>,
     ) -> (Inner, SlotId) {
         let mut core = Core::new(now, settings);
+        core.use_relays();
         if let Some(zone) = &config.zone {
             core.set_zone(zone);
         }
@@ -336,6 +339,7 @@ impl Inner {
             });
 
             match framed {
+                Ok(()) if read.inbox.has_partial_frame() => self.core.on_bytes(now, link),
                 Ok(()) => {}
                 // Not even the first frame is valid, so the port probably serves another protocol.
                 Err(_) if is_greeting => self.connections.fail(link, WRONG_PORT.into()),
@@ -380,6 +384,7 @@ impl Inner {
         self.drain(now);
         self.todo.write = self.connections.collect(&mut self.core);
         self.todo.starts_resolver = self.connections.take_wants_resolver();
+        self.todo.relay_requests = self.connections.take_relay_requests();
 
         // Decide on the wake-up first, because batching needs an I/O thread that is awake.
         self.wake_io_thread_if_needed();
@@ -454,7 +459,9 @@ impl Inner {
     fn on_event(&mut self, now: Moment, event: Event) {
         match event {
             Event::Connect { link, address, engine } => {
-                self.connections.open(now, link, address, &self.core.hello(engine, &self.name));
+                let relay = self.core.relay_of(link).cloned();
+                let hello = self.core.hello(engine, &self.name);
+                self.connections.open(now, link, address, relay, &hello);
             }
             Event::Close { link } => self.connections.close(link),
             Event::Ready => {

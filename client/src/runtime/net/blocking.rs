@@ -1,18 +1,18 @@
-//! The blocking connections that administrative calls use.
+//! The blocking connections that administrative calls use, and the request for a relay.
 
 use super::handshake::{
     CLOSED, NO_ADDRESS, WRONG_PORT, failed, frame_of, look_up, refusal, welcome,
 };
-use super::secure::Session;
 use super::transport::Transport;
 use super::tunnel::{self, Decryptor, Encryptor};
 use crate::core::{ConnectionError, hello};
-use crate::limits::{CONNECT_MAX, SILENCE_MAX, TLS_HANDSHAKE_MAX};
+use crate::limits::{CONNECT_MAX, RELAY_MAX, SILENCE_MAX, TLS_HANDSHAKE_MAX};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{Error as Refusal, Hello, Welcome};
+use wire::peer::{Relay, RelayReady};
 use wire::{Header, Kind};
 
 /// A reserved client name, which `Channel::ask_as_peer` puts in its `Hello`. It tells the node that
@@ -33,7 +33,8 @@ pub(crate) struct Channel {
 type Frame = (Header, Vec<u8>);
 
 impl Channel {
-    /// Connects to an engine without opening a session. `name` is the client's display name.
+    /// Connects to an engine without opening a session, through a relay if the direct way fails.
+    /// `name` is the client's display name.
     pub fn visit(
         transport: &Transport,
         address: &str,
@@ -43,10 +44,38 @@ impl Channel {
         let first = |credentials: Option<&[u8]>| {
             frame_of(&Hello { credentials: credentials.unwrap_or_default(), ..hello(engine, name) })
         };
+        let direct = Channel::open(transport, address, CONNECT_MAX, first);
+        let relays = transport.record_attempt(address, direct.is_ok());
+
+        // If no relay helps either, the error of the direct way is the one to report.
+        let through = |relay: &String| {
+            let socket = Channel::relayed(transport, relay, address)?;
+            Channel::greet(transport, address, socket, CONNECT_MAX, first)
+        };
+        let opened =
+            direct.or_else(|error| relays.iter().find_map(|it| through(it).ok()).ok_or(error));
+
         let explain = |error| transport.explain(error);
-        let (channel, (header, body)) =
-            Channel::open(transport, address, CONNECT_MAX, first).map_err(explain)?;
+        let (channel, (header, body)) = opened.map_err(explain)?;
         Ok((channel, welcome(&header, &body).map_err(explain)?))
+    }
+
+    /// Returns a socket that the node at `relay` has connected to the member at `address`.
+    pub fn relayed(
+        transport: &Transport,
+        relay: &str,
+        address: &str,
+    ) -> Result<TcpStream, ConnectionError> {
+        let first = |credentials: Option<&[u8]>| {
+            let credentials = credentials.unwrap_or_default();
+            let request = Relay { address: address.as_bytes(), credentials };
+            let mut bytes = Vec::new();
+            wire::frame(&mut bytes, &Header::new(Relay::KIND, 0), |out| request.encode(out));
+            bytes
+        };
+
+        let (channel, (header, body)) = Channel::open(transport, relay, RELAY_MAX, first)?;
+        if header.kind == RelayReady::KIND { Ok(channel.socket) } else { Err(refusal(&body)) }
     }
 
     /// Opens a new connection, sends one peer protocol frame, and returns the answer. The answer
@@ -112,15 +141,9 @@ impl Channel {
         within: Duration,
         greeting: impl Fn(Option<&[u8]>) -> Vec<u8>,
     ) -> Result<(Channel, Frame), ConnectionError> {
-        let attempt = |target| -> Result<(Channel, Frame), ConnectionError> {
-            let secured = transport.begin(address).map_err(failed)?;
-            let (session, credentials) = secured.map(|it| (it.session, it.credentials)).unzip();
-
-            // With TLS, the first exchange includes the handshake.
-            let timeout = if session.is_some() { within.max(TLS_HANDSHAKE_MAX) } else { within };
-            let mut channel = Channel::dial(target, session).map_err(failed)?;
-            let frame = channel.exchange(greeting(credentials.as_deref()), timeout)?;
-            Ok((channel, frame))
+        let attempt = |target: SocketAddr| {
+            let socket = TcpStream::connect_timeout(&target, CONNECT_MAX).map_err(failed)?;
+            Channel::greet(transport, address, socket, within, &greeting)
         };
 
         let is_refusal = |(header, _): &Frame| header.kind == Refusal::KIND;
@@ -143,11 +166,26 @@ impl Channel {
         Err(if errors.is_empty() { failed(NO_ADDRESS) } else { failed(errors.join("; ")) })
     }
 
-    fn dial(target: SocketAddr, session: Option<Session>) -> io::Result<Channel> {
-        let socket = TcpStream::connect_timeout(&target, CONNECT_MAX)?;
-        socket.set_nodelay(true)?;
-        socket.set_write_timeout(Some(SILENCE_MAX))?;
-        Ok(Channel { socket, tls: session.map(tunnel::split), input: Vec::new(), request: 0 })
+    /// Sends the greeting on a new socket to the node at `address`, and reads one frame.
+    fn greet(
+        transport: &Transport,
+        address: &str,
+        socket: TcpStream,
+        within: Duration,
+        greeting: impl Fn(Option<&[u8]>) -> Vec<u8>,
+    ) -> Result<(Channel, Frame), ConnectionError> {
+        socket.set_nodelay(true).map_err(failed)?;
+        socket.set_write_timeout(Some(SILENCE_MAX)).map_err(failed)?;
+
+        let secured = transport.begin(address).map_err(failed)?;
+        let (session, credentials) = secured.map(|it| (it.session, it.credentials)).unzip();
+
+        // With TLS, the first exchange includes the handshake.
+        let timeout = if session.is_some() { within.max(TLS_HANDSHAKE_MAX) } else { within };
+        let tls = session.map(tunnel::split);
+        let mut channel = Channel { socket, tls, input: Vec::new(), request: 0 };
+        let frame = channel.exchange(greeting(credentials.as_deref()), timeout)?;
+        Ok((channel, frame))
     }
 
     fn exchange(&mut self, mut bytes: Vec<u8>, within: Duration) -> Result<Frame, ConnectionError> {

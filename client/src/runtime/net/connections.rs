@@ -14,6 +14,7 @@
 //! - With TLS, bytes are encrypted and decrypted as part of the `Write` or `Read`, so also outside
 //!   the mutex. If a read makes TLS produce a response, the next write sends that response.
 
+use super::blocking::Channel;
 use super::handshake;
 use super::inbox::Inbox;
 use super::transport::Transport;
@@ -59,6 +60,8 @@ pub(crate) struct Connections {
     /// The number of DNS lookup threads, including one that has been requested but not started yet.
     resolvers: usize,
     wants_resolver: bool,
+    /// The requests to relays that need a thread.
+    relay_requests: Vec<RelayRequest>,
     /// A lower bound on the deadlines of all connections.
     wake_at: Moment,
     /// True if a calling thread may write its request to the socket itself. See
@@ -92,10 +95,28 @@ struct Connection {
 
 enum Stage {
     LookingUp,
+    /// Waiting for the result of a [`RelayRequest`].
+    AskingRelay,
     /// Connecting. The list has the socket addresses to try next, in reverse order.
     Connecting(Vec<SocketAddr>),
     Greeting,
     Open,
+}
+
+/// A request to a relay, to run on a thread of its own. Afterwards, pass its result to
+/// [`Connections::on_relayed`].
+pub(crate) struct RelayRequest {
+    pub link: LinkId,
+    transport: Transport,
+    relay: Arc<str>,
+    address: Arc<str>,
+}
+
+impl RelayRequest {
+    /// Returns a socket that leads to the connection's node. It may block for seconds.
+    pub fn run(&self) -> Result<TcpStream, ConnectionError> {
+        Channel::relayed(&self.transport, &self.relay, &self.address)
+    }
 }
 
 /// A buffer of outgoing bytes, and the number already sent.
@@ -210,6 +231,7 @@ impl Connections {
             running_lookups: Vec::new(),
             resolvers: 0,
             wants_resolver: false,
+            relay_requests: Vec::new(),
             wake_at: Moment::MAX,
             allows_direct_writes: true,
         }
@@ -235,8 +257,15 @@ impl Connections {
     }
 
     /// Starts a connection to "host:port", on which `hello` is sent first. With TLS, the hello
-    /// carries the transport's credential.
-    pub fn open(&mut self, now: Moment, link: LinkId, address: Arc<str>, hello: &Hello<'_>) {
+    /// carries the transport's credential. `relay` is the address of a node to go through.
+    pub fn open(
+        &mut self,
+        now: Moment,
+        link: LinkId,
+        address: Arc<str>,
+        relay: Option<Arc<str>>,
+        hello: &Hello<'_>,
+    ) {
         // Without TLS, the session, the credentials, the encryptor and the decryptor are `None`.
         let (session, credentials) = match self.transport.begin(&address) {
             Ok(secured) => secured.map(|it| (it.session, it.credentials)).unzip(),
@@ -246,15 +275,13 @@ impl Connections {
         let hello = handshake::frame_of(&Hello { credentials, ..*hello });
         let (encryptor, decryptor) = session.map(tunnel::split).unzip();
 
-        // Parse the address before it moves into the table.
-        let numeric_address = address.parse::<SocketAddr>();
         let index = link.0.index();
         if self.table.len() <= index {
             self.table.resize_with(index + 1, || None);
         }
         self.table[index] = Some(Connection {
             link,
-            address,
+            address: Arc::clone(&address),
             stage: Stage::LookingUp,
             deadline: Moment::MAX,
             socket: None,
@@ -272,8 +299,14 @@ impl Connections {
             is_listed: false,
         });
 
+        if let Some(relay) = relay {
+            let transport = self.transport.clone();
+            self.relay_requests.push(RelayRequest { link, transport, relay, address });
+            return self.set_stage(link, Stage::AskingRelay, Moment::MAX);
+        }
+
         // An IP address needs no lookup.
-        if let Ok(target) = numeric_address {
+        if let Ok(target) = address.parse::<SocketAddr>() {
             let error_if_no_targets = handshake::NO_ADDRESS.into();
             return self.connect(now, link, vec![target], error_if_no_targets);
         }
@@ -341,7 +374,7 @@ impl Connections {
                     self.try_next_target(now, link, "connection timed out".into())
                 }
                 Stage::Greeting => self.fail(link, handshake::NO_WELCOME.into()),
-                Stage::Open => unreachable!("an open connection has no deadline"),
+                Stage::AskingRelay | Stage::Open => unreachable!("these stages have no deadline"),
             }
         }
 
@@ -450,6 +483,37 @@ impl Connections {
         socket.set_nodelay(true)?;
         self.registry(link).register(&mut socket, Token(link.0.index()), BOTH)?;
         Ok(socket.into())
+    }
+
+    /// Returns the requests to relays that need a thread.
+    pub fn take_relay_requests(&mut self) -> Vec<RelayRequest> {
+        std::mem::take(&mut self.relay_requests)
+    }
+
+    /// Goes on with the socket from a [`RelayRequest`], as if it had just connected.
+    pub fn on_relayed(
+        &mut self,
+        now: Moment,
+        link: LinkId,
+        relayed: Result<TcpStream, ConnectionError>,
+    ) {
+        if self.get(link).is_none() {
+            return;
+        }
+
+        let register = |socket: TcpStream| {
+            socket.set_nonblocking(true)?;
+            let token = Token(link.0.index());
+            self.registry(link).register(&mut SourceFd(&socket.as_raw_fd()), token, BOTH)?;
+            io::Result::Ok(socket)
+        };
+        match relayed.and_then(|socket| register(socket).map_err(handshake::failed)) {
+            Ok(socket) => {
+                self.get(link).expect("it was just found").socket = Some(Arc::new(socket));
+                self.set_stage(link, Stage::Connecting(Vec::new()), now + CONNECT_MAX);
+            }
+            Err(why) => self.fail_with(link, why),
+        }
     }
 
     fn try_next_target(&mut self, now: Moment, link: LinkId, why: String) {
@@ -693,6 +757,7 @@ mod tests {
                 Moment(0),
                 LinkId(Key::first(index)),
                 Arc::from(*address),
+                None,
                 &hello(0, ""),
             );
         }
@@ -717,7 +782,7 @@ mod tests {
         let targets = listeners.each_ref().map(|it| it.local_addr().unwrap());
         let (mut connections, link) = (opening(&[]), LinkId(Key::first(0)));
         let tried = [false, false, false, false, true, true].map(|is_welcomed| {
-            connections.open(Moment(0), link, Arc::from("all:1"), &hello(0, ""));
+            connections.open(Moment(0), link, Arc::from("all:1"), None, &hello(0, ""));
             connections.on_lookup(Moment(0), "all:1", Ok(targets.to_vec()));
             let target = connections.get(link).unwrap().target.unwrap();
             if is_welcomed {

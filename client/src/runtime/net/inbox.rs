@@ -84,6 +84,11 @@ impl Inbox {
         }
     }
 
+    /// True if the buffer has the start of a frame whose rest has not arrived.
+    pub fn has_partial_frame(&self) -> bool {
+        self.filled > 0
+    }
+
     /// Appends decrypted bytes.
     pub fn append(&mut self, bytes: &[u8]) {
         self.make_room(bytes.len());

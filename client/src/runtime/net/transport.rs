@@ -16,6 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The maximum size of a token or a JWT, in bytes. A node limits the whole hello to 8 KiB.
 const TOKEN_BYTES_MAX: usize = 8_000;
+/// The number of relays that an administrative call tries.
+const RELAYS_MAX: usize = 2;
 
 /// The security settings for connecting to any node of a cluster: plain text, or TLS and a
 /// credential. It has no addresses, so it also serves for nodes that are discovered later.
@@ -34,7 +36,12 @@ const TOKEN_BYTES_MAX: usize = 8_000;
 /// # Ok::<(), client::Error>(())
 /// ```
 #[derive(Clone, Default)]
-pub struct Transport(Option<Arc<Mutex<Secure>>>);
+pub struct Transport {
+    secure: Option<Arc<Mutex<Secure>>>,
+    /// The addresses that last answered an administrative call, newest first. They relay the calls
+    /// to a node that cannot be reached.
+    relays: Arc<Mutex<Vec<String>>>,
+}
 
 struct Secure {
     access: Access,
@@ -71,7 +78,7 @@ pub(crate) struct Secured {
 impl Transport {
     /// Returns the transport for plain text without a credential.
     pub fn plain() -> Transport {
-        Transport(None)
+        Transport::default()
     }
 
     /// Returns a transport for TLS that presents `credentials`, such as a token, in each hello.
@@ -84,7 +91,7 @@ impl Transport {
 
     /// Returns whether connections use TLS.
     pub fn is_tls(&self) -> bool {
-        self.0.is_some()
+        self.secure.is_some()
     }
 
     /// Returns the connector and the current credentials, for a program that opens connections
@@ -105,7 +112,25 @@ impl Transport {
     }
 
     pub(crate) fn secure(access: Access, reload: Option<Reload>) -> Transport {
-        Transport(Some(Arc::new(Mutex::new(Secure { access, reload, file_error: None }))))
+        let secure = Secure { access, reload, file_error: None };
+        Transport { secure: Some(Arc::new(Mutex::new(secure))), ..Transport::default() }
+    }
+
+    /// Returns a transport with the same settings that knows no relay yet.
+    pub(crate) fn without_relays(&self) -> Transport {
+        Transport { secure: self.secure.clone(), relays: Arc::default() }
+    }
+
+    /// Records whether a direct connection to `address` has worked. Returns the addresses that may
+    /// serve as relays.
+    pub(crate) fn record_attempt(&self, address: &str, has_worked: bool) -> Vec<String> {
+        let mut relays = self.relays.lock().unwrap_or_else(PoisonError::into_inner);
+        relays.retain(|it| it != address);
+        if has_worked {
+            relays.insert(0, address.to_owned());
+            relays.truncate(RELAYS_MAX);
+        }
+        relays.clone()
     }
 
     /// Begins a TLS session with "host:port". Returns `None` for plain text.
@@ -132,7 +157,7 @@ impl Transport {
     }
 
     fn lock(&self) -> Option<MutexGuard<'_, Secure>> {
-        Some(self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(self.secure.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn refreshed(&self) -> Option<MutexGuard<'_, Secure>> {
