@@ -14,6 +14,16 @@ tests:
     promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetNodeNotReady", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
   - interval: 15s
     input_series:
+      - { series: 'tercet_node_sick{cause="stalled-disk"}', values: '0x40 1x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetNodeSick, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetNodeSick", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_node_clock_ahead_seconds', values: '0x40 1x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetClockSkew, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetClockSkew", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
       - { series: 'tercet_raft_serves{group="1"}', values: '1x40 0x40' }
     alert_rule_test: [{ eval_time: 9m, alertname: TercetGroupNotServed, exp_alerts: [] }]
     promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetGroupNotServed", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]

@@ -25,12 +25,28 @@ groups:
           description: Ask its /readyz, or read the last line of its log.
 
       - alert: TercetNodeNotReady
-        expr: tercet_node_ready == 0
+        expr: tercet_node_ready == 0 unless on (instance) tercet_node_sick == 1
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is not ready."
           description: Its /readyz says why. Restart no other node meanwhile.
+
+      - alert: TercetNodeSick
+        expr: tercet_node_sick == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is sick: {{ $labels.cause }}."
+          description: tercet status names the remedy. Restart no other node meanwhile.
+
+      - alert: TercetClockSkew
+        expr: tercet_node_clock_ahead_seconds != 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The wall clock of {{ $labels.instance }} differs from the majority's."
+          description: Check its time synchronization.
 
       - alert: TercetGroupNotServed
         expr: sum by (group) (tercet_raft_serves) == 0

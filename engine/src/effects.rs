@@ -257,6 +257,16 @@ pub enum Note {
         /// The rate by which the peer's clock is faster, in parts per million.
         ppm: i64,
     },
+    /// The engine has become sick, has another ailment, or has recovered.
+    Health {
+        /// The reason why it is sick, if it is.
+        ailment: Option<crate::health::Ailment>,
+    },
+    /// The node's wall clock differs from the majority's.
+    ClockSkew {
+        /// The milliseconds by which it is ahead.
+        ahead_ms: i64,
+    },
     /// The round-trip time to a peer is so long that followers' election timeouts may expire.
     SlowLink {
         /// The peer at the other end of the slow link.

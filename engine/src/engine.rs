@@ -30,6 +30,7 @@ mod tests;
 use crate::budget::ledger::Ledger;
 use crate::effects::{Effects, PageJob};
 use crate::entry;
+use crate::health::{Ailment, Monitor};
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Position};
 use crate::level::{Kinds, Level};
 use crate::limits::PAUSE_MIN;
@@ -243,6 +244,8 @@ pub struct Engine {
     /// The time at which the meta shard's leader next divides the budgets.
     plan_budgets_at: Time,
     liveness: Liveness,
+    monitor: Monitor,
+    skew: Option<nodes::Skew>,
     wake_at: Time,
     /// An input or a turn after this time shows that the process was paused.
     pause_suspected_after: Time,
@@ -328,6 +331,8 @@ impl Engine {
 
         let mut engine = Engine {
             scrub: Scrub::new(now + config.check_every),
+            monitor: Monitor::new(now, config.election_timeout_min, config.election_timeout_max),
+            skew: None,
             shared,
             config,
             shards: Shards::new(opened.shards),
@@ -466,6 +471,7 @@ impl Engine {
     fn on_resumed(&mut self, now: Time, effects: &mut Effects) {
         let since = self.pause_suspected_after.saturating_sub(PAUSE_MIN);
         self.pause_suspected_after = now + PAUSE_MIN;
+        self.monitor.on_resumed(now);
 
         let step = &mut Step { now, shared: &mut self.shared, effects };
         for shard in self.shards.touch_all() {
@@ -474,6 +480,10 @@ impl Engine {
     }
 
     fn on_tick(&mut self, now: Time, effects: &mut Effects) {
+        if now >= self.monitor.due_at {
+            self.assess_health(now, effects);
+        }
+
         let step = &mut Step { now, shared: &mut self.shared, effects };
         for shard in self.shards.touch_due(now) {
             shard.on_tick(step);
@@ -510,6 +520,9 @@ impl Engine {
         self.shared.conns.trail.drain_into(&mut effects.audit);
 
         self.run_background_work(now, effects);
+        if self.shared.links.has_work() {
+            self.send_queued_frames(now, effects);
+        }
 
         self.wake_at = self.next_timer();
 
@@ -557,7 +570,7 @@ impl Engine {
         self.do_periodic_work(now, effects);
         self.log_removals(now, effects);
         self.notify_subscribers(now, effects);
-        self.shared.peers.pulse(now, effects);
+        self.pulse(now, effects);
     }
 
     /// Reclaims WAL space, writes this iteration's records, and requests the segments that the WAL
@@ -567,6 +580,9 @@ impl Engine {
         self.reclaim(now, effects);
         self.write_batch(now, effects);
         self.mark_idle_wal(now, effects);
+        if effects.write.is_some() {
+            self.monitor.on_write_begun(now);
+        }
         self.shared.wal.take_wanted_segments(&mut |slot| effects.segments.push(slot));
     }
 
@@ -581,6 +597,7 @@ impl Engine {
             .min(for_clients)
             .min(self.drive_split_at)
             .min(self.plan_budgets_at)
+            .min(self.monitor.due_at)
     }
 
     /// Ends the iteration of the shard at `at`, and records its leader and its commit index.
@@ -632,6 +649,11 @@ impl Engine {
         self.wake_at = now;
     }
 
+    /// The reason why this engine is sick, if it is.
+    pub fn ailment(&self) -> Option<Ailment> {
+        self.monitor.report.verdict.ailment
+    }
+
     /// The time by which the engine needs an [`Input::Tick`].
     pub fn wake_at(&self) -> Time {
         self.wake_at
@@ -681,7 +703,9 @@ impl Engine {
     pub fn status(&self, now: Time) -> EngineStatus {
         EngineStatus {
             engine: self.config.engine,
-            groups: self.shards.status(now),
+            health: self.monitor.report,
+            clock_ahead_ms: self.skew.and_then(|skew| skew.ahead_ms),
+            groups: self.shards.status(now, &self.shared.fitness),
             lacking: self.lacking(),
             wal: self.shared.wal.status(),
             scrub: self.scrub_status(now),
@@ -701,6 +725,7 @@ impl Engine {
 
     fn on_peer_up(&mut self, now: Time, peer: NodeId, effects: &mut Effects) {
         self.on_link_up(now, peer, effects);
+        self.update_fitness(now);
 
         let step = &mut Step { now, shared: &mut self.shared, effects };
         for shard in self.shards.touch_all() {
@@ -710,6 +735,7 @@ impl Engine {
 
     fn on_peer_down(&mut self, now: Time, peer: NodeId, effects: &mut Effects) {
         self.on_link_down(peer, effects);
+        self.update_fitness(now);
 
         let step = &mut Step { now, shared: &mut self.shared, effects };
         for shard in self.shards.touch_all() {
@@ -794,6 +820,7 @@ impl Engine {
 
     fn on_synced(&mut self, now: Time, position: Position, effects: &mut Effects) {
         self.shared.wal.on_synced(position);
+        self.monitor.on_synced(now);
         self.finish_removals(effects);
         self.shared.held.release(position, &mut effects.peers);
 

@@ -28,6 +28,7 @@ pub mod raft;
 pub mod placement;
 pub mod machine;
 pub mod wal;
+pub mod health;
 mod peers;
 pub mod outage;
 pub mod timing;

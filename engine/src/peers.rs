@@ -16,10 +16,12 @@
 //!   drift approaches what a lease tolerates, reads use ReadIndex for at least [`DISTRUST`].
 
 mod drift;
+pub(crate) mod links;
 mod pairing;
 mod suspicion;
 
 use crate::effects::{Effects, Note};
+use crate::health::{Report, WallClock};
 use crate::ids::NodeId;
 use crate::level::Level;
 use crate::raft::ReadMode;
@@ -30,7 +32,7 @@ use drift::Drift;
 pub use pairing::Pairing;
 use suspicion::Suspicion;
 use wire::Header;
-use wire::peer::{ClientsFull, Pulse};
+use wire::peer::{ClientsFull, Pulse, Vitals};
 
 /// The interval between `Pulse` messages (heartbeats between engines), in nanoseconds.
 const PULSE_EVERY_NS: u64 = 100_000_000;
@@ -70,6 +72,8 @@ pub(crate) struct Peers {
     /// True if this engine has run out of slots for client connections. One closed connection does
     /// not clear it: `Peers::pulse` does, once enough slots are free for `is_full` to be false.
     pub is_exhausted: bool,
+    /// True if the next pulse is followed by this engine's health report.
+    pub is_report_due: bool,
     by_node: BTreeMap<NodeId, Peer>,
     /// The time at which the next pulse (heartbeat) is sent to the peers.
     pulse_at: Option<Time>,
@@ -87,6 +91,10 @@ struct Peer {
     /// The newest timestamp received from the peer, and its arrival time.
     heard: Option<(u64, Time)>,
     round_trip: Option<Duration>,
+    /// The peer's last health report over the current link.
+    report: Option<Report>,
+    /// The peer's wall clock in that report.
+    wall_clock: Option<WallClock>,
     /// The time until which the peer counts as having no room for more clients.
     full_until: Option<Time>,
     /// The number of consecutive slow round trips.
@@ -151,6 +159,7 @@ impl Peers {
     pub fn link(&mut self, now: Time, node: NodeId) {
         self.linked.insert(node);
         self.pulse_at = Some(now);
+        self.is_report_due = true;
         let peer = self.by_node.entry(node).or_default();
         *peer = Peer { suspicion: core::mem::take(&mut peer.suspicion), ..Peer::default() };
         peer.suspicion.begin(now);
@@ -164,6 +173,8 @@ impl Peers {
             Some(peer) if is_node => {
                 peer.level = None;
                 peer.heard = None;
+                peer.report = None;
+                peer.wall_clock = None;
             }
             _ => {
                 self.by_node.remove(&node);
@@ -188,6 +199,30 @@ impl Peers {
     /// The highest feature level that a peer is known to support.
     pub fn level(&self, node: NodeId) -> Level {
         self.by_node.get(&node).and_then(|peer| peer.level).unwrap_or(Level::OLDEST)
+    }
+
+    /// Records a linked peer's health report.
+    pub fn on_vitals(&mut self, now: Time, node: NodeId, message: &Vitals) {
+        if let Some(peer) = self.by_node.get_mut(&node).filter(|_| self.linked.contains(&node)) {
+            peer.report = Some(Report::of(message));
+            let unix_ms = message.unix_ms;
+            peer.wall_clock = (unix_ms > 0).then_some(WallClock { at: now, unix_ms });
+        }
+    }
+
+    /// A linked peer's last health report. An older version sends none.
+    pub fn report(&self, node: NodeId) -> Option<Report> {
+        self.by_node.get(&node)?.report
+    }
+
+    /// A linked peer's wall clock.
+    pub fn wall_clock(&self, node: NodeId) -> Option<WallClock> {
+        self.by_node.get(&node)?.wall_clock
+    }
+
+    /// The last round trip to a peer, or zero if none was measured.
+    pub fn round_trip(&self, node: NodeId) -> Duration {
+        self.by_node.get(&node).and_then(|peer| peer.round_trip).unwrap_or_default()
     }
 
     /// Records a peer's report that it has no room for more clients.
@@ -241,12 +276,9 @@ impl Peers {
         self.leases_distrusted_until = Some(now + DISTRUST);
     }
 
-    /// If a pulse (heartbeat) is due, sends it to the peers and updates the set of suspected peers.
-    pub fn pulse(&mut self, now: Time, effects: &mut Effects) {
-        if self.pulse_at.is_none_or(|at| now < at) {
-            return;
-        }
-
+    /// Sends the peers a pulse (heartbeat), and `vitals` if a report is due. Also updates the set
+    /// of suspected peers. Call it at [`Peers::wake_at`].
+    pub fn pulse(&mut self, now: Time, vitals: &Vitals, effects: &mut Effects) {
         // An engine that ran out of client slots recovers once it is no longer almost full.
         if !self.is_full {
             self.is_exhausted = false;
@@ -257,8 +289,13 @@ impl Peers {
         let next = Time((period_of(now.0) + 1) * PULSE_EVERY_NS);
         self.pulse_at = if self.by_node.is_empty() { None } else { Some(next) };
 
+        let is_report_due = core::mem::take(&mut self.is_report_due);
         for node in &self.linked {
             self.send_pulse(now, *node, effects);
+            if is_report_due {
+                let header = Header::new(Vitals::KIND, 0);
+                wire::frame(effects.peers.to(node.0), &header, |b| vitals.encode(b));
+            }
         }
 
         let silent = self.by_node.iter().filter(|(_, peer)| peer.suspicion.phi(now) >= SUSPECTED);

@@ -11,6 +11,10 @@ use alloc::vec::Vec;
 pub struct EngineStatus {
     /// The engine's number within its node, starting at 0.
     pub engine: u32,
+    /// The engine's measurements, and its verdict on itself.
+    pub health: crate::health::Report,
+    /// The milliseconds by which the node's wall clock is ahead of the majority's, if they differ.
+    pub clock_ahead_ms: Option<i64>,
     /// The status of each replica on this engine.
     pub groups: Vec<GroupStatus>,
     /// The number of Raft groups whose replica on this engine is missing, or does not yet have the
@@ -149,6 +153,8 @@ pub struct GroupStatus {
     pub leader: Option<NodeId>,
     /// The preferred leader.
     pub preferred: NodeId,
+    /// The reason why this replica leads in place of the preferred one, if it does.
+    pub leader_reason: Option<crate::health::Reason>,
     /// The time since a majority last confirmed this replica as leader. `None` unless the replica
     /// is the leader and has committed an entry in its term.
     pub confirmed: Option<Duration>,
@@ -214,10 +220,11 @@ impl GroupStatus {
         self.confirmed.is_some_and(|ago| ago <= self.quorum_timeout)
     }
 
-    /// True if a follower is healthy: it has replied recently, and is in the `Replicate` state.
+    /// True if a follower is healthy: it has replied recently, is in the `Replicate` state, and its
+    /// node is not sick.
     pub fn is_follower_healthy(&self, peer: &PeerStatus) -> bool {
         let heard = peer.silent.is_some_and(|silent| silent <= self.quorum_timeout * 2);
-        heard && peer.state == "replicate"
+        heard && peer.state == "replicate" && !peer.is_sick
     }
 }
 
@@ -230,11 +237,13 @@ pub struct PeerStatus {
     pub match_index: Index,
     /// The next index to send.
     pub next_index: Index,
-    /// "probe", "replicate", "snapshot", or "absent" if the node reports that it has no such
-    /// replica.
+    /// "probe", "replicate" or "snapshot". It is "absent" if the node reports that it has no such
+    /// replica, and "left-behind" while it gets only heartbeats because it is sick.
     pub state: &'static str,
     /// The time since the follower's last reply.
     pub silent: Option<Duration>,
+    /// True if the follower's node reports that it is sick.
+    pub is_sick: bool,
 }
 
 /// A replica's counters of cross-shard deadlock detection, since it was created.

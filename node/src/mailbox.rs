@@ -205,6 +205,15 @@ pub enum ToControl {
         /// message counts towards that limit until `permit` is dropped.
         permit: Arc<()>,
     },
+    /// A connection is to be relayed.
+    Relay {
+        /// The connection.
+        socket: Socket,
+        /// Its request.
+        request: RelayRequest,
+        /// Counts this message towards the limit on queued sockets.
+        permit: Arc<()>,
+    },
     /// Answer a roll call, in which another node says that its cluster expects a member at this
     /// node's address. The caller may belong to any cluster.
     RollCall {
@@ -230,6 +239,32 @@ pub enum ToControl {
         ticket: u64,
         /// The status of one engine.
         status: Box<EngineStatus>,
+    },
+}
+
+/// An admitted [`wire::peer::Relay`] or [`wire::peer::Relayed`], which has yet to be answered.
+pub struct RelayRequest {
+    /// The id of the request, which the reply echoes.
+    pub request: u64,
+    /// The member to which the connection leads.
+    pub node: engine::ids::NodeId,
+    /// The client's address.
+    pub caller: std::net::SocketAddr,
+    /// The way to the member.
+    pub way: RelayWay,
+}
+
+/// The place where a relayed connection goes on.
+pub enum RelayWay {
+    /// This node is the member. After the reply, the socket returns to this data thread as a new
+    /// connection.
+    Here(Post<ToCore>),
+    /// This node copies the bytes to and from another.
+    Onward {
+        /// The member's advertised address.
+        address: String,
+        /// The principal whose share of the relays the connection uses.
+        principal: wire::auth::PrincipalId,
     },
 }
 

@@ -1,8 +1,8 @@
 //! The budget of file descriptors: how the open-file limit is divided among files, HTTP and
 //! wire-protocol connections.
 //!
-//! Descriptors for files, peer links and HTTP are reserved first. The data threads share the rest
-//! equally, for the connections of clients.
+//! Descriptors for files, peer links, HTTP and relays are reserved first. The data threads share the
+//! rest equally, for the connections of clients.
 
 use node::net::{CLIENTS_MAX, ConnectionLimits, NEWCOMERS_MAX};
 use rustix::process::{Resource, getrlimit};
@@ -31,6 +31,11 @@ const PRINCIPALS_MIN: u64 = 4;
 /// The maximum number of principals with a gateway on one thread. Each gateway has a client, and
 /// may have a near cache.
 const PRINCIPALS_MAX: u64 = 256;
+/// A node relays at most one connection for every N of the open-file limit, where N is this value.
+/// Each has two descriptors.
+const RELAYS_ONE_IN: u64 = 64;
+/// The highest limit on relayed connections.
+const RELAYS_MAX: u64 = 4096;
 /// The number of descriptors per data thread, for its I/O rings and wake-up events.
 const FILES_OF_THREAD: u64 = 24;
 /// The number of descriptors per engine besides its WAL segments: for snapshots, directories, and
@@ -98,6 +103,11 @@ pub fn http_connections(files: u64) -> u32 {
     share.clamp(CONNECTIONS_MIN, CONNECTIONS_DEFAULT)
 }
 
+/// The limit on the connections that a node relays, for an open-file limit of `files`.
+pub fn relays(files: u64) -> u64 {
+    (files / RELAYS_ONE_IN).min(RELAYS_MAX)
+}
+
 /// The number of gateway threads: one per data thread, or fewer if the open-file limit `files` is
 /// too low.
 pub fn gateway_threads(files: u64, needs: Needs) -> u32 {
@@ -154,8 +164,9 @@ fn reserved_files(files: u64, needs: Needs) -> u64 {
     let gateways = gateway_sets(files, needs) * (principals(files, needs) + 1);
     let for_gateways = gateways * needs.files_per_gateway();
     let for_http_and_redis = u64::from(needs.http) + u64::from(needs.resp);
+    let for_relays = 2 * relays(files);
 
-    FILES_OF_NODE + for_engines + for_threads + for_gateways + for_http_and_redis
+    FILES_OF_NODE + for_engines + for_threads + for_gateways + for_http_and_redis + for_relays
 }
 
 /// Returns the node's number of sets of gateways: those of the gateway threads, and one for the

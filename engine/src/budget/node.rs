@@ -226,6 +226,33 @@ impl Room {
         room
     }
 
+    /// True if the node is short of memory or disk space, or would be after a little more growth.
+    /// Nodes of one size reach their limits at nearly the same time, and none of them is sick for
+    /// being the first.
+    pub fn has_little_room(&self) -> bool {
+        let Room { host, used, state_max, .. } = *self;
+        let state = used.state() + state_max / 32;
+        let largest_table = used.locks.max(used.sessions).max(used.records);
+        let stops_a_table = state > self.tables_stop_at() && largest_table > state_max / 32;
+
+        let resident = host.resident.saturating_add(host.memory / 8);
+        let swollen = Room { host: Measurement { resident, ..host }, ..*self };
+
+        self.shortage != Shortage::NONE
+            || state > state_max
+            || stops_a_table
+            || swollen.is_critical()
+            || self.disk_spare() < self.disk_margin() / 2
+    }
+
+    /// True if the node is short of memory, and its state would outgrow the rest by `growth` bytes
+    /// of snapshot. A decoded state is up to twice as large as its snapshot.
+    pub fn is_overwhelmed_by(&self, growth: u64) -> bool {
+        let state = self.used.state();
+        state > self.state_max - self.state_max / 64
+            && growth > self.host.memory.saturating_sub(state) / 2
+    }
+
     /// The size of the state at which locks, sessions and idempotency records stop growing. They
     /// stop before keys and messages do, because they have no budget of their own.
     fn tables_stop_at(&self) -> u64 {

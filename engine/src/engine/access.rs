@@ -7,6 +7,7 @@
 
 use super::Engine;
 use crate::effects::Effects;
+use crate::health::WallClock;
 use crate::ids::{ConnId, GroupId, SessionId};
 use crate::shard::Caller;
 use crate::shard::clients::access::{Applicant, Lapsed, Rejection, Sender, TenantId};
@@ -178,7 +179,8 @@ impl Engine {
     /// Records a wall clock reading, which arrives about once a second, and does the periodic work
     /// of access control.
     pub(super) fn on_calendar(&mut self, now: Time, unix_ms: u64, effects: &mut Effects) {
-        self.shared.wall_clock = Some((now, unix_ms));
+        self.shared.wall_clock = Some(WallClock { at: now, unix_ms });
+        self.agree_on_wall_clock(now);
         if self.follows_meta_leader() {
             self.meta_heard_at = now;
         }
@@ -196,7 +198,7 @@ impl Engine {
 
     /// Authenticates every connection again, because the policy has changed.
     pub(super) fn on_policy(&mut self, effects: &mut Effects) {
-        let unix_ms = self.shared.wall_clock.map_or(0, |(_, unix_ms)| unix_ms);
+        let unix_ms = self.shared.wall_clock.map_or(0, |clock| clock.unix_ms);
         let lapsed = self.shared.conns.access.on_policy(self.meta.policy(), unix_ms);
         self.close_lapsed(lapsed, effects);
     }

@@ -9,6 +9,11 @@
 //! A leader announces itself to the nodes without a replica of its group ([`Leads`]), so that they
 //! can redirect clients.
 
+mod health;
+mod links;
+
+pub(super) use health::Skew;
+
 use super::splits::is_split_message;
 use super::{Engine, KnownGroup, wanted_placement};
 use crate::effects::{Effects, Note, Outdated};
@@ -27,6 +32,7 @@ use wire::peer::{
 use wire::peer::{
     ClientsFull, ExpiryClocks, OutageAsk, OutageReply, Probe, Pulse, Snapshot, Stray,
 };
+use wire::peer::{Fragment, LinkAck, LinkMark, ReplicaSize, Vitals};
 use wire::peer::{PageCensus, PageMissing, Rebuild, StateHash};
 use wire::{Header, Kind, WireError};
 
@@ -61,15 +67,10 @@ impl Engine {
             FeatureLevel::KIND => {
                 self.on_peer_level(now, peer, Level(FeatureLevel::view(body)?.newest));
             }
-            Pulse::KIND => {
-                let timeout_min = self.timeout_towards(peer);
-                self.shared.peers.on_pulse(now, peer, &Pulse::view(body)?, timeout_min, effects);
-                if self.should_offload_clients(now) {
-                    // This engine can accept no more client connections, so it should hand the
-                    // leadership of its groups to peers. Wake all shards, because one that is
-                    // suspended as idle would not start that transfer.
-                    for _touched in self.shards.touch_all() {}
-                }
+            Pulse::KIND => self.on_pulse(now, peer, &Pulse::view(body)?, effects),
+            Vitals::KIND => self.on_vitals(now, peer, &Vitals::view(body)?, effects),
+            LinkMark::KIND | LinkAck::KIND | Fragment::KIND => {
+                self.on_link_message(now, peer, header, body, effects)?;
             }
             ClientsFull::KIND => self.shared.peers.on_full(now, peer, &ClientsFull::view(body)?),
             Nodes::KIND => self.on_nodes(Nodes::view(body)?.nodes, effects),
@@ -82,7 +83,7 @@ impl Engine {
                 let query = Stray::view(body)?;
                 self.with_shard(now, group, effects, |it, step| it.on_orphan(step, peer, &query));
             }
-            StateHash::KIND | Rebuild::KIND => {
+            StateHash::KIND | Rebuild::KIND | ReplicaSize::KIND => {
                 self.on_check_message(now, peer, header, body, effects)?;
             }
             PageAsk::KIND | PageGive::KIND | PageCensus::KIND | PageMissing::KIND => {
@@ -113,7 +114,19 @@ impl Engine {
         Ok(())
     }
 
-    /// Handles a replica's hash of its state, or its request to be rebuilt.
+    fn on_pulse(&mut self, now: Time, peer: NodeId, pulse: &Pulse, effects: &mut Effects) {
+        let timeout_min = self.timeout_towards(peer);
+        self.shared.peers.on_pulse(now, peer, pulse, timeout_min, effects);
+
+        if self.should_offload_clients(now) {
+            // This engine can accept no more client connections, so it should hand the leadership
+            // of its groups to peers. Wake all shards, because one that is suspended as idle would
+            // not start that transfer.
+            for _touched in self.shards.touch_all() {}
+        }
+    }
+
+    /// Handles a replica's hash of its state, its size, or its request to be rebuilt.
     fn on_check_message(
         &mut self,
         now: Time,
@@ -128,6 +141,9 @@ impl Engine {
             self.with_shard(now, group, effects, |shard, step| {
                 shard.replica.on_state_hash(step, peer, &hash)
             });
+        } else if header.kind == ReplicaSize::KIND {
+            let size = ReplicaSize::view(body)?;
+            self.with_shard(now, group, effects, |it, _| it.replica.on_replica_size(peer, size));
         } else {
             let request = Rebuild::view(body)?;
             self.with_shard(now, group, effects, |it, step| it.on_rebuild(step, peer, &request));
@@ -253,6 +269,7 @@ impl Engine {
         for shard in self.shards.touch_all() {
             shard.replica.set_placement(&self.placement[shard.group().0 as usize]);
         }
+        self.update_fitness(self.shared.conns.latencies.now);
 
         self.pass_on_meta(effects);
     }
@@ -307,6 +324,7 @@ impl Engine {
     /// missed.
     pub(super) fn on_link_up(&mut self, now: Time, peer: NodeId, effects: &mut Effects) {
         self.shared.peers.link(now, peer);
+        self.open_link(peer);
         self.broadcast_at = now;
 
         if self.meta.epoch() > 0 {
@@ -320,6 +338,7 @@ impl Engine {
     pub(super) fn on_link_down(&mut self, peer: NodeId, effects: &mut Effects) {
         let is_node = self.meta.node(peer).is_some();
         self.shared.peers.unlink(peer, is_node);
+        self.shared.links.close(peer);
         self.shared.rooms.on_down(peer);
 
         for group in self.groups() {
@@ -404,6 +423,7 @@ impl Engine {
             }
         }
         self.ask_for_rebuilds(now, effects);
+        self.report_replica_sizes(effects);
 
         // Set the timer first, because the two calls below may move it to an earlier time.
         self.broadcast_at = now + LEADS_EVERY;

@@ -257,6 +257,12 @@ impl Engine {
             return false;
         }
 
+        // A node that was left behind for lack of memory may have no room for today's state.
+        let growth = bytes.saturating_sub(self.shards[at].replica.footprint().state());
+        if self.shared.rooms.own.is_overwhelmed_by(growth) {
+            return true;
+        }
+
         if self.must_take_turns_on_disk(bytes) || self.must_take_turns_in_memory(bytes) {
             return true;
         }

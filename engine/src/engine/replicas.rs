@@ -156,7 +156,8 @@ impl Engine {
         let leaders = || self.shards.iter().filter(|it| it.raft().is_leader());
         let state = self.shared.rooms.own.used.state() / u64::from(self.config.engines);
         let budget = LogBudget::new(self.config.log_bytes, state, leaders().map(held));
-        self.shared.throttle.rate = budget.rate(leaders().map(|it| it.replica.lag_bytes()).sum());
+        let lag_bytes = leaders().map(|it| it.replica.lag_bytes()).sum();
+        self.shared.throttle.rate = budget.rate(lag_bytes);
 
         for at in 0..self.shards.len() {
             let held = held(&self.shards[at]);

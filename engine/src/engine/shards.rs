@@ -4,6 +4,7 @@
 //! nothing. All mutable access goes through the `touch` methods, which mark the shard as due.
 
 use crate::effects::PeerOutbox;
+use crate::health::Fitness;
 use crate::ids::{self, GroupId, NodeId};
 use crate::raft::{Message, Quiet};
 use crate::shard::Shard;
@@ -114,6 +115,12 @@ impl Shards {
 
     pub fn iter(&self) -> impl Iterator<Item = &Shard> {
         self.shards.iter()
+    }
+
+    /// The shards that are not suspended.
+    pub fn awake(&self) -> impl Iterator<Item = &Shard> {
+        let pairs = self.schedules.iter().zip(&self.shards);
+        pairs.filter(|(schedule, _)| schedule.suspension.is_none()).map(|(_, shard)| shard)
     }
 
     /// Marks a shard as due for processing, and returns it for modification.
@@ -238,9 +245,10 @@ impl Shards {
     }
 
     /// The status of every shard.
-    pub fn status(&self, now: Time) -> Vec<GroupStatus> {
+    pub fn status(&self, now: Time, fitness: &Fitness) -> Vec<GroupStatus> {
         let each = self.schedules.iter().zip(&self.shards).map(|(schedule, shard)| {
             let mut status = shard.status(now);
+            shard.replica.add_health(&mut status, fitness);
             if let Some(Quiet::Leads(quiet)) = &schedule.suspension {
                 status.confirmed = shard.raft().confirmed_ago(now, Some(quiet));
                 for peer in &mut status.peers {

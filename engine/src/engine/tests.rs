@@ -16,6 +16,7 @@ mod notifications;
 mod reserve;
 mod restarts;
 mod room;
+mod schedules;
 mod script;
 mod settings;
 mod siblings;

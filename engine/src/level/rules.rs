@@ -157,4 +157,8 @@ rules! {
     subscribers: SUBSCRIBERS = 24,
     /// The engines of a node may commit in groups, through a [journal](crate::wal::journal).
     group_commit: GROUP_COMMIT = 24,
+    /// The meta shard stores cordoned nodes and pinned leaders.
+    chosen_leaders: CHOSEN_LEADERS = 24,
+    /// A schedule's next tick may move back, after the wall clock has.
+    rewound_ticks: REWOUND_TICKS = 24,
 }

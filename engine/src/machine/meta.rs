@@ -9,7 +9,8 @@
 //! snapshot    magic "TCMM" | version u32 | level u32, from version 3 on | epoch u64 | cluster id 16 | shards u32
 //!             | nodes u32 | nodes x META_NODE | policy length u32 | policy, both from version 4 on
 //!             | settings and placement (see `growth.rs`), from version 5 on
-//!             | the Redis layout (see `resp_layout.rs`), from version 7 on | CRC-32C u32 of all before it
+//!             | the Redis layout (see `resp_layout.rs`), from version 7 on
+//!             | cordons and pins (see `leadership.rs`), from version 8 on | CRC-32C u32 of all before it
 //! ```
 //!
 //! Integers are little-endian. The initial members are recorded at bootstrap. Later changes are
@@ -29,11 +30,13 @@ mod changes;
 mod growth;
 #[cfg(test)]
 mod growth_tests;
+mod leadership;
 mod redirects;
 mod resp_layout;
 
 pub use changes::{Configured, Refusal, sum_by_node};
 pub use growth::{write_profile, write_split};
+pub use leadership::Leadership;
 pub use redirects::{read_node_ids, write_redirect};
 pub use resp_layout::RespLayout;
 
@@ -70,8 +73,10 @@ const VERSION_GROWTH: u32 = 5;
 const VERSION_PAUSE: u32 = 6;
 /// The snapshot format that adds the layout of the Redis databases.
 const VERSION_RESP_LAYOUT: u32 = 7;
+/// The snapshot format that adds the operator's choices of leaders.
+const VERSION_LEADERSHIP: u32 = 8;
 /// The newest snapshot format.
-const VERSION: u32 = VERSION_RESP_LAYOUT;
+const VERSION: u32 = VERSION_LEADERSHIP;
 /// The maximum length of a node's address, in bytes.
 const ADDRESS_BYTES_MAX: usize = 512;
 
@@ -111,6 +116,7 @@ pub struct Meta {
     settings: Settings,
     growth: Option<Growth>,
     resp_layout: RespLayout,
+    leadership: Leadership,
 }
 
 impl Default for Meta {
@@ -132,6 +138,7 @@ impl Meta {
             settings: Settings::default(),
             growth: None,
             resp_layout: RespLayout::default(),
+            leadership: Leadership::default(),
         }
     }
 
@@ -196,7 +203,8 @@ impl Meta {
         let leader_zone = String::new();
         let settings = Settings { cache_total_bytes: 0, leader_zone, ..self.settings };
         let epoch = self.epoch + 1;
-        Meta { cluster, shards, epoch, nodes, settings, growth: None, ..self.clone() }
+        let leadership = Leadership::default();
+        Meta { cluster, shards, epoch, nodes, settings, growth: None, leadership, ..self.clone() }
     }
 
     /// Applies the next entry of the meta shard's log, and returns its outcome. An entry that
@@ -407,6 +415,7 @@ impl Meta {
             Some(known) if known.standing == Standing::In => Err(Code::NodeInUse),
             Some(_) => {
                 self.nodes.remove(&node);
+                self.leadership.forget(node);
                 if let Some(growth) = &mut self.growth {
                     growth.profiles.remove(&node);
                 }
@@ -455,6 +464,7 @@ impl Meta {
             (Level::SCALING, VERSION_GROWTH),
             (Level::LENDING, VERSION_PAUSE),
             (Level::LAYOUTS, VERSION_RESP_LAYOUT),
+            (Level::CHOSEN_LEADERS, VERSION_LEADERSHIP),
         ]);
         out.put_u32(version);
         if version >= VERSION_LEVELS {
@@ -479,6 +489,9 @@ impl Meta {
         }
         if version >= VERSION_RESP_LAYOUT {
             self.resp_layout.write(out);
+        }
+        if version >= VERSION_LEADERSHIP {
+            self.leadership.write(out);
         }
 
         let sum = wire::crc::sum(&out[start..]);
@@ -544,6 +557,9 @@ impl Meta {
         }
         if version >= VERSION_RESP_LAYOUT {
             meta.resp_layout = RespLayout::read(from)?;
+        }
+        if version >= VERSION_LEADERSHIP {
+            meta.leadership = Leadership::read(from)?;
         }
         Ok(meta)
     }

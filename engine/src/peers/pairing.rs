@@ -10,14 +10,15 @@
 //! - All frames of one group take the same link, so they keep their order.
 
 use wire::header::HEADER_BYTES;
-use wire::peer::{ClientsFull, ExpiryClocks, FeatureLevel, Leads, NodeRoom, Nodes, Pulse};
+use wire::peer::{ClientsFull, ExpiryClocks, FeatureLevel, Leads, NodeRoom, Nodes, Pulse, Vitals};
 use wire::topology::engine_of_group;
 use wire::{Header, Kind};
 
 /// The frame kinds that concern a whole engine rather than one group. Every linked engine gets a
 /// copy, and ignores any rows about groups that it does not host.
-const ENGINE_WIDE: [Kind; 6] = [
+const ENGINE_WIDE: [Kind; 7] = [
     Pulse::KIND,
+    Vitals::KIND,
     ClientsFull::KIND,
     NodeRoom::KIND,
     FeatureLevel::KIND,

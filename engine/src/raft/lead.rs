@@ -2,7 +2,7 @@
 
 use super::follow::ACKNOWLEDGED;
 use super::output::{Body, Hold, Output};
-use super::progress::{Due, Progress, ProgressState, Sending};
+use super::progress::{Due, LeftBehind, Progress, ProgressState, Sending};
 use super::role::{Leader, Role, Transfer};
 use super::{Raft, Refused};
 use crate::entry::{ENTRY_HEADER_BYTES, EntryHeader};
@@ -215,9 +215,8 @@ impl Raft {
             leader.transfer = None;
         }
 
-        let snapshot_bytes = leader.offer.map_or(0, |offer| offer.total);
         for follower in &mut leader.followers {
-            follower.retry_stalled_snapshot(now, self.election_timeout_max, snapshot_bytes);
+            follower.review_stalled_snapshot(now, self.election_timeout_max);
         }
     }
 
@@ -456,7 +455,8 @@ impl Raft {
             ProgressState::Snapshot(_) => leader.snapshot_begun_index,
         };
 
-        let chosen = leader.followers.iter().filter(|f| is_chosen(f));
+        let kept_for = leader.followers.iter().filter(|f| f.left_behind != Some(LeftBehind::Full));
+        let chosen = kept_for.filter(|f| is_chosen(f));
         chosen.filter_map(needs).min().unwrap_or(self.applied)
     }
 
@@ -501,6 +501,11 @@ impl Raft {
         self.report_leader(out);
     }
 
+    /// Makes this replica campaign only after the others have had their chance, or like them again.
+    pub fn set_reluctant(&mut self, is_reluctant: bool) {
+        self.is_reluctant = is_reluctant;
+    }
+
     /// True if this replica is barred from leading.
     pub fn is_barred(&self) -> bool {
         self.is_barred
@@ -539,6 +544,7 @@ impl Raft {
         self.progress().iter().filter(move |follower| {
             follower.is_voter()
                 && !follower.is_barred
+                && follower.left_behind.is_none()
                 && follower.state == ProgressState::Replicate
                 && follower.is_heard(now, self.election_timeout_max)
                 && self.log.bytes_after(follower.matched) <= lag_max
@@ -560,8 +566,10 @@ impl Progress {
         match self.state {
             // Leave the `Probe` state only on a reply to the probe itself. `echo` is the send time
             // of the message being answered. If it is stale, that message was sent before the
-            // probe.
-            ProgressState::Probe(_) if echo >= self.stale_before => self.replicate(),
+            // probe. A follower that is held answers heartbeats, which name no entry.
+            ProgressState::Probe(_) if echo >= self.stale_before && !self.is_held() => {
+                self.replicate();
+            }
             ProgressState::Snapshot(_) if self.matched.next() >= first => {
                 self.probe(self.matched.next(), Due::Now);
             }
@@ -577,19 +585,6 @@ impl Progress {
             Some(agreed) if agreed >= self.matched => self.probe(agreed.next(), Due::NowWithEntry),
             _ if self.matched >= first.prev() => self.probe(self.matched.next(), Due::Now),
             _ => self.state = ProgressState::Snapshot(Sending::Wanted),
-        }
-    }
-
-    /// Resumes a stalled snapshot transfer from the last acknowledged byte. If the follower has the
-    /// whole snapshot but has not reported installing it, resends the last byte to prompt a reply.
-    fn retry_stalled_snapshot(&mut self, now: Time, timeout: Duration, total: u64) {
-        if let ProgressState::Snapshot(Sending::Pieces { received, sent, moved_at, .. }) =
-            &mut self.state
-            && now.since(*moved_at) > timeout
-        {
-            assert!(*received <= total, "the received bytes fit the snapshot");
-            *sent = (*received).min(total.saturating_sub(1));
-            *moved_at = now;
         }
     }
 }

@@ -105,7 +105,7 @@ pub use output::{
     AppendRange, Body, Event, Hold, Install, Outgoing, Output, Persist, SnapshotPiece,
 };
 pub use persistent::{PersistentState, RestoreError};
-pub use progress::Progress;
+pub use progress::{LeftBehind, Progress};
 pub use quiet::Quiet;
 pub use reads::{Read, ReadMode};
 
@@ -265,6 +265,8 @@ pub struct Raft {
     second_leader_term: Term,
     /// True if this replica must not lead. See [`Raft::set_barred`].
     is_barred: bool,
+    /// True if another replica should win an election. See [`Raft::set_reluctant`].
+    is_reluctant: bool,
     /// The connected peers.
     links: Vec<NodeId>,
     /// The term and leader last reported in an `Event::Leader`.
@@ -413,6 +415,7 @@ impl Raft {
             conflict: None,
             second_leader_term: Term::ZERO,
             is_barred: false,
+            is_reluctant: false,
             links: Vec::new(),
             reported: (Term::ZERO, None),
             now,
@@ -569,7 +572,8 @@ impl Raft {
     /// campaign sooner than it would vote, so the random timeout is shifted to a range that starts
     /// at the stickiness period.
     fn campaign_delay(&self) -> Duration {
-        self.election_timeout + (self.stickiness() - self.election_timeout_min)
+        let delay = self.election_timeout + (self.stickiness() - self.election_timeout_min);
+        if self.is_reluctant { delay + self.election_timeout_max } else { delay }
     }
 
     /// The time of the next campaign, which is never within the stickiness period.

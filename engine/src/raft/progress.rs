@@ -61,6 +61,20 @@ pub struct Progress {
     pub(super) is_reverted: bool,
     /// True if the follower has said that it must not lead.
     pub(super) is_barred: bool,
+    /// True while earlier messages to the follower wait for its link.
+    pub(super) is_queued: bool,
+    /// The reason why the follower is left behind, if it is.
+    pub left_behind: Option<LeftBehind>,
+}
+
+/// The reason why a leader sends a follower only heartbeats.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LeftBehind {
+    /// The follower cannot store entries now. The log is kept for it.
+    Stalled,
+    /// The follower has no room for a larger state. The log is not kept for it, so it catches up
+    /// from a snapshot, whose size it can check.
+    Full,
 }
 
 /// A follower's replication state.
@@ -99,9 +113,24 @@ pub enum Sending {
         received: u64,
         /// The number of bytes sent so far.
         sent: u64,
-        /// The time at which the snapshot transfer last advanced or was retried.
+        /// The time at which the snapshot transfer last advanced or was resumed.
         moved_at: Time,
+        /// The leader's knowledge of where the follower is.
+        flow: Flow,
     },
+}
+
+/// A leader's knowledge of the offset at which a follower needs the next piece. To learn it, the
+/// leader sends an empty piece, which arrives after all others. So no piece is sent again unless
+/// it is known to be lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Flow {
+    /// The offset is unknown, and the next flush asks for it.
+    Unknown,
+    /// The leader has asked, and asks again with each heartbeat.
+    Asked,
+    /// The offset is known, and pieces are sent.
+    Open,
 }
 
 impl Progress {
@@ -122,6 +151,8 @@ impl Progress {
             matched_at_rejection: Index::ZERO,
             is_reverted: false,
             is_barred: false,
+            is_queued: false,
+            left_behind: None,
         }
     }
 
@@ -156,10 +187,23 @@ impl Progress {
         matches!(self.state, ProgressState::Snapshot(_))
     }
 
+    /// True if the follower gets only heartbeats.
+    #[inline]
+    pub(super) fn is_held(&self) -> bool {
+        self.is_queued || self.left_behind.is_some()
+    }
+
+    /// True if the follower needs a snapshot, and can take one. A snapshot costs CPU and memory,
+    /// so a follower that has not replied within `timeout` gets none.
+    pub(super) fn awaits_snapshot(&self, now: Time, timeout: Duration) -> bool {
+        self.needs_snapshot() && self.left_behind.is_none() && self.is_heard(now, timeout)
+    }
+
     /// The state's display name.
     pub fn state_name(&self) -> &'static str {
         match self.state {
             _ if self.is_absent() => "absent",
+            _ if self.left_behind.is_some() => "left-behind",
             ProgressState::Probe(_) => "probe",
             ProgressState::Replicate => "replicate",
             ProgressState::Snapshot(_) => "snapshot",

@@ -3,11 +3,11 @@
 
 use super::log::Log;
 use super::output::{AppendRange, Body, Event, Hold, Output, SnapshotPiece};
-use super::progress::{Due, Progress, ProgressState, Sending};
+use super::progress::{Due, Flow, LeftBehind, Progress, ProgressState, Sending};
 use super::role::{Offer, Role};
 use super::{Limits, Raft};
 use crate::ids::{Index, NodeId, Term};
-use crate::time::Time;
+use crate::time::{Duration, Time};
 use wire::peer;
 
 /// The values that a leader uses for all followers while it builds the outgoing messages of one
@@ -46,8 +46,7 @@ impl Raft {
         for follower in &mut leader.followers {
             round.replicate_to(follower, out);
 
-            // A snapshot costs CPU and memory, so an unresponsive follower gets none.
-            if follower.needs_snapshot() && follower.is_heard(now, timeout) {
+            if follower.awaits_snapshot(now, timeout) {
                 round.send_snapshot_if_offered(follower, now, out);
                 first_needing_snapshot.get_or_insert(follower.node);
             }
@@ -61,6 +60,41 @@ impl Raft {
         }
 
         self.advance_leadership_transfer(out);
+    }
+
+    /// Reports that messages to a follower wait for its link, or no longer do. Meanwhile it gets
+    /// only heartbeats, which may overtake them.
+    pub fn set_queued(&mut self, node: NodeId, is_queued: bool) {
+        let now = self.now;
+        let Some(follower) = self.progress_mut(node) else { return };
+        follower.is_queued = is_queued;
+
+        // A snapshot transfer that waits for the link is not stalled.
+        if let ProgressState::Snapshot(Sending::Pieces { moved_at, .. }) = &mut follower.state {
+            *moved_at = now;
+        }
+    }
+
+    /// Leaves a follower behind, or lets it catch up again.
+    pub fn set_left_behind(&mut self, node: NodeId, left_behind: Option<LeftBehind>) {
+        let stale_before = match &self.role {
+            Role::Leader(leader) => leader.last_stamp + Duration::from_nanos(1),
+            _ => return,
+        };
+        let Some(follower) = self.progress_mut(node) else { return };
+        let is_resumed = follower.left_behind.is_some() && left_behind.is_none();
+        follower.left_behind = left_behind;
+
+        // The follower may have dropped the last entries that it was sent.
+        if is_resumed && !follower.needs_snapshot() {
+            follower.stale_before = stale_before;
+            follower.probe(follower.next, Due::Now);
+        }
+    }
+
+    fn progress_mut(&mut self, node: NodeId) -> Option<&mut Progress> {
+        let Role::Leader(leader) = &mut self.role else { return None };
+        leader.followers.iter_mut().find(|follower| follower.node == node)
     }
 
     /// Asks the caller for a snapshot to send to `follower`, at most once per election timeout.
@@ -107,18 +141,19 @@ impl Round<'_> {
             return;
         }
 
+        let is_held = follower.is_held();
         match follower.state {
-            ProgressState::Probe(due) => self.send_probe(follower, due, out),
+            ProgressState::Probe(due) if !is_held => self.send_probe(follower, due, out),
             // Here the heartbeat names the last entry sent. A follower that lacks that entry
             // rejects it, which reveals a lost append.
-            ProgressState::Replicate => {
+            ProgressState::Replicate if !is_held => {
                 self.send_entries(follower, out);
                 if self.is_heartbeat_due {
                     self.send_empty_append(follower, out);
                 }
             }
-            // This follower cannot continue from the log, so its heartbeat names no entry.
-            ProgressState::Snapshot(_) => {
+            // This follower is known to lack entries, so its heartbeat names none.
+            _ => {
                 if self.is_heartbeat_due {
                     self.send_bare_heartbeat(follower, out);
                 }
@@ -213,7 +248,9 @@ impl Round<'_> {
     /// transfer as an event.
     fn send_snapshot_if_offered(&self, follower: &mut Progress, now: Time, out: &mut Output) {
         let has_begun = self.begin_snapshot(follower, now);
-        self.send_pieces(follower, out);
+        if !follower.is_queued {
+            self.send_pieces(follower, out);
+        }
         if has_begun {
             out.events.push(Event::SnapshotSent { to: follower.node });
         }
@@ -227,38 +264,56 @@ impl Round<'_> {
         }
         let Some(offer) = self.usable_offer() else { return false };
 
-        let sending = Sending::Pieces { index: offer.index, received: 0, sent: 0, moved_at: now };
-        follower.state = ProgressState::Snapshot(sending);
-        follower.stale_before = self.stamp;
+        follower.state = ProgressState::Snapshot(Sending::Pieces {
+            index: offer.index,
+            received: 0,
+            sent: 0,
+            moved_at: now,
+            flow: Flow::Unknown,
+        });
         true
     }
 
-    /// Sends the next pieces of a snapshot transfer that has begun, up to the limit on bytes in
-    /// flight.
+    /// Asks where a snapshot transfer must continue, or sends its next pieces up to the limit on
+    /// bytes in flight.
     fn send_pieces(&self, follower: &mut Progress, out: &mut Output) {
         let Some(offer) = self.offer else { return };
-        let ProgressState::Snapshot(Sending::Pieces { received, sent, .. }) = &mut follower.state
+        let ProgressState::Snapshot(Sending::Pieces { received, sent, flow, .. }) =
+            &mut follower.state
         else {
             return;
         };
-
-        while *sent < offer.total
-            && sent.saturating_sub(*received) < self.limits.piece_bytes_in_flight as u64
-        {
-            let length = (offer.total - *sent).min(self.limits.piece as u64);
+        let mut send = |offset: u64, length: u64| {
             let piece = SnapshotPiece {
                 term: self.term,
                 index: offer.index,
                 index_term: offer.term,
                 sent_at: self.stamp.0,
-                offset: *sent,
+                offset,
                 length: usize::try_from(length).expect("a piece is small"),
                 total: offer.total,
             };
             out.send(follower.node, Hold::Now, Body::Snapshot(piece));
+        };
 
-            *sent += length;
-            assert!(*sent <= offer.total, "a snapshot's last piece ends it");
+        match flow {
+            Flow::Unknown => {
+                follower.stale_before = self.stamp;
+                *flow = Flow::Asked;
+                send(*sent, 0);
+            }
+            Flow::Asked if self.is_heartbeat_due => send(*sent, 0),
+            Flow::Asked => {}
+            Flow::Open => {
+                while *sent < offer.total
+                    && sent.saturating_sub(*received) < self.limits.piece_bytes_in_flight as u64
+                {
+                    let length = (offer.total - *sent).min(self.limits.piece as u64);
+                    send(*sent, length);
+                    *sent += length;
+                }
+            }
         }
+        assert!(*sent <= offer.total, "a snapshot's last piece ends it");
     }
 }

@@ -2,7 +2,7 @@
 
 use super::conflict::Screening;
 use super::output::{Install, Output, Persist};
-use super::progress::{Due, Progress, ProgressState, Sending};
+use super::progress::{Due, Flow, Progress, ProgressState, Sending};
 use super::role::{Follower, Offer, Receiving, Role};
 use super::{Configuration, Raft};
 use crate::ids::{Index, NodeId, Term};
@@ -72,7 +72,8 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(offer) = &mut leader.offer else { return };
 
-        if is_offer_needed(&leader.followers, now, self.election_timeout_max) {
+        let timeout = self.election_timeout_max;
+        if leader.followers.iter().any(|follower| follower.awaits_snapshot(now, timeout)) {
             offer.needed_at = now;
         } else if now.since(offer.needed_at) > IDLE_MAX {
             self.withdraw_offer();
@@ -101,6 +102,13 @@ impl Raft {
         }
     }
 
+    /// Reports that the next piece of an incoming snapshot may be waiting for the leader's link.
+    pub fn on_pieces_delayed(&mut self, now: Time) {
+        if let Role::Follower(Follower { receiving: Some(receiving), .. }) = &mut self.role {
+            receiving.last_piece_at = now;
+        }
+    }
+
     /// Advances or rewinds a snapshot transfer to the offset that the follower reports.
     ///
     /// Unlike an append reply, this reply does not confirm leadership. It does not name the
@@ -124,7 +132,7 @@ impl Raft {
         let Some(follower) = leader.followers.iter_mut().find(|f| f.node == from) else { return };
         let offered_bytes = leader.offer.map_or(0, |offer| offer.total);
         if m.received <= offered_bytes {
-            follower.on_pieces_received(self.now, m, leader.last_stamp);
+            follower.on_pieces_received(self.now, m);
         }
     }
 
@@ -243,17 +251,11 @@ impl Raft {
     }
 }
 
-/// True if a follower that has replied within `timeout` is waiting for a snapshot or receiving one.
-fn is_offer_needed(followers: &[Progress], now: Time, timeout: Duration) -> bool {
-    let needs = |f: &Progress| f.needs_snapshot() && f.is_heard(now, timeout);
-    followers.iter().any(needs)
-}
-
 impl Progress {
     /// Moves this follower's snapshot transfer to the offset in its reply, unless the reply is
-    /// about another snapshot. `stamp` is the timestamp of the leader's newest messages.
-    fn on_pieces_received(&mut self, now: Time, m: &peer::SnapshotReply, stamp: Time) {
-        let ProgressState::Snapshot(Sending::Pieces { index, received, sent, moved_at }) =
+    /// about another snapshot.
+    fn on_pieces_received(&mut self, now: Time, m: &peer::SnapshotReply) {
+        let ProgressState::Snapshot(Sending::Pieces { index, received, sent, moved_at, flow }) =
             &mut self.state
         else {
             return;
@@ -262,25 +264,32 @@ impl Progress {
             return;
         }
 
-        let has_advanced = m.received > *received;
-        let lacks_sent_bytes = m.received < *sent;
-        // A reply to a message from before the last start or rewind says nothing about the pieces
-        // that were sent since.
-        let is_current_reply = Time(m.sent_at) >= self.stale_before;
-
-        if has_advanced {
+        let is_current = Time(m.sent_at) >= self.stale_before;
+        if *flow == Flow::Asked && is_current {
+            // This is the answer. No piece is in flight, so what the follower lacks was lost.
+            *received = m.received;
+            *sent = m.received;
+            *moved_at = now;
+            *flow = Flow::Open;
+        } else if m.received > *received {
             *received = m.received;
             *sent = (*sent).max(m.received);
             *moved_at = now;
-        } else if lacks_sent_bytes && is_current_reply {
-            // A piece was lost, or the follower discarded its pieces, so rewind to the offset that
-            // it reports.
-            *received = m.received;
-            *sent = m.received;
+        } else if *flow == Flow::Open && is_current && m.received < *sent {
+            // The follower has refused a piece. One may be lost, or that was a duplicate.
+            *flow = Flow::Unknown;
+        }
+    }
 
-            // Replies to pieces still in flight will report the same offset. Mark them as stale, so
-            // that they do not rewind the transfer again.
-            self.stale_before = stamp + Duration::from_nanos(1);
+    /// Asks for the offset of a snapshot transfer that has not advanced for `timeout`. A follower
+    /// that has the whole snapshot answers too, so a lost report of its installation is repeated.
+    pub(super) fn review_stalled_snapshot(&mut self, now: Time, timeout: Duration) {
+        if let ProgressState::Snapshot(Sending::Pieces { moved_at, flow, .. }) = &mut self.state
+            && *flow == Flow::Open
+            && !self.is_queued
+            && now.since(*moved_at) > timeout
+        {
+            *flow = Flow::Unknown;
         }
     }
 }
@@ -341,6 +350,7 @@ impl Raft {
             let due = if follower.matched == Index::ZERO { Due::NowWithEntry } else { Due::Now };
             follower.probe(follower.next, due);
             follower.advanced_at = None;
+            follower.is_queued = false;
         }
     }
 }

@@ -53,6 +53,7 @@ use leader::Leader;
 use leader::base::outage::Outage;
 use leader::base::{Base, Context};
 use replica::balance::Balance;
+use replica::lag::Lag;
 use replica::moves::Moves;
 use replica::state::State;
 use replica::status::Counters;
@@ -336,6 +337,7 @@ impl Shard {
     #[cold]
     fn change_role(&mut self, step: &mut Step<'_>) {
         self.replica.balance.begin(step.now);
+        self.replica.lag = Lag::default();
         self.depose(step);
         self.led_term = self.term_led();
         self.driver = None;

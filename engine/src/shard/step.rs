@@ -9,11 +9,13 @@ use super::held::Held;
 use super::rooms::Rooms;
 use crate::budget::log::Throttle;
 use crate::effects::Effects;
+use crate::health::{Fitness, WallClock};
 use crate::level::Kinds;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::machine::{Receipts, Wake};
 use crate::outage::Readings;
 use crate::peers::Peers;
+use crate::peers::links::Links;
 use crate::raft::{Output, ReadMode};
 use crate::time::Time;
 use crate::wal::Wal;
@@ -55,6 +57,10 @@ pub struct Shared {
     pub conns: Conns,
     /// The state of this engine's peers: the engines with the same index on the other nodes.
     pub(crate) peers: Peers,
+    /// The windows and queues of the links to those peers.
+    pub(crate) links: Links,
+    /// The fitness of each node to lead and to count towards a healthy majority.
+    pub(crate) fitness: Fitness,
     /// The memory and disk of this node and its peers.
     pub(crate) rooms: Rooms,
     /// The limit on large writes while followers catch up.
@@ -83,9 +89,10 @@ pub struct Shared {
     pub queue_share: QueueBudget,
     /// The interval at which a shard's replicas compare hashes of their state.
     pub check_every: crate::time::Duration,
-    /// The last wall clock reading: when it was taken, and its value in milliseconds since the Unix
-    /// epoch.
-    pub wall_clock: Option<(Time, u64)>,
+    /// The last reading of this node's wall clock.
+    pub wall_clock: Option<WallClock>,
+    /// The wall clock of the majority of the voting nodes, which schedules follow.
+    pub(crate) majority_clock: Option<WallClock>,
 }
 
 /// The memory and disk budget of queues, in bytes.
@@ -133,6 +140,8 @@ impl Shared {
             wal,
             conns: Conns::default(),
             peers: Peers::default(),
+            links: Links::default(),
+            fitness: Fitness::default(),
             rooms: Rooms::default(),
             throttle: Throttle::default(),
             is_snapshot_awaited: false,
@@ -147,6 +156,7 @@ impl Shared {
             queue_share: QueueBudget::AMPLE,
             check_every: crate::limits::CHECK_EVERY,
             wall_clock: None,
+            majority_clock: None,
         }
     }
 
@@ -163,7 +173,7 @@ impl Shared {
     /// Returns the wall clock time in milliseconds since the Unix epoch, or `None` before the
     /// engine's first wall clock reading.
     pub(crate) fn unix_ms(&self, now: Time) -> Option<u64> {
-        self.wall_clock.map(|(at, unix_ms)| unix_ms + now.0.saturating_sub(at.0) / 1_000_000)
+        self.wall_clock.map(|clock| clock.read(now))
     }
 
     /// Returns a `Responder` that writes replies to clients.

@@ -44,6 +44,8 @@ pub enum Detector {
     Tight,
     Splits,
     Upgrades,
+    /// The simulator's drill of a half-broken node.
+    SickNode,
     /// The simulation of Raft alone, with membership changes.
     Members,
     /// The simulation of bootstrap and repair.
@@ -55,7 +57,7 @@ pub enum Detector {
     /// The engine's scripted tests of copies, restarts, room, sessions, splits, time,
     /// subscriptions, lingering and the journal, for cases that random seeds rarely reach.
     Engine,
-    /// The client core's scripted tests of splits and gateways.
+    /// The client core's scripted tests of splits, gateways and silent connections.
     Client,
 }
 

@@ -54,6 +54,7 @@ impl Detector {
             Detector::Tight => (Program::Simulator, &["--tight"]),
             Detector::Redis => (Program::Simulator, &["--redis"]),
             Detector::Subscriptions => (Program::Simulator, &["--subscriptions"]),
+            Detector::SickNode => (Program::Simulator, &["--sick-node"]),
             Detector::Members => (Program::EngineTests, &["raft::tests::simulation::"]),
             Detector::Bootstrap => (Program::EngineTests, &["cluster::tests::"]),
             Detector::Raft => (Program::EngineTests, &["--ignored", "raft::tests::model::"]),
@@ -77,9 +78,10 @@ impl Detector {
                     "wal::tests::scrub::",
                 ],
             ),
-            Detector::Client => {
-                (Program::ClientTests, &["core::tests::splits::", "core::tests::proxied::"])
-            }
+            Detector::Client => (
+                Program::ClientTests,
+                &["core::tests::splits::", "core::tests::proxied::", "core::tests::liveness::"],
+            ),
         }
     }
 }

@@ -58,4 +58,4 @@ pub use options::{Options, Shape};
 pub use report::{Failure, Report};
 pub use workload::coverage::Coverage;
 
-pub use world::run;
+pub use world::{run, run_sick_node};

@@ -64,6 +64,13 @@ fn bursts_of_requests_share_log_entries() {
 }
 
 #[test]
+fn each_case_of_a_sick_node_holds() {
+    for seed in 0..12 {
+        crate::run_sick_node(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    }
+}
+
+#[test]
 fn one_seed_gives_one_trace() {
     for options in [only(3, &[Feature::Clients]), only(3, &Feature::ALL)] {
         let [first, second] = [run(options), run(options)];

@@ -100,6 +100,7 @@ const OPERATIONS: &[Operation] = {
         ("GET /v1/cluster/moves", Nodes(ClusterRead), "", ""),
         ("GET /v1/cluster/events", Nodes(ClusterRead), "", ""),
         ("POST /v1/cluster/moves", Nodes(ClusterAdmin), "?group=1&to=1", ""),
+        ("DELETE /v1/cluster/moves", Nodes(ClusterAdmin), "?group=1", ""),
         ("GET /v1/cluster/backup", Nodes(ClusterBackup), "", ""),
         ("GET /v1/cluster/profile", Nodes(ClusterAdmin), "?seconds=1", ""),
     ]

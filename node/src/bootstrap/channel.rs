@@ -38,7 +38,7 @@ impl Channel {
     }
 
     /// Takes over a connection from a data thread.
-    pub fn adopt(Socket { fd, tls }: Socket, time: Duration) -> io::Result<Channel> {
+    pub fn adopt(Socket { fd, tls, .. }: Socket, time: Duration) -> io::Result<Channel> {
         Channel::new(fd.into(), tls.map(|session| *session), time)
     }
 

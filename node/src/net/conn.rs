@@ -5,7 +5,7 @@ use super::splitter::{CompleteFrame, FrameLimits, Splitter};
 use super::{IoOutcome, STUCK_MAX};
 use engine::ids::{ConnId, NodeId};
 use engine::time::Time;
-use std::net::Shutdown;
+use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use tls::Anchor;
 
@@ -75,6 +75,8 @@ pub(super) struct Conn {
     /// The admin token, JWT key or CA that validated the client's credential. If that token, key or
     /// CA is removed from the node's security files, the client is disconnected.
     pub anchor: Option<Box<Anchor>>,
+    /// The client's own address, if another node relays the connection.
+    pub relayed_for: Option<Box<SocketAddr>>,
     pub splitter: Splitter,
     /// The buffer that is being sent. It must not be touched while `sending`.
     in_flight: Vec<u8>,
@@ -122,6 +124,7 @@ impl Conn {
             fd: None,
             tls: None,
             anchor: None,
+            relayed_for: None,
             splitter: Splitter::default(),
             in_flight: Vec::new(),
             sent: 0,

@@ -33,6 +33,11 @@ impl Refusal {
         Refusal::new(Code::BadFrame, text)
     }
 
+    /// The refusal of a relayed connection that is not a client's.
+    pub fn relayed_peer_frame() -> Refusal {
+        Refusal::new(Code::NotAllowed, "a relayed connection must begin with a client's hello")
+    }
+
     /// Returns the refusal that a node sends to a plain-text connection if TLS is required.
     pub fn plain_text() -> Refusal {
         let text = "this node requires TLS. Connect with a tercets:// connection string; a node needs --node-secret";

@@ -46,7 +46,7 @@ pub mod links;
 mod sweep;
 mod output;
 mod secure;
-mod sockets;
+pub mod sockets;
 pub mod splitter;
 mod streams;
 #[cfg(test)]
@@ -99,6 +99,8 @@ pub const CLIENT_IDLE_MAX: Duration = Duration::from_secs(15 * 60);
 pub const PEER_SILENT_MAX: Duration = Duration::from_secs(2);
 /// The time limit for receiving a client's frame, from its first byte to its last.
 pub const FRAME_MAX: Duration = Duration::from_secs(20);
+/// The bytes of a frame whose arrival adds a second to [`FRAME_MAX`], so a slow upload can end.
+const FRAME_BYTES_PER_SECOND: usize = 4 << 10;
 /// The highest value of [`BufferLimits::input`].
 pub const UNFINISHED_BYTES_MAX: usize = 128 << 20;
 /// The highest value of [`BufferLimits::output`].
@@ -264,8 +266,9 @@ impl Net {
 
     /// The IP address of a connection's other end; empty if it is unknown.
     pub fn host(&self, index: u32) -> String {
-        let address = self.conns[index as usize].fd.as_ref().and_then(sockets::peer_address);
-        address.map(|address| address.ip().to_canonical().to_string()).unwrap_or_default()
+        self.address(index)
+            .map(|address| address.ip().to_canonical().to_string())
+            .unwrap_or_default()
     }
 
     /// True if `conn` is still open, and its slot has not been reused.
@@ -551,9 +554,10 @@ impl Net {
         assert_eq!(conn.pending_ops, 0, "nothing is armed on it");
         let fd = conn.fd.take().expect("a connection in use has a descriptor");
         let tls = conn.tls.take().map(|secured| Box::new(secured.session));
+        let relayed_for = conn.relayed_for.take().map(|caller| *caller);
         self.set_role(now, index, Role::Closing);
         self.release(index);
-        Socket { fd, tls }
+        Socket { fd, tls, relayed_for }
     }
 
     /// Stores the bytes that another thread had already read from a connection.

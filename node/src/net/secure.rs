@@ -27,6 +27,8 @@ pub struct Socket {
     pub fd: OwnedFd,
     /// The TLS session, or `None` for a plain-text connection.
     pub tls: Option<Box<Session>>,
+    /// The client's own address, if another node relays the connection.
+    pub relayed_for: Option<SocketAddr>,
 }
 
 /// The TLS state of a connection.
@@ -209,11 +211,26 @@ impl Net {
         self.session(index).map(Session::remote)
     }
 
-    /// The other side's address, for the log.
+    /// The other side's address. For a relayed connection, that is the client's and not the
+    /// relay's.
     pub fn address(&self, index: u32) -> Option<SocketAddr> {
-        let fd = self.conns[index as usize].fd.as_ref()?;
-        let address = rustix::net::getpeername(fd).ok()??;
+        let conn = &self.conns[index as usize];
+        if let Some(caller) = &conn.relayed_for {
+            return Some(**caller);
+        }
+
+        let address = rustix::net::getpeername(conn.fd.as_ref()?).ok()??;
         address.try_into().ok()
+    }
+
+    /// True if another node relays the connection.
+    pub fn is_relayed(&self, index: u32) -> bool {
+        self.conns[index as usize].relayed_for.is_some()
+    }
+
+    /// Records that another node relays the connection for the client at `caller`.
+    pub fn set_relayed_for(&mut self, index: u32, caller: Option<SocketAddr>) {
+        self.conns[index as usize].relayed_for = caller.map(Box::new);
     }
 
     /// Records `anchor`, the admin token, JWT key or CA that validated a client's credential. The

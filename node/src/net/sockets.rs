@@ -1,12 +1,12 @@
 //! Socket options, chiefly the timeouts after which the kernel drops an unresponsive connection.
 
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 /// The TCP timeouts after which the kernel drops a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timeouts {
     /// `TCP_KEEPIDLE`: the idle time before the first keepalive probe.
-    idle_s: u32,
+    pub idle_s: u32,
     /// `TCP_KEEPINTVL`: the time between probes.
     interval_s: u32,
     /// `TCP_KEEPCNT`: the number of unanswered probes that ends the connection.
@@ -35,7 +35,8 @@ const _: () = assert!(Timeouts::CLIENT.silence_ms() == Timeouts::CLIENT.unacknow
 const _: () = assert!(Timeouts::PEER.silence_ms() < Timeouts::CLIENT.silence_ms());
 
 /// Sets a socket's TCP options. Errors are ignored, because tests use Unix sockets.
-pub fn tune(fd: &OwnedFd, timeouts: Timeouts) {
+pub fn tune(socket: impl AsFd, timeouts: Timeouts) {
+    let fd = socket.as_fd();
     set(fd, libc::IPPROTO_TCP, libc::TCP_NODELAY, 1);
     set(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1);
     set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, timeouts.idle_s);
@@ -44,15 +45,7 @@ pub fn tune(fd: &OwnedFd, timeouts: Timeouts) {
     set(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, timeouts.unacknowledged_ms);
 }
 
-/// The address of a TCP socket's other end.
-pub fn peer_address(fd: &OwnedFd) -> Option<std::net::SocketAddr> {
-    // SAFETY: the descriptor is open for the length of the call, and the stream never closes it.
-    let stream: std::net::TcpStream =
-        unsafe { std::os::fd::FromRawFd::from_raw_fd(fd.as_raw_fd()) };
-    std::mem::ManuallyDrop::new(stream).peer_addr().ok()
-}
-
-fn set(fd: &OwnedFd, level: libc::c_int, name: libc::c_int, value: u32) {
+fn set(fd: BorrowedFd<'_>, level: libc::c_int, name: libc::c_int, value: u32) {
     let value = value.cast_signed();
     // SAFETY: `value` is a c_int that lives for the length of the call.
     unsafe {
@@ -70,6 +63,7 @@ fn set(fd: &OwnedFd, level: libc::c_int, name: libc::c_int, value: u32) {
 mod tests {
     use super::*;
     use std::net::{TcpListener, TcpStream};
+    use std::os::fd::OwnedFd;
 
     fn get(fd: &OwnedFd, level: libc::c_int, name: libc::c_int) -> libc::c_int {
         let (mut value, mut length) = (0, size_of::<libc::c_int>() as libc::socklen_t);

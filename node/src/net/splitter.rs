@@ -115,6 +115,11 @@ impl Splitter {
         if self.carry.is_empty() { Duration::ZERO } else { now.since(self.since) }
     }
 
+    /// The number of the incomplete frame's bytes that have arrived.
+    pub fn incomplete_bytes(&self) -> usize {
+        self.carry.len()
+    }
+
     /// The arrival time of the incomplete frame's first byte.
     pub fn since(&self) -> Time {
         self.since

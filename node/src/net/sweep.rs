@@ -3,8 +3,8 @@
 
 use super::conn::Conn;
 use super::{
-    CLIENT_IDLE_MAX, DEADLINE_CHECK_EVERY, FRAME_MAX, Net, OUTBOXES_BYTES_MAX, PEER_SILENT_MAX,
-    Role, UNFINISHED_BYTES_MAX,
+    CLIENT_IDLE_MAX, DEADLINE_CHECK_EVERY, FRAME_BYTES_PER_SECOND, FRAME_MAX, Net,
+    OUTBOXES_BYTES_MAX, PEER_SILENT_MAX, Role, UNFINISHED_BYTES_MAX,
 };
 use engine::ids::ConnId;
 use engine::limits::{CLIENT_FULL_BYTES, CLIENT_FULL_BYTES_CROWDED};
@@ -126,12 +126,17 @@ impl Net {
     /// Returns the reason for which a client or a peer must be disconnected, if there is one.
     fn reason_to_close(&self, now: Time, conn: &Conn) -> Option<Overdue> {
         let silent_for = now.since(conn.received_at);
+        let earned_seconds = conn.splitter.incomplete_bytes() / FRAME_BYTES_PER_SECOND;
+        let frame_time_max = FRAME_MAX + Duration::from_secs(earned_seconds as u64);
+
         match conn.role {
             Role::Peer { .. } if conn.sends_heartbeats && silent_for > PEER_SILENT_MAX => {
                 Some(Overdue::Silent)
             }
             Role::Client { .. } if silent_for > CLIENT_IDLE_MAX => Some(Overdue::Idle),
-            Role::Client { .. } if conn.splitter.age(now) > FRAME_MAX => Some(Overdue::Unfinished),
+            Role::Client { .. } if conn.splitter.age(now) > frame_time_max => {
+                Some(Overdue::Unfinished)
+            }
             Role::Client { .. } if self.is_backpressured && conn.has_stopped_reading(now) => {
                 Some(Overdue::Stuck)
             }

@@ -306,6 +306,17 @@ fn feed(net: &mut Net, now: Time, index: u32, bytes: &[u8]) {
 }
 
 #[test]
+fn a_large_frame_gets_more_time_as_it_arrives() {
+    let mut echo = Echo::new();
+    let (net, now) = (&mut echo.net, clock::now());
+    let (index, _far) = put(net, now, Role::Client { engine_index: 0 });
+    feed(net, now, index, &frame(1, 200_000)[..30 * FRAME_BYTES_PER_SECOND]);
+
+    let (after, _) = sweep_until_overdue(net, now, FRAME_MAX * 3).unwrap();
+    assert_eq!((after - FRAME_MAX).as_secs(), 30);
+}
+
+#[test]
 fn a_frame_that_does_not_end_is_given_up_after_its_time() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());

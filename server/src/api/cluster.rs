@@ -49,9 +49,16 @@ pub fn routes() -> Vec<Route> {
             "POST /v1/cluster/moves",
             "transfer_leader",
             Access::Admin,
-            "Transfers a shard's leadership to another node. Leadership returns to the preferred \
-             node after a few seconds.",
+            "Transfers a shard's leadership to another node. It stays there while that node is \
+             healthy, until it is handed back.",
             transfer,
+        ),
+        Route::new(
+            "DELETE /v1/cluster/moves",
+            "hand_back_leader",
+            Access::Admin,
+            "Ends a transfer of a shard's leadership, so that the cluster chooses the leader again.",
+            hand_back,
         ),
         Route::new(
             "GET /v1/cluster/backup",
@@ -207,14 +214,47 @@ async fn transfer(
     Transfer { group, to }: Transfer,
     (): (),
 ) -> Result<(), Problem> {
-    let shards = (ctx.gateway.serving()?.gather)().await.nodes.layout().count();
-    if group.0 > shards {
-        return Err(Problem::invalid(format!("group must be from 0 to {shards}")));
+    let can_pin = check_group(&ctx, group.0).await?;
+    let addresses = ctx.gateway.addresses().await?;
+    let transport = ctx.gateway.transport();
+
+    let move_and_pin = move || {
+        transport.leader_move(&addresses, group.0, to.0)?;
+        if can_pin { transport.leader_pin(&addresses, group.0, Some(to.0)) } else { Ok(()) }
+    };
+    Ok(ctx.gateway.blocking(move_and_pin).await??)
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct HandBack {
+    /// The shard's group number: 0 is the meta shard, and shard s is group s + 1.
+    #[schemars(example = 1)]
+    group: Count,
+}
+
+async fn hand_back(
+    ctx: RequestContext,
+    HandBack { group }: HandBack,
+    (): (),
+) -> Result<(), Problem> {
+    let can_pin = check_group(&ctx, group.0).await?;
+    if !can_pin {
+        return Ok(());
     }
 
     let addresses = ctx.gateway.addresses().await?;
     let transport = ctx.gateway.transport();
-    Ok(ctx.gateway.blocking(move || transport.leader_move(&addresses, group.0, to.0)).await??)
+    Ok(ctx.gateway.blocking(move || transport.leader_pin(&addresses, group.0, None)).await??)
+}
+
+/// Fails if the cluster has no such group. Returns whether its feature level has lasting transfers.
+async fn check_group(ctx: &RequestContext, group: u32) -> Result<bool, Problem> {
+    let meta = (ctx.gateway.serving()?.gather)().await.nodes;
+    let shards = meta.layout().count();
+    if group > shards {
+        return Err(Problem::invalid(format!("group must be from 0 to {shards}")));
+    }
+    Ok(meta.level().rules().chosen_leaders)
 }
 
 /// The response body that streams a backup. It is created once the backup's first bytes have

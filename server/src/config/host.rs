@@ -162,7 +162,7 @@ mod tests {
                 resp: 0,
             };
             let limits = descriptors::connection_limits(files, needs).unwrap();
-            assert!(limits.clients >= 250, "{files} files: {limits:?}");
+            assert!(limits.clients >= 240, "{files} files: {limits:?}");
             let limits =
                 descriptors::connection_limits(files, Needs { has_principals: true, ..needs })
                     .unwrap();

@@ -11,7 +11,7 @@ use crate::telemetry::status::{Facts, Gathered};
 use askama::Template;
 use client::Transport;
 use client::admin::Topology;
-use client::survey::{self, Growth, State, View};
+use client::survey::{self, Growth, State, View, describe_skew};
 use client::text::format_ranges;
 use hyper::body::Bytes;
 use serde_json::Value;
@@ -302,6 +302,13 @@ impl Health {
 
         troubles
             .extend(diagnostics.failures.iter().map(|(node, why)| format!("Node {node}: {why}.")));
+
+        for (node, sickness) in &diagnostics.sick {
+            troubles.push(format!("Node {node} is sick: {}.", sickness.cause));
+        }
+        for (node, ahead_ms) in &diagnostics.clocks_ahead_ms {
+            troubles.push(format!("Node {node}: {}.", describe_skew(*ahead_ms)));
+        }
 
         let lost = diagnostics.lost_majorities(view);
         if !lost.is_empty() {

@@ -382,6 +382,7 @@ impl Recipients<'_> {
             }
             // A client asks which node listens at an address.
             ToControl::Reach { asker, question, .. } => state.prober.send(asker, question),
+            ToControl::Relay { socket, request, .. } => site.relay(socket, request),
             // A roll call says which member another node expects here. It can reveal that this node
             // must stop, for example because it has founded a second cluster.
             ToControl::RollCall { caller, call, .. } => {

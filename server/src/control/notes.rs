@@ -3,6 +3,7 @@
 use super::State;
 use super::headroom::{log_shortage, log_split_waits};
 use engine::effects::{FileCheck, Note};
+use engine::health::Ailment;
 use engine::ids::{GroupId, Index, NodeId};
 use engine::raft::{ChangeError, MemberChange};
 use node::net::Throttle;
@@ -21,6 +22,7 @@ const DIVERGED: &str = "a replica's state differs from that of the others; see \
 const CONFLICT: &str = "this replica has committed writes that its leader lacks. It keeps its data, and ignores that leader. Some nodes were reverted to older copies, and `tercet status` names them. Keep all data directories; see \"Reverted nodes\" in the manual";
 const SECOND_LEADER: &str = "a second node claims to lead, and is ignored. A copy of a node is running, or nodes were reverted; see \"Copies of a cluster\" in the manual";
 const DEADLOCK: &str = "broke a deadlock by refusing one of its waits. `tercet lock history --deadlocks` shows the cycle";
+const CLOCK_SKEW: &str = "this node's wall clock differs from the majority's. Schedules follow the majority, but certificates and tokens expire by this clock. Check its time synchronization";
 const HALTED: &str = "some partitions have stopped delivering: a circuit breaker is open, or the dead-letter limit is reached. Run `tercet queue ls` to see which";
 
 fn reverted(is_replaced: bool) -> String {
@@ -38,6 +40,13 @@ fn describe_file(file: FileCheck) -> String {
         FileCheck::HighWaterMark => String::from("the WAL's high-water mark"),
         FileCheck::Segment(segment) => format!("WAL segment {}", segment.slot),
         FileCheck::Snapshot { group, .. } => format!("the snapshot of {}", group.shard_name()),
+    }
+}
+
+fn log_health(engine: u32, ailment: Option<Ailment>) {
+    match ailment {
+        Some(ailment) => warn!(engine, cause = ailment.name(), "{}", ailment.explain()),
+        None => info!(engine, "healthy again"),
     }
 }
 
@@ -139,6 +148,8 @@ impl State {
             Note::SlowLink { node, round_trip, timeout_min } => {
                 self.warn_of_round_trip(node, round_trip, timeout_min);
             }
+            Note::Health { ailment } => log_health(engine, ailment),
+            Note::ClockSkew { ahead_ms } => warn!(ahead_ms, "{CLOCK_SKEW}"),
             Note::ReplicaMade { group } => {
                 info!(%group, shard = %group.label(), engine, "created a replica on this node")
             }

@@ -43,8 +43,6 @@ pub async fn serve_connection(
     handler: &Front,
     handshakes: &Handshakes,
 ) {
-    // Ignore a failure, which only costs latency: a response may then wait for a delayed ACK.
-    let _ = tcp.set_nodelay(true);
     let guard = &*site.guard;
     let address = tcp.peer_addr().ok();
 

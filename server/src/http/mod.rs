@@ -35,6 +35,7 @@ mod site;
 mod monitoring;
 mod revocation;
 mod connection;
+pub mod relay;
 mod threads;
 
 pub use monitoring::MONITORING_PATHS;
@@ -51,6 +52,7 @@ use hyper::Request;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use node::io::executor::Async;
+use node::net::sockets;
 use node::startup::Startup;
 use slots::Slots;
 use std::cell::RefCell;
@@ -166,8 +168,18 @@ impl Port {
             accept("Redis", listener, threads, async |socket| admit(socket).map(Role::Redis)).await;
         };
 
-        // `or` runs the four loops concurrently.
-        or(or(answer_forwarded, slots.watch()), or(accept_http, accept_redis)).await;
+        let accept_relayed = async {
+            while let Ok((socket, request)) = site.to_relay.1.recv().await {
+                let tcp = TcpStream::from(socket.fd);
+                if tcp.set_nonblocking(true).is_ok() {
+                    threads.borrow_mut().assign(tcp, Role::Relay(request.into(), socket.tls));
+                }
+            }
+        };
+
+        // `or` runs the loops concurrently.
+        let accept_all = or(or(accept_http, accept_redis), accept_relayed);
+        or(or(answer_forwarded, slots.watch()), accept_all).await;
     }
 }
 
@@ -189,6 +201,7 @@ async fn accept(
         match listener.read_with(accept_one).await {
             Ok(socket) => {
                 is_failing = false;
+                sockets::tune(&socket, sockets::Timeouts::CLIENT);
                 let socket = TcpStream::from(socket);
                 if let Some(role) = admit(&socket).await {
                     threads.borrow_mut().assign(socket, role);

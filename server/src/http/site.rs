@@ -6,12 +6,15 @@ use super::response::Answer;
 use super::slots::{FREE_BYTES, Usage};
 use crate::budget::Budget;
 use crate::config::MemoryBudget;
+use crate::descriptors;
 use crate::security::{Caller, Guard};
 use crate::telemetry::status::{Facts, Gathered};
 use arc_swap::ArcSwap;
 use async_channel::{Receiver, Sender};
 use engine::machine::meta::Meta;
 use hyper::http::request::Parts;
+use node::mailbox::RelayRequest;
+use node::net::Socket;
 use node::startup::Startup;
 use std::convert::Infallible;
 use std::sync::atomic::AtomicUsize;
@@ -32,6 +35,10 @@ pub struct Site {
     pub memory: MemoryBudget,
     /// The memory for the bodies of unanswered requests.
     pub bodies: Budget,
+    /// The connections that this node relays to other nodes. Each has the size 1.
+    pub(super) relays: Budget,
+    /// The queue of connections that wait for a gateway thread to relay them.
+    pub(super) to_relay: (Sender<ToRelay>, Receiver<ToRelay>),
     /// The state of the running node; unset until startup completes.
     pub serving: OnceLock<Serving>,
     /// The node's latest copy of the meta shard's state; empty until startup completes.
@@ -44,6 +51,8 @@ pub struct Site {
     stop_sender: Sender<Infallible>,
     stop_receiver: Receiver<Infallible>,
 }
+
+type ToRelay = (Socket, RelayRequest);
 
 /// The state that exists once the node has started.
 pub struct Serving {
@@ -74,6 +83,8 @@ impl Site {
             guard,
             memory,
             bodies,
+            relays: Budget::new(descriptors::relays(descriptors::files_max()) as usize, 0),
+            to_relay: async_channel::unbounded(),
             serving: OnceLock::new(),
             nodes: ArcSwap::default(),
             usage,
@@ -82,6 +93,11 @@ impl Site {
             stop_sender,
             stop_receiver,
         }
+    }
+
+    /// Passes a connection that a data thread has admitted for relaying to a gateway thread.
+    pub fn relay(&self, socket: Socket, request: RelayRequest) {
+        let _never_closed = self.to_relay.0.try_send((socket, request));
     }
 
     /// Begins the shutdown: each connection closes after its current response.

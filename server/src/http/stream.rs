@@ -9,7 +9,7 @@ use super::sleep;
 use super::slots::Slot;
 use crate::security::Guard;
 use async_lock::Mutex;
-use node::net::Socket;
+use node::net::{Socket, sockets};
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
@@ -130,8 +130,13 @@ impl Stream {
 impl Stream {
     /// Connects to a node's client port, and completes the TLS handshake if there is `security`.
     pub async fn connect(address: &str, security: Option<&Security>) -> io::Result<Stream> {
-        let mut tcp = TcpStream::connect(address).await?;
-        tcp.set_nodelay(true)?;
+        let tcp = TcpStream::connect(address).await?;
+        sockets::tune(&tcp, sockets::Timeouts::CLIENT);
+        Stream::over(tcp, security).await
+    }
+
+    /// Like [`Stream::connect`], on a socket that leads to the node already.
+    pub async fn over(mut tcp: TcpStream, security: Option<&Security>) -> io::Result<Stream> {
         let Some(security) = security else { return Ok(Stream { tcp, tls: None }) };
 
         // A node is identified by its certificate, whatever its host name is.
@@ -148,16 +153,26 @@ impl Stream {
     pub fn into_socket(self, input: &mut Vec<u8>) -> io::Result<Socket> {
         assert!(!self.has_unsent(), "the stream was flushed");
         input.extend(self.tls.iter().flat_map(|it| &it.received));
-        Ok(Socket { fd: self.tcp.into_std()?.into(), tls: self.tls.map(|it| Box::new(it.session)) })
+
+        let tls = self.tls.map(|it| Box::new(it.session));
+        Ok(Socket { fd: self.tcp.into_std()?.into(), tls, relayed_for: None })
+    }
+
+    /// Drops the TLS session of a flushed stream without a closing alert, and returns the socket.
+    pub fn into_tcp(self) -> TcpStream {
+        assert!(!self.has_unsent(), "the stream was flushed");
+        self.tcp
+    }
+
+    /// Continues the TLS session, if there is one, that another thread began on this socket.
+    pub fn resume(tcp: TcpStream, session: Option<Box<Session>>) -> Stream {
+        Stream { tcp, tls: session.map(|it| Tls::new(*it)) }
     }
 
     /// Attaches a socket from [`Stream::into_socket`] to this thread. The result of its handshake
     /// is not restored.
     pub fn of_socket(socket: Socket) -> io::Result<Stream> {
-        Ok(Stream {
-            tcp: TcpStream::from_std(socket.fd.into())?,
-            tls: socket.tls.map(|it| Tls::new(*it)),
-        })
+        Ok(Stream::resume(TcpStream::from_std(socket.fd.into())?, socket.tls))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The gateway threads, which serve the connections of the HTTP and Redis ports.
+//! The gateway threads, which serve the connections of the HTTP and Redis ports, and relay others.
 //!
 //! Each is a single-threaded tokio runtime with its own request handler, a [`Front`](super::Front).
 //! A connection goes to the thread that has the fewest connections, and stays there. The first
@@ -10,15 +10,17 @@
 use super::connection::serve_connection;
 use super::site::Site;
 use super::slots::Slot;
-use super::stream::Handshakes;
-use super::{Later, MakeFront};
+use super::stream::{Handshakes, Stream};
+use super::{Later, MakeFront, relay};
 use async_channel::{Receiver, Sender};
 use node::io::executor;
+use node::mailbox::RelayRequest;
 use std::io;
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
+use tls::Session;
 use tokio::runtime::{Builder, Handle, LocalOptions};
 
 /// The gateway threads of a node.
@@ -44,6 +46,7 @@ pub type Conversation = Box<dyn FnOnce(tokio::net::TcpStream, Rc<Handshakes>) ->
 pub enum Role {
     Http(Arc<Slot>),
     Redis(Conversation),
+    Relay(Box<RelayRequest>, Option<Box<Session>>),
 }
 
 struct Accepted {
@@ -138,6 +141,9 @@ async fn serve(site: Arc<Site>, make_front: MakeFront, accepted: Receiver<Accept
                     serve_connection(stream, &slot, &site, &http_handler, &handshakes).await
                 }
                 (Ok(stream), Role::Redis(serve_redis)) => serve_redis(stream, handshakes).await,
+                (Ok(stream), Role::Relay(request, session)) => {
+                    Box::pin(relay::serve(&site, Stream::resume(stream, session), *request)).await
+                }
                 (Err(why), _) => {
                     tracing::debug!("cannot watch a connection, so it is closed: {why}")
                 }

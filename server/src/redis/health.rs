@@ -1,10 +1,10 @@
-//! The node's contact with the other replicas, as `PING`, `ROLE` and `WAIT` report it.
+//! The node's health, as `PING`, `ROLE` and `WAIT` report it.
 
 use super::failure;
 use crate::gateway::Gateway;
 use crate::http::{GATHERED_FOR, sleep};
 use crate::telemetry::status::Gathered;
-use engine::ids::NodeId;
+use engine::health::Ailment;
 use engine::raft::Suffrage;
 use resp::Reply;
 use std::time::{Duration, Instant};
@@ -23,17 +23,20 @@ pub struct Health(async_lock::Mutex<Option<(Assessment, Instant)>>);
 
 #[derive(Clone, Copy)]
 struct Assessment {
-    /// True if none of the node's replicas knows a leader or hears a majority. An ordinary election
-    /// does not count.
-    is_cut_off: bool,
+    /// The reason why clients should use another node.
+    ailment: Option<Ailment>,
     /// The number of replicas besides the leader that are certain to have an acknowledged write.
     copies: usize,
 }
 
 impl Health {
-    /// Fails if the node is starting, or cannot reach a majority.
+    /// Fails if the node is starting, or is sick.
     pub async fn check(&self, gateway: &Gateway) -> Result<(), Reply> {
-        if self.assess(gateway).await?.is_cut_off { Err(Reply::error(NO_MAJORITY)) } else { Ok(()) }
+        match self.assess(gateway).await?.ailment {
+            None => Ok(()),
+            Some(Ailment::Isolated) => Err(Reply::error(NO_MAJORITY)),
+            Some(ailment) => Err(Reply::error(format!("MASTERDOWN {}", ailment.explain()))),
+        }
     }
 
     /// Runs `WAIT`. The connection's acknowledged writes are on a majority already.
@@ -47,11 +50,11 @@ impl Health {
         if let Some((assessment, _)) = last.filter(|(_, at)| at.elapsed() < VALID_FOR) {
             return Ok(assessment);
         }
-        let mut assessment = Assessment { is_cut_off: true, copies: 0 };
+        let mut assessment = Assessment { ailment: Some(Ailment::Isolated), copies: 0 };
         for _ in 0..QUERIES_MAX {
             let state = (serving.gather)().await;
             if !state.engines.is_empty() {
-                assessment = Assessment::of(&state, serving.facts.node);
+                assessment = Assessment::of(&state);
                 break;
             }
             sleep(GATHERED_FOR).await;
@@ -62,23 +65,15 @@ impl Health {
 }
 
 impl Assessment {
-    fn of(state: &Gathered, own: NodeId) -> Assessment {
-        let groups = state.engines.iter().flat_map(|engine| &engine.groups);
+    fn of(state: &Gathered) -> Assessment {
         // A new replica knows no members until its first snapshot arrives.
-        let each = groups.filter(|group| !group.members.is_empty()).map(|group| {
-            let voters = || group.members.iter().filter(|it| it.suffrage == Suffrage::Voter);
-            let heard = voters().filter(|it| it.node == own || state.hears(it.node));
-            let copies = voters().count() / 2;
-            Assessment { is_cut_off: group.leader.is_none() && heard.count() <= copies, copies }
+        let groups = state.engines.iter().flat_map(|engine| &engine.groups);
+        let copies = groups.filter(|group| !group.members.is_empty()).map(|group| {
+            group.members.iter().filter(|it| it.suffrage == Suffrage::Voter).count() / 2
         });
-        let both = |a: Assessment, b: Assessment| Assessment {
-            is_cut_off: a.is_cut_off && b.is_cut_off,
-            copies: a.copies.min(b.copies),
-        };
-        each.reduce(both).unwrap_or_else(|| {
-            // A node without replicas serves through the others.
-            let is_cut_off = !state.nodes.nodes().any(|it| state.hears(it.node));
-            Assessment { is_cut_off, copies: 0 }
-        })
+
+        // Another node would serve a shard without a leader no better.
+        let ailment = state.ailment().filter(|it| *it != Ailment::NoLeader);
+        Assessment { ailment, copies: copies.min().unwrap_or(0) }
     }
 }

@@ -75,8 +75,6 @@ use wire::cache::redis::KeyLayout;
 /// The time in which a client must finish its TLS handshake and authenticate, where the node
 /// requires that.
 const LOGIN_WITHIN: Duration = Duration::from_secs(10);
-/// The idle time after which TCP keepalive probes start, as in Redis.
-const KEEPALIVE_AFTER: Duration = Duration::from_secs(300);
 
 /// The state shared by all connections to the Redis port.
 pub struct Port {
@@ -155,10 +153,6 @@ impl Port {
 }
 
 async fn serve(port: &Arc<Port>, tcp: TcpStream, handshakes: &Handshakes, client: &Registration) {
-    // Ignore errors, because the connection also works without these socket options.
-    let _ = tcp.set_nodelay(true);
-    let _ = rustix::net::sockopt::set_socket_keepalive(&tcp, true);
-    let _ = rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE_AFTER);
     let guard = &port.site.guard;
     // Unless security is required, start the `LOGIN_WITHIN` timeout only when the first byte
     // arrives. A client's connection pool may open a connection long before it uses it.

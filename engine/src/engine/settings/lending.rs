@@ -6,6 +6,7 @@ use crate::budget::node::{evicts_at, state_max};
 use crate::budget::{Grant, PerResource, Report};
 use crate::effects::Effects;
 use crate::engine::Engine;
+use crate::health::Ailment;
 use crate::ids::{GroupId, NodeId};
 use crate::machine::meta::Meta;
 use crate::time::{Duration, Time};
@@ -76,10 +77,14 @@ impl Engine {
     }
 
     /// A node's last report. A node that this engine has never heard from is assumed to be like
-    /// this one.
+    /// this one. A node that is left behind takes nothing from the cache, like one that is down.
     pub(super) fn room_of(&self, node: NodeId) -> NodeRoom {
-        let reported = self.shared.rooms.reports.get(&node).copied();
-        reported.unwrap_or_else(|| NodeRoom { taken_bytes: 0, ..self.own_room() })
+        let is_left_behind = self.shared.fitness.of(node).ailment == Some(Ailment::Full);
+        match self.shared.rooms.reports.get(&node) {
+            Some(room) if is_left_behind => NodeRoom { taken_bytes: 0, ..*room },
+            Some(room) => *room,
+            None => NodeRoom { taken_bytes: 0, ..self.own_room() },
+        }
     }
 
     /// The bounds on each resource under the placement and settings of `meta`. A bound limits how

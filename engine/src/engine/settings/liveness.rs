@@ -93,7 +93,7 @@ impl Engine {
 
     /// True if `node` is the local node, or a connected peer that is not suspected of having
     /// failed.
-    pub(super) fn is_up(&self, node: NodeId) -> bool {
+    pub(in crate::engine) fn is_up(&self, node: NodeId) -> bool {
         let peers = &self.shared.peers;
         node == self.config.node
             || (peers.linked.contains(&node) && !peers.suspected.contains(&node))

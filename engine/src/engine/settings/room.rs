@@ -3,7 +3,8 @@
 //! Each node tells its peers what it is short of. A shard's leader logs the shortages of the
 //! shard's voting nodes, and the writes after that entry are refused if they would add to those
 //! kinds of state. Refusing in the log gives a retried call the same outcome as its first attempt,
-//! and lets a list of operations delete keys while its puts fail.
+//! and lets a list of operations delete keys while its puts fail. A node that alone is full does
+//! not count: it is left behind (`shard/replica/lag.rs`).
 
 use super::lending::{cache_share, shards_by_node};
 use crate::budget::node::{Footprint, Measurement, Room, Shortage};
@@ -175,7 +176,8 @@ impl Engine {
     /// The entry that a shard's leader must propose, if the shortage of the shard's nodes has
     /// changed.
     pub(super) fn due_shortage(&self, shard: &Shard, machine: &Machine) -> Option<(Kind, Vec<u8>)> {
-        let shortages = shard.replica.storing_nodes().map(|node| self.shared.rooms.shortage(node));
+        let nodes = shard.replica.storing_nodes(&self.shared.fitness);
+        let shortages = nodes.map(|node| self.shared.rooms.shortage(node));
         let shortage = shortages.fold(Shortage::NONE, |all, one| all | one);
         let is_due =
             shortage != machine.shortage() && machine.rules().lending && !machine.is_paused();

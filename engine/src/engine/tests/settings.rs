@@ -196,7 +196,7 @@ fn a_move_is_not_redirected_while_its_target_is_down_briefly() {
 }
 
 #[test]
-fn a_full_voter_stops_the_growth_of_a_shard_that_is_leaving_it() {
+fn a_full_voter_does_not_stop_the_growth_of_a_shard_that_is_leaving_it() {
     let (mut trio, node, spare) = three_zones();
     trio.engines.iter_mut().for_each(|it| it.config.balance_after = Duration::from_secs(5));
     trio.isolate(spare as usize - 1);
@@ -210,7 +210,7 @@ fn a_full_voter_stops_the_growth_of_a_shard_that_is_leaving_it() {
     trio.pass(2_000);
 
     assert!(members(&trio, Suffrage::Voter).contains(&node), "the replica has yet to move");
-    assert_eq!(put(&mut trio, 1), Some(Code::StateFull));
+    assert_eq!(put(&mut trio, 1), None);
 }
 
 #[test]
@@ -327,4 +327,50 @@ fn during_a_split_only_a_replacement_or_a_dead_node_changes_the_nodes() {
     assert_eq!(ask(&mut trio, NodeAdd::KIND, |b| add(node).encode(b)).code, None);
     trio.pass(3_000);
     assert_eq!(ask(&mut trio, NodeDrain::KIND, |b| NodeDrain { node }.encode(b)).code, None);
+}
+
+#[test]
+fn a_cordoned_node_leads_only_while_no_other_voter_can() {
+    let mut trio = cluster(&["", "", ""]);
+    let preferred = trio.leader();
+    let node = preferred as u32 + 1;
+    assert_eq!(set(&mut trio, Change::Cordon(node)).code, None);
+    trio.pass(3_000);
+    assert_ne!(trio.leader(), preferred);
+
+    // Only the cordoned node gets the next write, so it alone can succeed the leader.
+    let leader = trio.leader();
+    let third = 3 - leader - preferred;
+    trio.isolate(third);
+    assert_eq!(put(&mut trio, 1), None);
+    trio.cut.clear();
+    trio.isolate(leader);
+    trio.until(5_000, |trio| trio.leads(preferred));
+
+    trio.cut.clear();
+    trio.until(5_000, |trio| !trio.leads(preferred));
+    trio.pass(1_000);
+    assert_eq!(set(&mut trio, Change::Uncordon(node)).code, None);
+    trio.until(10_000, |trio| trio.leads(preferred));
+}
+
+#[test]
+fn a_pinned_leader_stays_while_it_is_healthy_and_until_it_is_handed_back() {
+    let mut trio = cluster(&["", "", ""]);
+    let preferred = trio.leader();
+    let chosen = trio.others(preferred)[0];
+    let pin = |node: u32| Change::PinLeader { group: G.0, node };
+    assert_eq!(set(&mut trio, pin(chosen as u32 + 1)).code, None);
+    trio.pass(10_000);
+    assert_eq!(trio.leader(), chosen);
+
+    trio.isolate(chosen);
+    trio.until(5_000, |trio| trio.leads(preferred));
+    trio.cut.clear();
+    trio.pass(10_000);
+    assert_eq!(trio.leader(), chosen);
+
+    assert_eq!(set(&mut trio, pin(0)).code, None);
+    trio.until(10_000, |trio| trio.leads(preferred));
+    assert_refused(&set(&mut trio, pin(9)), Code::NodeUnknown, "node 9");
 }

@@ -3,7 +3,7 @@
 //! The checks here need only the replicated state. The leader runs them before it proposes a
 //! change, to explain a refusal, and each replica runs them again when it applies the change.
 
-use super::{Meta, MetaChange, RespLayout};
+use super::{Leadership, Meta, MetaChange, RespLayout};
 use crate::ids::NodeId;
 use crate::level::Level;
 use crate::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, CACHE_MEMORY_PERCENT_MAX};
@@ -35,6 +35,8 @@ pub struct Configured {
     pub placement: Vec<Replicas>,
     /// The new state of the Redis databases' layout.
     pub resp_layout: RespLayout,
+    /// The operator's new choices of leaders.
+    pub leadership: Leadership,
 }
 
 impl Refusal {
@@ -153,13 +155,15 @@ impl Meta {
             Refusal::new(Code::BadMessage, "a setting is malformed, or unknown to this node".into())
         })?;
 
-        // Apply the changes to copies. Each concerns either the Redis layout or a setting.
+        // Apply the changes to copies. Each concerns the Redis layout, the leaders or a setting.
         let old = &self.settings;
         let mut new = self.settings.clone();
         let mut resp_layout = self.resp_layout.clone();
+        let mut leadership = self.leadership.clone();
         for change in &changes {
             let is_layout_change = self.change_resp_layout(&mut resp_layout, change)?;
-            if !is_layout_change {
+            let is_leader_change = self.change_leadership(&mut leadership, change)?;
+            if !is_layout_change && !is_leader_change {
                 set(&mut new, change, self.target_shards().into())
                     .map_err(|text| Refusal::new(Code::SettingInvalid, text))?;
             }
@@ -174,7 +178,7 @@ impl Meta {
             placement = placement::rebalance(old_placement, &self.candidates(), &new);
         }
 
-        let configured = Configured { settings: new, placement, resp_layout };
+        let configured = Configured { settings: new, placement, resp_layout, leadership };
         self.check_cache(old_placement, &configured)?;
         Ok(configured)
     }
@@ -198,11 +202,16 @@ impl Meta {
 
     /// Applies a `ClusterConfigure`.
     pub(super) fn configure(&mut self, changes: &[u8]) -> Result<MetaChange, Code> {
-        let Configured { settings, placement, resp_layout } =
+        let Configured { settings, placement, resp_layout, leadership } =
             self.check_configure(changes).map_err(|refusal| refusal.code)?;
+
+        // The choices of leaders are no settings: they reach no shard's log.
+        let has_new_leaders = leadership != self.leadership;
+        self.leadership = leadership;
+
         let is_new = settings != self.settings || resp_layout != self.resp_layout;
         let Some(growth) = self.growth.as_mut().filter(|_| is_new) else {
-            return Ok(MetaChange::None);
+            return Ok(if has_new_leaders { MetaChange::Made } else { MetaChange::None });
         };
 
         assert_eq!(placement.len(), growth.placement.len(), "no setting adds or removes a group");

@@ -201,11 +201,15 @@ impl Queues {
         tick: ScheduleTick,
         context: &mut ApplyContext<'_>,
     ) {
-        // Ignore the entry unless it names the schedule's next tick, and moves it forward.
+        // Ignore the entry unless it names the schedule's next tick.
         let Some(&slot) = self.schedules.by_tick.get(&(tick.tick_ms, tick.schedule)) else {
             return;
         };
-        if tick.next_ms <= tick.tick_ms {
+
+        // An entry moves the next tick back only after the wall clock was set back.
+        let is_rewind =
+            tick.next_ms < tick.tick_ms && !tick.pushes && registry.rules().rewound_ticks;
+        if tick.next_ms <= tick.tick_ms && !is_rewind {
             return;
         }
 
@@ -221,7 +225,7 @@ impl Queues {
         let is_first_entry = tick.tick_ms == TICK_NOT_COMPUTED;
         if was_pushed {
             schedule.pushed += 1;
-        } else if !is_first_entry {
+        } else if !is_first_entry && !is_rewind {
             schedule.skipped += 1;
         }
 

@@ -87,8 +87,9 @@ struct Pressure {
 
 impl Pressure {
     fn of(replica: &Replica, machine: &Machine, step: &Step<'_>) -> Pressure {
+        let mut nodes = replica.storing_nodes(&step.shared.fitness);
         Pressure {
-            critical_node: replica.storing_nodes().find(|it| step.shared.rooms.is_critical(*it)),
+            critical_node: nodes.find(|it| step.shared.rooms.is_critical(*it)),
             is_slowed: step.shared.throttle.rate.is_some(),
             lacks_sessions: machine.shortage().has(Shortage::SESSIONS),
         }

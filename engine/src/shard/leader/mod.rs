@@ -159,7 +159,7 @@ impl Leader {
     #[inline]
     pub fn is_busy(&self, replica: &Replica) -> bool {
         let Base { reads, deferred, outage, .. } = &self.base;
-        replica.preferred() != replica.node
+        !replica.balance.is_settled()
             || replica.should_resign()
             || replica.state.has_outbox_messages()
             || !reads.is_empty()

@@ -15,7 +15,7 @@ use crate::shard::clients::responder::Hint;
 use crate::shard::clients::timings::Timings;
 use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
-use crate::shard::step::Step;
+use crate::shard::step::{Shared, Step};
 use crate::share::Fill;
 use wire::Code;
 use wire::auth::rules::TOPIC_SUBSCRIBED;
@@ -426,7 +426,8 @@ fn refuse_as_full(replica: &Replica, step: &mut Step<'_>, caller: Caller, code: 
         return step.responder().error(caller, code, Hint::NONE);
     }
 
-    let node = replica.storing_nodes().find(|node| step.shared.rooms.shortage(*node) == shortage);
+    let Shared { fitness, rooms, .. } = &*step.shared;
+    let node = replica.storing_nodes(fitness).find(|node| rooms.shortage(*node) == shortage);
     let name = node.map_or("a node of this shard".into(), |node| alloc::format!("node {node}"));
     step.responder().explain(caller, code, &shortage.explain(&name));
 }

@@ -1,52 +1,53 @@
-//! Leader balancing: leadership returns to the preferred replica, and moves away from a stalled
-//! disk.
-//!
-//! The [`placement`](crate::placement) prefers one replica of each shard, so that all nodes lead
-//! equally many. After a failure other replicas lead. A leader that is not the preferred replica
-//! transfers leadership as soon as the preferred one has kept up for a while; there is no
-//! coordinator. A leader whose own disk stalls while its followers make progress transfers
-//! leadership to the follower with the longest log.
+//! Leader balancing: each leader hands its shard to a voter that is clearly better, and otherwise
+//! keeps it. There is no coordinator.
 //!
 //! # How it works
 //!
-//! - The preferred replica must keep up for a delay, the `after` argument of [`Balance::new`]. The
-//!   delay varies by shard, so that a node that returns does not get all of its shards at once.
-//!   During a transfer, writes wait in the [`stage`](crate::shard::leader::base::stage) for a round
-//!   trip.
+//! Voters are compared by their [`Rank`]. From the gravest criterion to the mildest, a leader
+//! should not be sick, not be cordoned, be the one that an operator chose, have all its links, be
+//! in the zone for leaders, not be far from a majority, and be the one that the
+//! [`placement`](crate::placement) prefers, so that all nodes lead equally many shards.
+//!
+//! - A leader that is sick, cordoned, far or short of a link moves at once. Those verdicts have
+//!   lasted already ([`health`](crate::health)).
+//! - For any other gain, the better voter must first keep up for a delay, the `after` argument of
+//!   [`Balance::new`]. The delay varies by shard, so that a node that returns does not get all of
+//!   its shards at once. It doubles with each transfer, up to 8 times its initial value, so a node
+//!   that keeps failing gets the leadership back less often.
 //! - A follower *keeps up* if it is heard from, is not suspected to be down, is replicating, and
 //!   lags by at most [`LAG_BYTES_MAX`]. A lapse shorter than [`LAPSE`] is tolerated. A reordered
 //!   message causes such a lapse, because its entries are requested again.
-//! - Balancing never transfers to a node that is at its connection limit. A leader that must
-//!   transfer chooses such a node only as a last resort.
+//! - Balancing never transfers to a node that is at its connection limit. A leader that is sick or
+//!   stopping chooses such a node as a last resort.
 //! - A leader with no free client connection transfers to a follower that keeps up and has room,
 //!   and otherwise keeps leading. The clients may fill that node too, and make leadership bounce
 //!   between nodes. So the pause between such transfers doubles from [`OFFLOAD_PAUSE_MIN`] to
 //!   [`OFFLOAD_PAUSE_MAX`].
-//! - The `after` delay doubles each time that this replica transfers leadership, up to 8 times its
-//!   initial value. So a preferred node that keeps failing gets the leadership back less often, and
-//!   causes fewer elections.
 //! - A requested transfer goes to the named node if that node is able to lead. Any client may ask
-//!   repeatedly, so a request is refused within [`REQUEST_INTERVAL`] of the election or of the last
-//!   accepted request.
+//!   repeatedly, so a request is refused within [`TRANSFER_INTERVAL`] of the election or of the
+//!   last accepted request.
 //!
 //! # Invariants
 //!
-//! - One transfer is in progress at a time. It is abandoned after the longest election timeout.
+//! - One transfer is in progress at a time. Writes wait for it in the
+//!   [`stage`](crate::shard::leader::base::stage), and it is abandoned after the longest election
+//!   timeout.
 
-use crate::ids::{Index, NodeId};
-use crate::peers::Peers;
-use crate::raft::{Progress, Raft};
+use crate::health::{Fitness, Reason};
+use crate::ids::{GroupId, NodeId};
+use crate::raft::Raft;
+use crate::shard::step::Shared;
 use crate::time::{Duration, Time};
-use alloc::collections::BTreeSet;
 
-/// The time for which the preferred leader must stay caught up with the log before leadership is
+/// The time for which a better leader must stay caught up with the log before leadership is
 /// transferred to it.
 pub const BALANCE_AFTER: Duration = Duration::from_secs(5);
+/// The interval at which a busy leader looks for a better one.
+const REVIEW_EVERY: Duration = Duration::from_millis(20);
 /// The maximum replication lag of a leadership transfer's target, in bytes of log entries.
 const LAG_BYTES_MAX: u64 = 1 << 20;
-/// The longest time for which the preferred replica may fall behind or be silent, and still count
-/// as keeping up. After a longer lapse, the delay before leadership is transferred to it starts
-/// again.
+/// The longest time for which a better leader may fall behind or be silent, and still count as
+/// keeping up. After a longer lapse, the delay before leadership is transferred to it starts again.
 const LAPSE: Duration = Duration::from_millis(500);
 /// The extra balancing delay for each successive shard number, so that shards do not all transfer
 /// leadership at once.
@@ -54,12 +55,9 @@ const STAGGER: Duration = Duration::from_millis(50);
 /// The number of distinct balancing delays: a shard waits `STAGGER` times its group number modulo
 /// this.
 const STAGGERED: u32 = 16;
-/// A leader's disk counts as stalled if it is behind the commit index and makes no progress for
-/// this long.
-const DISK_STALLED_AFTER: Duration = Duration::from_secs(1);
 /// The minimum time after an election, or after the last accepted transfer request, before a client
-/// may request a leadership transfer.
-const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
+/// may request a leadership transfer. It is also the pause after a transfer that has failed.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of times that the balancing delay doubles after repeated transfers.
 const DOUBLINGS_MAX: u32 = 3;
 /// The initial minimum interval between leadership transfers that are caused by the node running
@@ -70,6 +68,27 @@ const OFFLOAD_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// such a transfer.
 const OFFLOAD_PAUSE_MAX: Duration = Duration::from_secs(64);
 
+/// A voter's merit as the leader of one shard. The lower rank is better, and an earlier field
+/// outweighs all later ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_sick: bool,
+    is_cordoned: bool,
+    is_not_pinned: bool,
+    has_broken_link: bool,
+    is_outside_zone: bool,
+    is_far: bool,
+    is_not_preferred: bool,
+}
+
+impl Rank {
+    /// True if the node leads badly or against the operator's will, and `other` does not.
+    fn must_yield_to(self, other: Rank) -> bool {
+        let faults = |it: Rank| (it.is_sick, it.is_cordoned, it.has_broken_link, it.is_far);
+        faults(other) < faults(self)
+    }
+}
+
 /// The state that a leader uses to decide when to transfer leadership, and to which replica.
 #[derive(Debug)]
 pub struct Balance {
@@ -78,10 +97,13 @@ pub struct Balance {
     /// The number of leadership transfers that this replica has started for balancing.
     transfers: u32,
     kept_up: Option<KeptUp>,
-    /// This replica's durable log index.
-    durable: Index,
-    /// The time since which `durable` has been stalled.
-    stalled_since: Time,
+    /// The time of the next review, unless the version of the nodes' fitness changes before.
+    review_at: Time,
+    reviewed_version: u64,
+    /// True if the last review found no voter that runs and would be a better leader.
+    is_best: bool,
+    /// The earliest time of the next transfer for balancing.
+    retry_at: Time,
     /// The time of this replica's election, or of the last leadership transfer that a client
     /// requested.
     led_since: Time,
@@ -91,9 +113,10 @@ pub struct Balance {
     offload_pause: Duration,
 }
 
-/// The period for which the preferred leader has kept up with the log.
+/// The period for which a better leader has kept up with the log.
 #[derive(Clone, Copy, Debug)]
 struct KeptUp {
+    node: NodeId,
     since: Time,
     /// The time at which it was last seen able to lead.
     seen_at: Time,
@@ -108,8 +131,10 @@ impl Balance {
             after: after + STAGGER * (group % STAGGERED),
             transfers: 0,
             kept_up: None,
-            durable: Index::ZERO,
-            stalled_since: Time::ZERO,
+            review_at: Time::ZERO,
+            reviewed_version: 0,
+            is_best: false,
+            retry_at: Time::ZERO,
             led_since: Time::ZERO,
             offloaded_at: Time::ZERO,
             offload_pause: Duration::ZERO,
@@ -120,8 +145,8 @@ impl Balance {
     pub fn prefer(&mut self, preferred: NodeId) {
         if preferred != self.preferred {
             self.preferred = preferred;
-            self.kept_up = None;
             self.transfers = 0;
+            self.review_soon();
         }
     }
 
@@ -132,40 +157,78 @@ impl Balance {
 
     /// Resets the timers after a change of role.
     pub fn begin(&mut self, now: Time) {
-        self.reset_observations();
+        self.kept_up = None;
+        self.retry_at = now;
         self.led_since = now;
+        self.review_soon();
+    }
+
+    /// Makes the end of this loop iteration review the leadership and the followers.
+    pub fn review_soon(&mut self) {
+        self.review_at = Time::ZERO;
+        self.is_best = false;
+    }
+
+    /// True if the leadership and the followers must be reviewed now, in which case the next review
+    /// is scheduled.
+    #[inline]
+    pub(crate) fn begin_review(&mut self, now: Time, fitness: &Fitness) -> bool {
+        let is_due = now >= self.review_at || fitness.version() != self.reviewed_version;
+        if is_due {
+            self.review_at = now + REVIEW_EVERY;
+            self.reviewed_version = fitness.version();
+        }
+        is_due
+    }
+
+    /// True if the leader needs no review until a node's fitness or the placement changes.
+    pub fn is_settled(&self) -> bool {
+        self.is_best
     }
 
     /// Returns true if a client's request for a leadership transfer is allowed now. If so, further
-    /// requests are refused for `REQUEST_INTERVAL`.
+    /// requests are refused for `TRANSFER_INTERVAL`.
     pub fn admit_requested_transfer(&mut self, now: Time) -> bool {
-        let may = now.since(self.led_since) >= REQUEST_INTERVAL;
+        let may = now.since(self.led_since) >= TRANSFER_INTERVAL;
         if may {
             self.begin(now);
         }
         may
     }
 
-    /// Returns true if a node could take over as leader now: it is responding, is not suspected to
-    /// be down, and has nearly the whole log.
-    pub fn can_take_over(
-        &self,
-        now: Time,
-        raft: &Raft,
-        node: NodeId,
-        suspected: &BTreeSet<NodeId>,
-    ) -> bool {
-        let mut able = raft.successors(now, LAG_BYTES_MAX);
-        able.any(|it| it.node == node && !suspected.contains(&node))
+    /// The reason why `node` leads in place of the preferred one, or `None` if it does not. A pin
+    /// counts on the preferred node too.
+    pub(crate) fn reason(&self, node: NodeId, raft: &Raft, fitness: &Fitness) -> Option<Reason> {
+        if !raft.is_leader() {
+            None
+        } else if fitness.pin(raft.group()) == Some(node) {
+            Some(Reason::Pinned)
+        } else {
+            (node != self.preferred).then(|| fitness.of(self.preferred).reason())
+        }
+    }
+
+    fn rank(&self, node: NodeId, group: GroupId, fitness: &Fitness) -> Rank {
+        let handicaps = fitness.of(node);
+        Rank {
+            is_sick: handicaps.ailment.is_some(),
+            is_cordoned: handicaps.is_cordoned,
+            is_not_pinned: fitness.pin(group) != Some(node),
+            has_broken_link: handicaps.has_broken_link,
+            is_outside_zone: handicaps.is_outside_zone,
+            is_far: handicaps.is_far,
+            is_not_preferred: node != self.preferred,
+        }
     }
 
     /// Chooses the target of a leadership transfer, among the responsive followers that are not
     /// suspected to be down. The criteria, from most to least important, are:
     ///
     /// - The node is not `failed`, the target of an earlier transfer that failed.
+    /// - It is neither sick nor cordoned.
     /// - It has room for more client connections.
     /// - It has nearly the whole log.
-    /// - It is the preferred leader.
+    /// - It has the best [`Rank`].
     ///
     /// Ties are broken by a hash of the node and the group, which spreads the shards over the
     /// nodes.
@@ -174,138 +237,117 @@ impl Balance {
         now: Time,
         raft: &Raft,
         failed: Option<NodeId>,
-        peers: &Peers,
+        shared: &Shared,
     ) -> Option<NodeId> {
-        let suspected = &peers.suspected;
         let any_lag = u64::MAX;
         let responsive = raft.successors(now, any_lag).map(|follower| follower.node);
-        let candidates = responsive.filter(|node| !suspected.contains(node));
+        let candidates = responsive.filter(|node| !shared.peers.suspected.contains(node));
         let tie_breaker = |node: NodeId| {
             xxhash_rust::xxh64::xxh64(&wire::bytes::u32_bytes(node.0), raft.group().0.into())
         };
 
-        candidates.max_by_key(|&node| {
+        candidates.min_by_key(|&node| {
             (
-                Some(node) != failed,
-                peers.has_room(now, node),
-                self.can_take_over(now, raft, node, suspected),
-                node == self.preferred,
+                Some(node) == failed,
+                shared.fitness.of(node).is_last_resort(),
+                !shared.peers.has_room(now, node),
+                !can_take_over(now, raft, node, shared),
+                self.rank(node, raft.group(), &shared.fitness),
                 tie_breaker(node),
             )
         })
     }
 
-    /// Forgets how long the preferred leader has kept up, and how long the disk has stalled.
-    fn reset_observations(&mut self) {
-        self.kept_up = None;
-        self.durable = Index::ZERO;
-        self.stalled_since = Time::ZERO;
-    }
-
-    /// Returns the node to which the leader should transfer leadership now, if any. A node
+    /// Returns the node to which the leader `node` should transfer leadership now, if any. A node
     /// suspected to be down is never chosen.
     pub(crate) fn due_transferee(
         &mut self,
         now: Time,
         node: NodeId,
         raft: &Raft,
-        peers: &Peers,
+        shared: &Shared,
     ) -> Option<NodeId> {
-        let suspected = &peers.suspected;
-        if raft.is_transferring() {
+        let rank = |node| self.rank(node, raft.group(), &shared.fitness);
+        let own = rank(node);
+
+        // A learner counts, because it may become a voter while no node's fitness changes.
+        let members = raft.progress().iter().map(|follower| follower.node);
+        let mut running =
+            members.chain([self.preferred]).filter(|it| !shared.fitness.of(*it).is_down);
+        let is_best = running.all(|other| rank(other) >= own);
+        self.is_best = is_best;
+
+        let is_content = is_best && !shared.peers.is_exhausted;
+        if is_content || raft.is_transferring() || now < self.retry_at {
             return None;
         }
 
-        let is_up = |it: &&Progress| !suspected.contains(&it.node);
-        let has_room = |it: &&Progress| is_up(it) && peers.has_room(now, it.node);
-
-        // Leadership moves for one of three reasons, and the first that yields a target wins.
-        let lacks_client_slots = peers.is_exhausted;
-        let to = if let Some(to) = self.target_if_disk_stalled(now, raft, is_up, has_room) {
-            to
-        } else if lacks_client_slots
-            && let Some(to) = self.target_to_offload_clients(now, raft, peers)
-        {
-            to
-        } else {
-            self.target_to_restore_preferred(now, node, raft, has_room)?
+        let Some(to) = self.able_successor(now, own, raft, shared) else {
+            self.kept_up.take_if(|kept_up| now.since(kept_up.seen_at) >= LAPSE);
+            return None;
         };
-        assert!(to != node, "nobody hands over to itself");
-        assert!(!suspected.contains(&to), "the target is not suspected to be down");
+        let theirs = self.rank(to, raft.group(), &shared.fitness);
 
-        self.reset_observations();
+        // A leader that a client has just asked for stays a moment, so that its pin can arrive.
+        let may_yield =
+            own.is_sick || own.is_cordoned || now.since(self.led_since) >= TRANSFER_INTERVAL;
+        let may_offload = shared.peers.is_exhausted && !shared.fitness.of(to).is_last_resort();
+        let is_better = theirs < own;
+        let is_due = (is_better && may_yield && own.must_yield_to(theirs))
+            || (may_offload && self.admit_offload(now))
+            || (is_better && self.has_kept_up(now, to));
+        if !is_due {
+            return None;
+        }
 
-        // Each transfer lengthens the delay before leadership next goes to the preferred leader.
+        // Each transfer lengthens the delay before leadership next moves for a small gain.
         self.transfers += 1;
+        self.kept_up = None;
+        self.retry_at = now + raft.quorum_timeout() + TRANSFER_INTERVAL;
         Some(to)
     }
 
-    fn target_to_restore_preferred(
-        &mut self,
-        now: Time,
-        node: NodeId,
-        raft: &Raft,
-        able: impl Fn(&&Progress) -> bool,
-    ) -> Option<NodeId> {
-        if self.preferred == node {
-            return None;
-        }
-
-        let mut able = raft.successors(now, LAG_BYTES_MAX).filter(able);
-        if !able.any(|it| it.node == self.preferred) {
-            self.kept_up = self.kept_up.filter(|kept_up| now.since(kept_up.seen_at) < LAPSE);
-            return None;
-        }
-
-        let since = self.kept_up.map_or(now, |kept_up| kept_up.since);
-        self.kept_up = Some(KeptUp { since, seen_at: now });
-        let wait = self.after * (1 << self.transfers.min(DOUBLINGS_MAX));
-        (now >= since + wait).then_some(self.preferred)
+    /// The best follower that could take over now from a leader of rank `own`.
+    fn able_successor(&self, now: Time, own: Rank, raft: &Raft, shared: &Shared) -> Option<NodeId> {
+        let to = self.best_transferee(now, raft, None, shared)?;
+        let has_room = own.is_sick || shared.peers.has_room(now, to);
+        (has_room && can_take_over(now, raft, to, shared)).then_some(to)
     }
 
-    #[cold]
-    fn target_to_offload_clients(
-        &mut self,
-        now: Time,
-        raft: &Raft,
-        peers: &Peers,
-    ) -> Option<NodeId> {
+    /// Notes that a better leader keeps up, and returns true once it has done so for long enough.
+    fn has_kept_up(&mut self, now: Time, node: NodeId) -> bool {
+        let current = self.kept_up.filter(|it| now.since(it.seen_at) < LAPSE);
+        let since = match current {
+            Some(kept_up) if kept_up.node == node => kept_up.since,
+            // The best voter may be in a lapse, during which the second best does not replace it.
+            Some(_) => return false,
+            None => now,
+        };
+
+        self.kept_up = Some(KeptUp { node, since, seen_at: now });
+        now >= since + self.after * (1 << self.transfers.min(DOUBLINGS_MAX))
+    }
+
+    /// True if a leader without free client connections may transfer now, in which case the next
+    /// such transfer is postponed.
+    fn admit_offload(&mut self, now: Time) -> bool {
         let passed = now.since(self.offloaded_at);
         let pause = self.offload_pause;
         if passed < pause {
-            return None;
-        }
-
-        let to = self.best_transferee(now, raft, None, peers)?;
-        if !peers.has_room(now, to) || !self.can_take_over(now, raft, to, &peers.suspected) {
-            return None;
+            return false;
         }
 
         // Double the pause, or start over if the last such transfer was long ago.
         let next = if passed < OFFLOAD_PAUSE_MAX * 2 { pause * 2 } else { Duration::ZERO };
         self.offloaded_at = now;
         self.offload_pause = next.clamp(OFFLOAD_PAUSE_MIN, OFFLOAD_PAUSE_MAX);
-        Some(to)
+        true
     }
+}
 
-    fn target_if_disk_stalled(
-        &mut self,
-        now: Time,
-        raft: &Raft,
-        able: impl Fn(&&Progress) -> bool,
-        has_room: impl Fn(&&Progress) -> bool,
-    ) -> Option<NodeId> {
-        let durable = raft.durable();
-        if durable >= raft.commit() || durable != self.durable {
-            self.durable = durable;
-            self.stalled_since = now;
-            return None;
-        }
-        if now.since(self.stalled_since) < DISK_STALLED_AFTER {
-            return None;
-        }
-
-        let able = raft.successors(now, LAG_BYTES_MAX).filter(able);
-        able.max_by_key(|it| (has_room(it), it.matched)).map(|it| it.node)
-    }
+/// Returns true if a node could take over as leader now: it is responding, is not suspected to be
+/// down, and has nearly the whole log.
+pub(crate) fn can_take_over(now: Time, raft: &Raft, node: NodeId, shared: &Shared) -> bool {
+    let mut able = raft.successors(now, LAG_BYTES_MAX);
+    able.any(|it| it.node == node) && !shared.peers.suspected.contains(&node)
 }

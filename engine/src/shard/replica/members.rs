@@ -40,6 +40,7 @@ impl Replica {
             // An observer stays a learner forever, so it counts as catching up only until it first
             // matches the leader's log.
             f.suffrage == Suffrage::Learner
+                && f.left_behind.is_none()
                 && f.silence(now) < LEARNER_SILENT
                 && (f.matched == Index::ZERO || !self.moves.observers().contains(&f.node))
         })

@@ -17,6 +17,7 @@ pub mod checks;
 pub(crate) mod codec;
 mod expiry;
 mod feed;
+pub(super) mod lag;
 mod levels;
 pub(super) mod members;
 pub mod moves;
@@ -38,7 +39,7 @@ use crate::effects::Note;
 use crate::ids::{GroupId, Index, NodeId};
 use crate::machine::{self, Prefetched};
 use crate::raft::{Member, Message, Raft};
-use crate::time::Elapsed;
+use crate::time::{Elapsed, Time};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use backup::Backup;
@@ -68,6 +69,7 @@ pub struct Replica {
     pub(super) prefetched: Prefetched,
     pub(super) pages: PageStore,
     pub(super) balance: Balance,
+    pub(super) lag: lag::Lag,
     pub(super) moves: Moves,
     pub(super) snapshots: Snapshots,
     pub(super) checks: Checks,
@@ -133,6 +135,7 @@ impl Replica {
             prefetched: Prefetched::default(),
             pages: PageStore::default(),
             balance,
+            lag: lag::Lag::default(),
             moves,
             snapshots: Snapshots::new(snapshot),
             checks: Checks::default(),
@@ -160,12 +163,6 @@ impl Replica {
     /// The nodes on which the placement wants a voting replica.
     pub fn hosts(&self) -> impl Iterator<Item = NodeId> {
         self.moves.wanted().iter().copied()
-    }
-
-    /// The nodes that must have room for the shard's state: its hosts, and the voters that have yet
-    /// to leave. A node may occur twice.
-    pub fn storing_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.hosts().chain(self.raft.configuration().voters().map(|voter| voter.node))
     }
 
     /// True if the cache has begun a compaction, which background work must finish.
@@ -256,15 +253,19 @@ impl Replica {
         self.raft.restore_conflict(leader);
     }
 
+    /// See [`Raft::set_reluctant`].
+    pub fn set_reluctant(&mut self, is_reluctant: bool) {
+        self.raft.set_reluctant(is_reluctant);
+    }
+
+    /// See [`Raft::on_pieces_delayed`].
+    pub fn on_pieces_delayed(&mut self, now: Time) {
+        self.raft.on_pieces_delayed(now);
+    }
+
     /// See [`Raft::set_log_limit`].
     pub fn set_log_limit(&mut self, bytes: u64, tail: Option<usize>) {
         self.raft.set_log_limit(bytes, tail);
-    }
-
-    /// The bytes of log that this leader keeps for running followers. Non-voting nodes do not
-    /// count.
-    pub fn lag_bytes(&self) -> u64 {
-        self.raft.lag_bytes(|node| self.hosts().any(|it| it == node))
     }
 
     /// Proposes an entry within the limits for clients' entries, and reserves its space in the WAL.
@@ -300,10 +301,11 @@ impl Replica {
 
         self.raft.on_message(step.now, from, message, &mut step.shared.out);
 
-        if !self.has_caught_up
-            && let Message::Append(append) = &message
-        {
-            self.has_caught_up = self.has_reached_commit_of(append);
+        if let Message::Append(append) = &message {
+            self.note_leaders_commit(step.now, Index(append.commit));
+            if !self.has_caught_up {
+                self.has_caught_up = self.has_reached_commit_of(append);
+            }
         }
 
         // Raft only accepts a piece of a snapshot. Its bytes are stored here.

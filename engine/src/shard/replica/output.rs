@@ -1,10 +1,11 @@
 //! Carries out Raft's output: appends WAL records, sends messages to peers, and reports events as
 //! `Note`s.
 
-use super::Replica;
+use super::{Replica, codec};
 use crate::effects::{FileJob, Note, PieceRead, SnapshotRead};
-use crate::ids::Position;
-use crate::raft::{Body, Event, Hold, Outgoing, Persist};
+use crate::ids::{Index, NodeId, Position, Term};
+use crate::peers::links::Class;
+use crate::raft::{AppendRange, Body, Event, Hold, Outgoing, Persist, SnapshotPiece};
 use crate::shard::step::Step;
 use crate::wal::{Record, Wal};
 use alloc::vec::Vec;
@@ -65,39 +66,107 @@ impl Replica {
 
     /// Sends Raft messages to peers. Followers that keep up get identical appends, so a repeated
     /// message is copied instead of encoded and checksummed again.
-    fn send(&self, step: &mut Step<'_>, messages: &[Outgoing]) {
+    fn send(&mut self, step: &mut Step<'_>, messages: &[Outgoing]) {
         let appended = step.shared.wal.appended();
         let synced = step.shared.wal.synced();
-        let peers = &mut step.effects.peers;
 
         // The last message that was encoded for sending now, and the size of its frame.
         let mut previous: Option<(&Outgoing, usize)> = None;
         for message in messages {
+            let to = message.to;
             if message.hold == Hold::AfterSync && appended > synced {
                 // The message depends on records that are not synced yet.
                 let mut frame = Vec::new();
                 self.encode(&message.body, &mut frame);
-                step.shared.held.hold(appended, message.to, frame);
+                step.shared.held.hold(appended, to, frame);
+            } else if let Body::Snapshot(piece) = message.body {
+                self.send_piece(step, to, piece);
+                previous = None;
+            } else if let Body::Append(range) = &message.body
+                && !self.is_admitted(step, to, range)
+            {
+                self.send_behind_queue(step, to, *range);
+                previous = None;
             } else if let Some((sent, frame_bytes)) = previous
-                && sent.to != message.to
+                && sent.to != to
                 && sent.body == message.body
             {
                 // Copy the frame from the end of the previous peer's buffer. `repeat` cannot copy
                 // within one buffer, so the peers must differ.
-                peers.repeat(sent.to.0, message.to.0, frame_bytes);
-            } else if let Body::Snapshot(piece) = message.body
-                && !self.snapshots.is_in_memory()
-            {
-                // The piece is sent once it has been read from the snapshot's file.
-                let read = PieceRead { group: self.group, to: message.to, piece };
-                step.effects.reads.push(SnapshotRead::Piece(read));
+                step.effects.peers.repeat(sent.to.0, to.0, frame_bytes);
             } else {
-                let buffer = peers.to(message.to.0);
+                let buffer = step.effects.peers.to(to.0);
                 let start = buffer.len();
                 self.encode(&message.body, buffer);
                 previous = Some((message, buffer.len() - start));
             }
         }
+    }
+
+    /// True if an append may be sent now, in which case the link has counted its entries.
+    #[inline]
+    fn is_admitted(&self, step: &mut Step<'_>, to: NodeId, range: &AppendRange) -> bool {
+        let links = &mut step.shared.links;
+        if range.last == range.prev_index {
+            return !links.has_queue(to, self.group);
+        }
+
+        let bytes = self.raft.log().bytes_between(range.prev_index, range.last);
+        links.admit(to, self.group, class_of(range), bytes)
+    }
+
+    /// Handles an append that the link does not admit. Entries wait for the link, and a heartbeat
+    /// overtakes them.
+    #[cold]
+    fn send_behind_queue(&mut self, step: &mut Step<'_>, to: NodeId, range: AppendRange) {
+        if range.last == range.prev_index {
+            // The follower would reject a heartbeat that names an entry which is still queued.
+            let bare = AppendRange {
+                prev_index: Index::ZERO,
+                prev_term: Term::ZERO,
+                last: Index::ZERO,
+                ..range
+            };
+            self.encode(&Body::Append(bare), step.effects.peers.to(to.0));
+        } else {
+            let mut frame = Vec::new();
+            self.encode(&Body::Append(range), &mut frame);
+            step.shared.links.enqueue(to, self.group, class_of(&range), frame);
+        }
+        self.raft.set_queued(to, true);
+    }
+
+    #[cold]
+    fn send_piece(&mut self, step: &mut Step<'_>, to: NodeId, piece: SnapshotPiece) {
+        if piece.length == 0 {
+            let out = step.effects.peers.to(to.0);
+            codec::encode(self.group, &Body::Snapshot(piece), self.raft.log(), &[], out);
+        } else if self.snapshots.is_in_memory() {
+            let mut frame = Vec::new();
+            self.encode(&Body::Snapshot(piece), &mut frame);
+            self.send_for_catching_up(step, to, frame);
+        } else {
+            // The piece is sent once it has been read from the snapshot's file.
+            let read = PieceRead { group: self.group, to, piece };
+            step.effects.reads.push(SnapshotRead::Piece(read));
+        }
+    }
+
+    /// Sends a frame with a piece of a snapshot or a page, or lets it wait for the link.
+    pub(super) fn send_for_catching_up(&mut self, step: &mut Step<'_>, to: NodeId, frame: Vec<u8>) {
+        let links = &mut step.shared.links;
+        let is_admitted = links.admit(to, self.group, Class::CatchUp, frame.len() as u64);
+        if is_admitted {
+            step.effects.peers.to(to.0).extend_from_slice(&frame);
+        } else {
+            links.enqueue(to, self.group, Class::CatchUp, frame);
+            self.raft.set_queued(to, true);
+        }
+    }
+
+    /// Handles the report that the shard's last queued frame has left for `node`.
+    pub fn on_queue_sent(&mut self, node: NodeId) {
+        self.raft.set_queued(node, false);
     }
 
     fn persist(&self, wal: &mut Wal, persist: Persist) -> Position {
@@ -113,4 +182,10 @@ impl Replica {
             Persist::Snapshot { index, term } => Record::Snapshot { group, index, term },
         })
     }
+}
+
+/// The urgency of an append: no commit waits for entries that are committed already.
+#[inline]
+fn class_of(range: &AppendRange) -> Class {
+    if range.prev_index < range.commit { Class::CatchUp } else { Class::Live }
 }

@@ -1,6 +1,7 @@
 //! A replica's status report.
 
 use super::Replica;
+use crate::health::Fitness;
 use crate::status::{DeadlockCounts, GroupStatus, NearCacheStatus, PeerStatus};
 use crate::time::Time;
 use alloc::vec::Vec;
@@ -13,6 +14,14 @@ pub struct Counters {
 }
 
 impl Replica {
+    /// Adds to this replica's `status` what depends on the health of the nodes.
+    pub(crate) fn add_health(&self, status: &mut GroupStatus, fitness: &Fitness) {
+        status.leader_reason = self.balance.reason(self.node, &self.raft, fitness);
+        for peer in &mut status.peers {
+            peer.is_sick = fitness.of(peer.node).ailment.is_some();
+        }
+    }
+
     /// The replica's status report.
     pub(in crate::shard) fn status(&self, now: Time, counters: Counters) -> GroupStatus {
         assert!(self.raft.commit() <= self.raft.last_index(), "committed entries are in the log");
@@ -22,6 +31,7 @@ impl Replica {
             next_index: follower.next,
             state: follower.state_name(),
             silent: follower.heard_at.map(|at| now.since(at)),
+            is_sick: false,
         });
         let (_, split_phase) = self.state.split_stage();
 
@@ -31,6 +41,7 @@ impl Replica {
             term: self.raft.term(),
             leader: self.raft.leader(),
             preferred: self.preferred(),
+            leader_reason: None,
             confirmed: self.raft.confirmed_ago(now, None),
             quorum_timeout: self.raft.quorum_timeout(),
             has_caught_up: self.has_caught_up,

@@ -5,12 +5,13 @@
 //! If the file has been replaced or cannot be read, the offer is withdrawn, and Raft asks for
 //! another snapshot.
 
-use super::Replica;
 use super::snapshots::{Point, SentFrom};
 use super::state::State;
+use super::{Replica, codec};
 use crate::effects::PieceRead;
 use crate::raft::Body;
 use crate::shard::step::Step;
+use alloc::vec::Vec;
 
 /// A file that was sent this many times over is not used again: followers may be rejecting its
 /// checksum.
@@ -120,8 +121,9 @@ impl Replica {
         self.stream.sent_bytes += piece.length as u64;
         match bytes.filter(|_| self.stream.sent_bytes <= SENDS_MAX * piece.total) {
             Some(bytes) => {
-                let out = step.effects.peers.to(to.0);
-                super::codec::encode(group, &Body::Snapshot(piece), self.raft.log(), bytes, out);
+                let mut frame = Vec::new();
+                codec::encode(group, &Body::Snapshot(piece), self.raft.log(), bytes, &mut frame);
+                self.send_for_catching_up(step, to, frame);
             }
             None => {
                 self.stream.file.take_if(|(point, _)| point.index == piece.index);

@@ -63,6 +63,9 @@ struct Args {
     /// Give each node 16 engines, and the cluster 96 shards.
     #[arg(long, conflicts_with = "speed")]
     largest: bool,
+    /// Run only the drill in which one node is half broken, and its cost is checked.
+    #[arg(long, conflicts_with_all = ["speed", "largest", "Forced"])]
+    sick_node: bool,
     /// Instead of running seeds, count messages, bytes and replica moves in clusters of these
     /// sizes, with 10 shards per node. Fails if the cost of a write differs by more than 10 % from
     /// its cost in the first cluster.
@@ -146,8 +149,8 @@ impl Args {
 
     /// Returns the cells that a run of this length should have reached, and has not.
     fn coverage_gaps(&self, cells: &Coverage) -> Vec<String> {
-        let is_partial =
-            self.seed.is_some() || self.speed || self.only || self.largest || self.fail_fast;
+        let is_narrow = self.speed || self.only || self.largest || self.sick_node;
+        let is_partial = is_narrow || self.seed.is_some() || self.fail_fast;
         match self.count {
             _ if is_partial => Vec::new(),
             CELLS_AFTER.. => cells.missing(),
@@ -279,7 +282,7 @@ fn run(args: &Args) -> Totals {
         while let Some(seed) = next() {
             let options = args.options(seed);
             RUNNING.set(Some(options));
-            let result = sim::run(options);
+            let result = if args.sick_node { sim::run_sick_node(seed) } else { sim::run(options) };
             lock().1.add(options, result);
         }
         lock().1.on_cpu += on_cpu();

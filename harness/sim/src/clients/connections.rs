@@ -47,6 +47,8 @@ pub(crate) struct Connections {
     /// request with one of an unknown kind.
     pub is_fixed: bool,
     conns: BTreeMap<EngineId, Connection>,
+    /// The second connections to an engine, which are never answered, each with its deadline.
+    unanswered: Vec<(LinkId, Time)>,
     generation: u32,
     /// The unanswered attempts, by connection generation and request id.
     asked: BTreeMap<(u32, u64), Attempt>,
@@ -65,6 +67,7 @@ impl Connections {
             client,
             is_fixed: false,
             conns: BTreeMap::new(),
+            unanswered: Vec::new(),
             generation: 0,
             asked: BTreeMap::new(),
             opened: BTreeSet::new(),
@@ -109,7 +112,10 @@ impl Connections {
 
     /// Opens a connection to an engine.
     pub fn open(&mut self, to: EngineId, link: LinkId, welcome_by: Time) {
-        assert!(!self.conns.contains_key(&to), "one connection to each engine");
+        if self.conns.contains_key(&to) {
+            return self.unanswered.push((link, welcome_by));
+        }
+
         self.generation += 1;
         let (generation, welcome_by) = (self.generation, Some(welcome_by));
         self.conns.insert(to, Connection { link, generation, welcome_by });
@@ -119,6 +125,10 @@ impl Connections {
 
     /// Closes and returns a connection whose handshake has timed out.
     pub fn take_timed_out(&mut self, now: Time) -> Option<LinkId> {
+        if let Some(at) = self.unanswered.iter().position(|(_, by)| now >= *by) {
+            return Some(self.unanswered.remove(at).0);
+        }
+
         let late = |connection: &Connection| connection.welcome_by.is_some_and(|by| now >= by);
         let (to, _) = self.conns.iter().find(|(_, connection)| late(connection))?;
         self.close(*to)
@@ -126,8 +136,8 @@ impl Connections {
 
     /// Returns the earliest time at which a connection's handshake times out.
     pub fn wake_at(&self) -> Time {
-        let conns = self.conns.values();
-        conns.filter_map(|connection| connection.welcome_by).min().unwrap_or(Time::MAX)
+        let deadlines = self.conns.values().filter_map(|connection| connection.welcome_by);
+        deadlines.chain(self.unanswered.iter().map(|(_, by)| *by)).min().unwrap_or(Time::MAX)
     }
 
     /// Closes the connection to an engine, and drops its unsent frames.

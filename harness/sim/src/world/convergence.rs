@@ -272,7 +272,10 @@ impl World {
     /// space.
     pub(super) fn is_available(&self, group: GroupId) -> bool {
         let Some(members) = self.invariants.members(group) else { return false };
-        let runs = |id: u32| self.now >= self.slot(self.layout.engine_for(id, group)).paused_until;
+        let runs = |id: u32| {
+            let is_paused = self.now < self.slot(self.layout.engine_for(id, group)).paused_until;
+            !is_paused && !self.nodes[id as usize].sickness.applies(self.now)
+        };
         let meet =
             |a: u32, b: u32| !self.blocked.contains(&(a, b)) && !self.blocked.contains(&(b, a));
         let newest = self.replicas(group).map(|(_, shard)| shard.raft().term()).max();

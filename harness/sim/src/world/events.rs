@@ -58,6 +58,10 @@ pub(super) enum Event {
     SyncFails { node: u32 },
     /// A node's disk is full for a while: the node stops whenever it tries to create a file.
     Full { node: u32, until: Time },
+    /// A node is half broken for a while.
+    Sicken { node: u32, symptom: super::sickness::Symptom, until: Time },
+    /// The operator cordons nodes and pins leaders.
+    Steer,
     /// The simulator starts to overload `shard` with writes. If `shard` is `None`, it stops doing
     /// so.
     Flood { shard: Option<u32> },

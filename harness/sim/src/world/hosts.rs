@@ -122,7 +122,8 @@ impl World {
         let Some(Host { memory, disk }) = self.host.filter(|_| self.is_up(node)) else { return };
         let used = self.footprint(node);
         let files = self.disk_use(node);
-        let disk_free = if self.filled == Some(node) { 0 } else { disk.saturating_sub(files.all) };
+        let disk_free =
+            if self.filled.contains(&node) { 0 } else { disk.saturating_sub(files.all) };
         let memory_free = memory.saturating_sub(used.state());
         let resident = if self.swollen == Some(node) { memory / 8 * 7 } else { 0 };
         let host =

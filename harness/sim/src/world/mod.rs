@@ -18,18 +18,21 @@ mod engines;
 mod events;
 mod faults;
 mod journal;
+mod network;
 mod nodes;
 mod outages;
 mod pages;
 mod regroup;
 mod run;
 mod scheduler;
+mod sickness;
 mod slow_readers;
 mod splits;
 mod trace;
 mod upgrades;
 mod workloads;
 
+pub use drills::run_sick_node;
 pub use run::run;
 
 use crate::checkers::invariants::Invariants;
@@ -71,6 +74,7 @@ struct Node {
     sync_fails: bool,
     /// The time until which the node's disk is full.
     full_until: Time,
+    sickness: sickness::Sickness,
     /// The encoded member list in the node's manifest.
     member_list: Vec<u8>,
     /// True if the node is an initial member that still has its original disk.
@@ -109,8 +113,8 @@ struct World {
     connections: BTreeMap<(EngineId, u32), Connection>,
     /// The memory and disk of each node, or `None` if the run does not measure them.
     host: Option<Host>,
-    /// The node whose disk something else has filled.
-    filled: Option<u32>,
+    /// The nodes whose disks something else has filled.
+    filled: Vec<u32>,
     /// The node whose resident memory is close to its budget.
     swollen: Option<u32>,
     /// The coverage of the world's own events.
@@ -120,6 +124,9 @@ struct World {
     /// True if blocked links put their frames in `buffered` instead of losing them.
     buffers: bool,
     buffered: Vec<Event>,
+    links: network::Links,
+    /// The random stream for sick nodes. `None` in seeds that have none.
+    sickness_rng: Option<Random>,
     faults: Random,
     /// The random stream for targeted crashes.
     aims: Random,
@@ -186,6 +193,7 @@ impl Node {
             incarnation: 0,
             sync_fails: false,
             full_until: Time(0),
+            sickness: Default::default(),
             member_list: Vec::new(),
             is_initial: id < INITIAL_MEMBERS,
             build: Build::first(options),
@@ -204,11 +212,9 @@ impl World {
         let conditions = Conditions::new(&mut seeds, &options, layout, host);
         let count = if conditions.members_change { NODES_MAX } else { INITIAL_MEMBERS };
         let mut siblings = Random::new(options.seed ^ 0x656e_6769_6e65_7300);
-        let nodes = Vec::from_iter((0..count).map(|id| {
-            let slots =
-                EngineSlot::of_node(layout, &mut seeds, &mut siblings, conditions.segment_bytes);
-            Node::new(id, slots, &options)
-        }));
+        let mut slots =
+            || EngineSlot::of_node(layout, &mut seeds, &mut siblings, conditions.segment_bytes);
+        let nodes = Vec::from_iter((0..count).map(|id| Node::new(id, slots(), &options)));
         let mut clock_rng = Random::new(options.seed ^ 0x636c_6f63_6b73_0000);
         let off = conditions.clocks_off_millionths_max;
         let (clocks, slowest) = Clock::draw(&mut clock_rng, count, off);
@@ -230,12 +236,14 @@ impl World {
             workloads: Vec::new(),
             connections: BTreeMap::new(),
             host,
-            filled: None,
+            filled: Vec::new(),
             swollen: None,
             cells: Coverage::default(),
             blocked: BTreeSet::new(),
             buffers: false,
             buffered: Vec::new(),
+            links: BTreeMap::new(),
+            sickness_rng: sickness::rng_of(&options),
             faults: seeds.fork(),
             aims: seeds.fork(),
             membership: Random::new(options.seed ^ 0x6d65_6d62_6572_7300),

@@ -34,14 +34,7 @@ use wire::Header;
 use wire::frames::Frame;
 use wire::header::PROTOCOL_MAX;
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
-use wire::peer::{BudgetGrant, BudgetReport};
-use wire::peer::{Join, Probe};
-
-/// During the fault phase, one in this many probes and budget messages is delayed, so that later
-/// frames overtake it.
-const UNLOGGED_LATE_ONE_IN: u32 = 3;
-/// The longest extra delay of a duplicate frame or a late unlogged message, in milliseconds.
-const LATER_MILLIS_MAX: u64 = 800;
+use wire::peer::Join;
 
 impl World {
     pub(super) fn deliver(&mut self, to: EngineId, incoming: Incoming) {
@@ -82,8 +75,9 @@ impl World {
         let node = &mut self.nodes[id as usize];
         let (incarnation, slot) = (node.incarnation, &mut node.slots[at.engine as usize]);
         slot.turn_at = Time::MAX;
-        if self.now < slot.paused_until {
-            slot.turn_at = slot.paused_until;
+        let runs_at = slot.paused_until.max(node.sickness.next_turn(self.now));
+        if self.now < runs_at {
+            slot.turn_at = runs_at;
             return Ok(());
         }
         let Some(engine) = &mut slot.engine else { return Ok(()) };
@@ -389,7 +383,8 @@ impl World {
     pub(super) fn draw_sync_time(&mut self, node: u32) -> Duration {
         let slow = if self.conditions.slow_node == Some(node) { 20 } else { 1 };
         let most = self.conditions.sync_micros_max * slow;
-        Duration::from_micros(self.network.u64(60..most.min(100_000)))
+        let hangs_for = self.nodes[node as usize].sickness.disk_hangs_for(self.now);
+        hangs_for + Duration::from_micros(self.network.u64(60..most.min(100_000)))
     }
 
     /// Schedules the write of one copy of the WAL's high-water mark after a new segment is opened,
@@ -398,51 +393,6 @@ impl World {
     fn write_high_water(&mut self, at: EngineId, position: Position) {
         self.sync(at, position);
         self.aim_at_opening(at.node);
-    }
-
-    /// Sends frames to a peer's engines. Each frame is lost, duplicated or delayed independently.
-    fn send_frames(&mut self, from: EngineId, node: u32, bytes: &[u8]) -> Result<(), String> {
-        let mut sent = Ok(());
-        self.layout.pairing(from, node).route(bytes, |engine, frame| {
-            if sent.is_ok() {
-                sent = self.send_frame(from.node, EngineId { node, engine }, frame);
-            }
-        });
-        sent
-    }
-
-    fn send_frame(&mut self, from: u32, to: EngineId, bytes: &[u8]) -> Result<(), String> {
-        let frame = parse_frame(bytes, PEER_FRAME_BYTES_MAX);
-        self.invariants.on_frame(from, to.node, &frame)?;
-        let may_be_late = [Probe::KIND, BudgetReport::KIND, BudgetGrant::KIND]
-            .contains(&frame.header.kind)
-            && self.is_faulty();
-        let copies = match self.network.u32(..100) {
-            0 if self.is_faulty() => 0,
-            x if x <= self.conditions.double_percent && self.is_faulty() => 2,
-            _ => 1,
-        };
-        let incarnation = self.nodes[to.node as usize].incarnation;
-        for copy in 0..copies {
-            // Add an extra delay to each duplicate, and to some of the unlogged messages between
-            // shard leaders. Those are sent again, so even a long delay does not stall the cluster.
-            let is_late = may_be_late && self.network.u32(..UNLOGGED_LATE_ONE_IN) == 0;
-            let later = copy > 0 || is_late;
-            let later = if later { self.network.u64(..LATER_MILLIS_MAX) } else { 0 };
-            let takes = self.delay() + Duration::from_millis(later);
-            let mut copied = self.spare.pop().unwrap_or_default();
-            copied.clear();
-            copied.extend_from_slice(bytes);
-            let frame = copied;
-            self.schedule(takes, Event::Peer { from, to, incarnation, frame });
-        }
-        Ok(())
-    }
-
-    pub(super) fn delay(&mut self) -> Duration {
-        let late = self.network.u32(..self.conditions.late_one_in) == 0;
-        let tail = if late { self.conditions.late_micros_max } else { 200 };
-        Duration::from_micros(self.network.u64(30..30 + tail))
     }
 
     pub(super) fn is_faulty(&self) -> bool {
@@ -646,6 +596,11 @@ impl World {
         self.outages.on_crash(self.now, id);
         self.disconnect_clients(id);
         self.signal(Signal::Crashed { node: id });
+
+        // The peers of a host that vanishes learn of that only when it returns.
+        if self.vanishes() {
+            return;
+        }
         for at in self.layout.engine_ids(id) {
             for node in self.all().filter(|other| *other != id) {
                 for to in self.layout.linked(at, node) {
@@ -714,7 +669,7 @@ fn input_of(incoming: &Incoming) -> Input<'_> {
 }
 
 /// Parses a frame from an engine or a client, which is always complete.
-fn parse_frame(bytes: &[u8], bytes_max: usize) -> Frame<'_> {
+pub(super) fn parse_frame(bytes: &[u8], bytes_max: usize) -> Frame<'_> {
     let frame = wire::split(bytes, bytes_max);
     frame.expect("the frame is valid").expect("the frame is complete")
 }

@@ -26,6 +26,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     world.schedule_actors();
     world.schedule_faults();
     world.schedule_faults_of_engines();
+    world.schedule_sickness();
     world.schedule_floods();
     world.schedule_slow_readers();
     world.schedule_outage();

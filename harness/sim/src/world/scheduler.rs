@@ -96,10 +96,7 @@ impl World {
             Event::Across { to, incarnation, frame } => {
                 self.arrive(to, incarnation, Incoming::Across(frame))
             }
-            Event::Pause { node, until } => {
-                let ids = self.layout.engine_ids(node);
-                ids.for_each(|engine_id| self.slot_mut(engine_id).paused_until = until);
-            }
+            Event::Pause { node, until } => self.pause_node(node, until),
             Event::Stall { engine_id, until } => self.slot_mut(engine_id).paused_until = until,
             Event::Relink { engine, nodes } => self.relink(engine, nodes),
             Event::SlowReaders { kind, lasts } => self.stop_reading(kind, lasts),
@@ -112,6 +109,8 @@ impl World {
             Event::Resign { node } => self.resign(node),
             Event::SyncFails { node } => self.nodes[node as usize].sync_fails = true,
             Event::Full { node, until } => self.nodes[node as usize].full_until = until,
+            Event::Sicken { node, symptom, until } => self.sicken(node, symptom, until),
+            Event::Steer => self.steer_leaders(),
             Event::Flood { shard } => self.flood(shard),
             Event::BackUp => self.back_up(),
             Event::BackedUp { generation, bytes } => {
@@ -138,6 +137,12 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    fn pause_node(&mut self, node: u32, until: Time) {
+        for engine_id in self.layout.engine_ids(node) {
+            self.slot_mut(engine_id).paused_until = until;
+        }
     }
 
     fn on_snapshot_saved(&mut self, at: EngineId, incarnation: u64, group: GroupId, index: Index) {

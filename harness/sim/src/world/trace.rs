@@ -51,6 +51,8 @@ impl Event {
             Event::Resign { node } => (11, *node, 1),
             Event::SyncFails { node } => (12, *node, 0),
             Event::Full { node, .. } => (13, *node, 0),
+            Event::Sicken { node, .. } => (35, *node, 0),
+            Event::Steer => (36, 0, 0),
             Event::BackUp => (14, 0, 0),
             Event::BackedUp { bytes, .. } => (15, 0, size(bytes.len())),
             Event::Misdirect => (24, 0, 0),

@@ -11,7 +11,7 @@ use engine::time::{Duration, Time};
 use std::io;
 use tls::{ErrorKind, Handshake, Remote, Security, Verified};
 use wire::Code;
-use wire::auth::{Credential, Verb};
+use wire::auth::{Credential, PrincipalId, Verb};
 
 /// The time that one loop iteration may spend on TLS handshakes. It is checked between calls of
 /// `advance_handshake`, so the last call may overrun it.
@@ -161,6 +161,19 @@ impl Worker {
         }
     }
 
+    /// Returns the principal of a connection that no engine serves.
+    pub(super) fn authenticate(
+        &self,
+        index: u32,
+        presented: &[u8],
+    ) -> Result<PrincipalId, Refusal> {
+        let credential = self.credential(index, presented)?.credential;
+        let authenticated =
+            self.identity.nodes.policy().authenticate(&credential, clock::unix_ms());
+        let refusal = |code: Code| Refusal { code, text: code.advice().to_owned() };
+        authenticated.map(|(principal, _)| principal).map_err(refusal)
+    }
+
     /// Checks that a connection may ask this node to probe an address. Only nodes and
     /// administrators may.
     pub(super) fn admit_reach(&self, index: u32, presented: &[u8]) -> Result<(), Refusal> {
@@ -168,12 +181,8 @@ impl Worker {
             return Ok(());
         }
 
-        let credential = self.credential(index, presented)?.credential;
-        let policy = self.identity.nodes.policy();
-        let (principal, _) = policy
-            .authenticate(&credential, clock::unix_ms())
-            .map_err(|code| Refusal { code, text: code.advice().to_owned() })?;
-        if policy.rights(principal).allows_all(Verb::ClusterAdmin) {
+        let principal = self.authenticate(index, presented)?;
+        if self.identity.nodes.policy().rights(principal).allows_all(Verb::ClusterAdmin) {
             return Ok(());
         }
 

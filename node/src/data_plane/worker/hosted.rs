@@ -242,6 +242,8 @@ impl Hosted {
 
 /// The maximum number of probes and roll calls that one thread has queued for the control plane.
 const PROBES_QUEUED_MAX: usize = 4;
+/// The same limit for connections to be relayed. One client opens one for each engine at once.
+const RELAYS_QUEUED_MAX: usize = 64;
 
 /// Sends messages to the control plane, and keeps a backlog of those that do not fit the control
 /// plane's mailbox.
@@ -252,6 +254,8 @@ pub(super) struct Control {
     /// Counts the queued probes and roll calls. Each of them holds a clone of this `Arc`, so the
     /// reference count is their number plus one.
     probe_permits: Arc<()>,
+    /// The same for relayed connections.
+    relay_permits: Arc<()>,
 }
 
 impl Control {
@@ -261,6 +265,7 @@ impl Control {
             backlog: VecDeque::new(),
             notes_dropped: 0,
             probe_permits: Default::default(),
+            relay_permits: Default::default(),
         }
     }
 
@@ -270,6 +275,12 @@ impl Control {
     pub fn probe_permit(&self) -> Option<Arc<()>> {
         (Arc::strong_count(&self.probe_permits) <= PROBES_QUEUED_MAX)
             .then(|| self.probe_permits.clone())
+    }
+
+    /// Like [`Self::probe_permit`], for a connection to be relayed.
+    pub fn relay_permit(&self) -> Option<Arc<()>> {
+        (Arc::strong_count(&self.relay_permits) <= RELAYS_QUEUED_MAX)
+            .then(|| self.relay_permits.clone())
     }
 
     /// Sends a message to the control plane. Appends it to `backlog` instead if the mailbox is

@@ -29,6 +29,7 @@ pub(super) mod front;
 mod peers;
 mod hosted;
 mod open;
+mod relays;
 mod sockets;
 
 use super::common::{Common, thread_of};

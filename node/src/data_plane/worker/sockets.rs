@@ -6,7 +6,7 @@ use super::{EngineFailure, Worker};
 use crate::data_plane::common::thread_of;
 use crate::data_plane::counters::family;
 use crate::io::ring::Completion;
-use crate::mailbox::{Question, ToControl, ToCore};
+use crate::mailbox::{Question, RelayRequest, ToControl, ToCore};
 use crate::net::gate::{self, Cause, Refusal};
 use crate::net::splitter::CompleteFrame;
 use crate::net::{self, BufferPool, IoOutcome, Overdue, Role, Socket};
@@ -19,7 +19,7 @@ use tls::Verified;
 use wire::frames::Frame;
 use wire::header::{PROTOCOL_MAX, VERSION};
 use wire::message::Hello;
-use wire::peer::{PeerHello, Pulse, Reach, RollCall};
+use wire::peer::{PeerHello, Pulse, Reach, Relay, Relayed, RollCall};
 use wire::text::Readable;
 use wire::{Code, Header, WireError};
 
@@ -37,8 +37,7 @@ const FULL: &str =
 /// The log message when the connection limit is reached.
 const CLIENT_LIMIT_REACHED: &str = "the client connection limit is reached. New clients are refused with `busy`, and peers can still connect. The limit is logged at startup";
 /// The error text for a client that does not complete a frame in time.
-const FRAME_TIMED_OUT: &str =
-    "the frame was not complete within 20 s of its first byte; the request was not executed";
+const FRAME_TIMED_OUT: &str = "the frame was not complete within 20 s of its first byte, plus 1 s for each 4 KiB; the request was not executed";
 /// The error text for a client that is disconnected because incomplete frames use too much memory.
 const FRAME_MEMORY_EXHAUSTED: &str =
     "incomplete frames from this node's clients use too much memory; the request was not executed";
@@ -97,7 +96,7 @@ impl ClientKind {
 }
 
 /// The classification of a connection's first frame.
-enum Greeting {
+pub(super) enum Greeting {
     Client(ClientHello),
     /// A client whose engine runs on another thread, with that thread's index.
     OnOtherThread(usize),
@@ -108,6 +107,9 @@ enum Greeting {
     /// A request to find out which node listens at an address.
     Reach(Question),
     RollCall(RollCall),
+    Relay(RelayRequest),
+    /// A valid request for a relay that cannot be served, with the error code and text.
+    NotRelayed(Code, &'static str),
     /// A peer that this node dialled has refused the connection, with this error text.
     RefusedByPeer(String),
     /// This node refuses the frame, with this error code and text.
@@ -117,7 +119,7 @@ enum Greeting {
 }
 
 /// The reason why a connection's first frame could not be classified.
-enum GreetingError {
+pub(super) enum GreetingError {
     /// The connection failed a security check.
     Denied(Refusal),
     /// A frame cannot be parsed.
@@ -182,6 +184,12 @@ impl Worker {
         let index = self.add_newcomer(now, socket.fd)?;
         if let Some(session) = socket.tls {
             self.net.secure(index, *session);
+        }
+        self.net.set_relayed_for(index, socket.relayed_for);
+
+        // A relayed connection starts anew, so nothing has been read from it.
+        if read.is_empty() {
+            return Ok(());
         }
         self.net.hold(index, read);
         self.on_greeting(now, index)
@@ -295,6 +303,17 @@ impl Worker {
             }
         };
 
+        self.act_on_greeting(now, index, greeting, frame_bytes)
+    }
+
+    /// Acts on a classified first frame, whose length is `frame_bytes`.
+    fn act_on_greeting(
+        &mut self,
+        now: Time,
+        index: u32,
+        greeting: Greeting,
+        frame_bytes: usize,
+    ) -> io::Result<()> {
         match greeting {
             Greeting::Client(hello) => self.on_client_hello(now, index, &hello, frame_bytes),
             Greeting::OnOtherThread(thread) => {
@@ -314,6 +333,14 @@ impl Worker {
                 Ok(())
             }
             Greeting::RollCall(call) => self.on_roll_call(now, index, call),
+            Greeting::Relay(request) => {
+                self.start_relay(now, index, request);
+                Ok(())
+            }
+            Greeting::NotRelayed(code, text) => {
+                self.close_with_error(now, index, code, text);
+                Ok(())
+            }
             Greeting::RefusedByPeer(text) => {
                 if let Role::Dialed { link } = self.net.role(index) {
                     self.log_link_refusal(link, &text);
@@ -382,7 +409,10 @@ impl Worker {
         let is_incoming = !matches!(self.net.role(index), Role::Dialed { .. });
         let greeting = match frame.header.kind {
             Hello::KIND if is_incoming => self.read_client_hello(index, frame),
+            _ if self.net.is_relayed(index) => Err(Refusal::relayed_peer_frame().into()),
             PeerHello::KIND => self.read_peer_hello(index, frame),
+            Relay::KIND if is_incoming => self.read_relay(index, frame),
+            Relayed::KIND if is_incoming => self.read_relayed(index, frame),
             RollCall::KIND if is_incoming => self.read_roll_call(index, frame),
             Reach::KIND if is_incoming => self.read_reach(index, frame, NO_CREDENTIAL),
             wire::message::Error::KIND if !is_incoming => read_peer_error(frame),
@@ -405,6 +435,10 @@ impl Worker {
         let precedes_reach = hello.name == gate::QUESTION_NAME && self.security().is_some();
         if !precedes_reach {
             return Ok(self.validate_hello(index, &hello, frame.header.request));
+        }
+
+        if self.net.is_relayed(index) {
+            return Err(Refusal::relayed_peer_frame().into());
         }
 
         let next_frame = self.net.greeting(index, frame.used)?;

@@ -293,6 +293,11 @@ impl Links {
         self.live().filter(move |link| link.engine_index == engine_index && link.peer == peer)
     }
 
+    /// True if any of this thread's links to `peer` is up.
+    pub fn is_linked(&self, peer: NodeId) -> bool {
+        self.live().any(|link| link.peer == peer && link.is_up)
+    }
+
     /// True if all links between this link's engine and its peer are up.
     pub fn are_all_up(&self, link: usize) -> bool {
         let Link { engine_index, peer, pairing, .. } = self.links[link];

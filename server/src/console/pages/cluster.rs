@@ -94,10 +94,14 @@ fn node_row(overview: &Overview, node: &Node) -> Vec<Cell> {
     let not_ready_because = details.and_then(|it| it.not_ready_because.as_ref());
     let state = if node.error.is_some() {
         Cell::badge("down", Tone::Bad)
+    } else if let Some(sickness) = overview.growth.sick.get(&node.id) {
+        Cell::badge("sick", Tone::Bad).note(&sickness.cause)
     } else if let Some(why) = not_ready_because {
         Cell::badge("not ready", Tone::Warn).note(why)
     } else if node.standing.as_deref() == Some("drained") {
         Cell::badge("drained", Tone::Info)
+    } else if overview.growth.cordoned.contains(&node.id) {
+        Cell::badge("cordoned", Tone::Info)
     } else {
         Cell::badge("up", Tone::Good)
     };
@@ -184,7 +188,7 @@ fn transfer_button(group: u32, node: u32) -> Action {
     Action {
         verb: "follower",
         title: format!("Make node {node} the leader of {}", overview::name_groups(&[group])),
-        consequence: "Requests pause briefly, and nothing is lost. Leadership later returns to the shard's preferred node.",
+        consequence: "Requests pause briefly, and nothing is lost. The node leads while it is healthy, until `cluster transfer-leader` with `auto` hands the shard back.",
         method: "POST",
         url: format!("../v1/cluster/moves?group={group}&to={node}"),
         command: String::from("cluster transfer-leader"),

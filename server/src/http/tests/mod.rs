@@ -57,6 +57,7 @@ fn group(group: u32, leader: Option<u32>) -> GroupStatus {
         term: Term(3),
         leader: leader.map(NodeId),
         preferred: NodeId(1),
+        leader_reason: None,
         confirmed: Some(Duration::from_millis(20)),
         quorum_timeout: Duration::from_millis(300),
         has_caught_up: true,
@@ -87,6 +88,7 @@ fn group(group: u32, leader: Option<u32>) -> GroupStatus {
             next_index: Index(12),
             state: "replicate",
             silent: Some(Duration::from_millis(5)),
+            is_sick: false,
         }],
         deadlocks: DeadlockCounts::default(),
         near_cache: NearCacheStatus::default(),
@@ -101,7 +103,11 @@ fn node(id: u8) -> meta::Node {
 }
 
 fn gathered(leader: Option<u32>) -> Gathered {
+    let mut health = engine::health::Report::default();
+    health.verdict.ailment = leader.is_none().then_some(engine::health::Ailment::NoLeader);
     let engine = |engine, groups| EngineStatus {
+        health,
+        clock_ahead_ms: None,
         scrub: Default::default(),
         room: Box::default(),
         engine,

@@ -56,6 +56,9 @@ impl Tenant {
             Some(used) => drop(partial.drain(..used)),
             None => partial = rest.to_vec(),
         }
+        if !partial.is_empty() {
+            self.front.core.on_bytes(now, id);
+        }
         self.links[at].partial = partial;
     }
 
@@ -156,6 +159,8 @@ impl Host {
             is_over: false,
             partial: Vec::new(),
         });
+        let relay = tenant.front.core.relay_of(link).cloned().filter(|_| !is_own);
+        let dial_credential = (!is_anonymous).then(|| gateway::credential(tenant.principal));
         let (tenant, address) =
             (tenant.number, if is_own { facts.listen[..].into() } else { address });
         match conn {
@@ -166,7 +171,8 @@ impl Host {
                 link,
                 engine,
                 address,
-                uses_tls: !is_anonymous,
+                relay,
+                credential: dial_credential,
             }),
         }
         conn.is_some()
@@ -202,10 +208,8 @@ impl Host {
             }
         };
         tenant.links[link].conn = Some(conn);
-        let (credential, mut frame) = (
-            if dial.uses_tls { gateway::credential(tenant.principal) } else { String::new() },
-            Vec::new(),
-        );
+        let credential = dial.credential.as_deref().unwrap_or_default();
+        let mut frame = Vec::new();
         let hello = Hello {
             credentials: credential.as_bytes(),
             ..tenant.front.core.hello(dial.engine, &name)

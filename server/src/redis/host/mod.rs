@@ -227,6 +227,8 @@ impl Host {
         };
         let (mut front, number) =
             (Front::new(Moment(now.0), settings, epoch, RETRY_FOR), self.tenants_made);
+        front.core.use_relays();
+
         // In the single layout, a connection visits the thread that has its database's shard.
         let has_shards = epoch.layout() == KeyLayout::Single || self.port.hosts.count() == 1;
         front.local_node = has_shards.then_some(serving.facts.node.0);

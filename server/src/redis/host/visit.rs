@@ -5,6 +5,7 @@
 //! A move costs as much as several commands, so a connection whose visits are short tries less and
 //! less often.
 
+use crate::http::relay::connect_through;
 use crate::http::{Stream, sleep, spawn};
 use crate::redis::Port;
 use crate::redis::clients::Counter;
@@ -80,7 +81,10 @@ pub struct Dial {
     pub link: LinkId,
     pub engine: u32,
     pub address: Arc<str>,
-    pub uses_tls: bool,
+    /// The address of a node to go through.
+    pub relay: Option<Arc<str>>,
+    /// The credential for TLS, or `None` for plain text.
+    pub credential: Option<String>,
 }
 
 /// All that a visitor's profile depends on. Every visit ends when it changes.
@@ -207,11 +211,17 @@ pub async fn dial(port: Arc<Port>) {
     while let Ok(dial) = port.hosts.dials.1.recv().await {
         let port = Arc::clone(&port);
         spawn(async move {
-            let security = port.site.guard.tls().filter(|_| dial.uses_tls);
+            let security = port.site.guard.tls().filter(|_| dial.credential.is_some());
+            let security = security.map(|it| &**it);
+            let credential = dial.credential.as_deref().unwrap_or_default();
             let connect = async {
-                Stream::connect(&dial.address, security.map(|it| &**it))
-                    .await?
-                    .into_socket(&mut Vec::new())
+                let stream = match &dial.relay {
+                    Some(relay) => {
+                        connect_through(relay, &dial.address, security, credential).await?
+                    }
+                    None => Stream::connect(&dial.address, security).await?,
+                };
+                stream.into_socket(&mut Vec::new())
             };
             let too_late = async {
                 sleep(DIAL_WITHIN).await;

@@ -6,6 +6,7 @@
 
 mod exposition;
 mod growth;
+mod health;
 mod resources;
 mod security;
 pub mod topics;
@@ -52,6 +53,7 @@ impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut families = Families(encoder);
         self.node(&mut families)?;
+        health::encode(&self.facts, &self.gathered, &mut families)?;
         self.events(&mut families)?;
         resources::encode(&self.facts, &self.gathered, &mut families)?;
         self.cores(&mut families)?;

@@ -65,6 +65,9 @@ fn brief(row: &GroupRow) -> Value {
     if row.split_phase != "serving" {
         out["split_phase"] = json!(row.split_phase);
     }
+    if let Some(reason) = row.leader_reason {
+        out["leader_reason"] = json!(reason);
+    }
     if !row.serves {
         out["serves"] = json!(false);
     }

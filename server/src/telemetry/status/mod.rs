@@ -5,6 +5,7 @@
 
 mod brief;
 mod growth;
+mod health;
 mod resources;
 mod scrub;
 mod security;
@@ -12,6 +13,7 @@ mod security;
 pub use security::{Certificate, GATEWAY_NAME, HttpCounts, SecurityStatus};
 
 use crate::config::Settings;
+use engine::health::Reason;
 use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::level::Level;
 use engine::machine::meta::{self, Meta};
@@ -146,8 +148,8 @@ pub struct NoteCounts {
 
 impl Gathered {
     /// The reason why the node is not ready, or `None` if it is. A node is ready if each engine
-    /// answers and accepts clients, each replica knows its leader, and all replicas placed on the
-    /// node have caught up once since the start.
+    /// answers, is healthy and accepts clients, and all replicas placed on the node have caught up
+    /// once since the start.
     pub fn why_not_ready(&self, facts: &Facts) -> Option<String> {
         if self.phase == Phase::Stopping {
             return Some("the node is stopping".into());
@@ -160,15 +162,9 @@ impl Gathered {
             return Some(format!("{unanswered} of {} engines did not answer", facts.engines));
         }
 
-        let groups = self.engines.iter().flat_map(|engine| &engine.groups);
-        let leaderless = groups.filter(|group| group.leader.is_none()).count();
-        if leaderless > 0 {
-            return Some(format!(
-                "{leaderless} shards have no known leader{}",
-                self.describe_unreachable_peers(facts.node)
-            ));
+        if let Some(why) = self.why_sick(facts.node) {
+            return Some(why);
         }
-
         if self.security.awaits_policy {
             return Some("the node is fetching the current access policy".into());
         }
@@ -176,9 +172,8 @@ impl Gathered {
             return Some("no free client connections. Raise ulimit -n, or close clients".into());
         }
 
-        // Check for missing replicas too. The leader check above covers only the replicas that
-        // exist. A node that lost its disk, or an engine that is being rebuilt, starts with none
-        // and would otherwise count as ready.
+        // Health covers only the replicas that exist. A node that lost its disk, or an engine that
+        // is being rebuilt, starts with none.
         let lacking = self.lacking;
         (lacking > 0).then(|| {
             format!("{lacking} shards placed on this node are still being copied or catching up")
@@ -199,18 +194,6 @@ impl Gathered {
         }
         kinds
     }
-
-    /// True if any engine has a link to `node` and does not suspect it of having failed.
-    pub fn hears(&self, node: NodeId) -> bool {
-        let mut peers = self.engines.iter().flat_map(|engine| &engine.peers);
-        peers.any(|peer| peer.node == node && peer.linked && peer.phi < engine::SUSPECTED)
-    }
-
-    /// Lists the unreachable peers, as text to append to a message.
-    fn describe_unreachable_peers(&self, own: NodeId) -> String {
-        let unreachable = self.nodes.nodes().filter(|it| it.node != own && !self.hears(it.node));
-        unreachable.map(|it| format!("; node {} at {} is not heard", it.node, it.address)).collect()
-    }
 }
 
 /// The complete `/status` document.
@@ -227,6 +210,7 @@ pub struct Report<'a> {
     not_ready_because: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     fatal: Option<String>,
+    health: health::HealthRow,
     uptime_ms: u64,
     startup_ms: u64,
     listen: &'a str,
@@ -285,6 +269,10 @@ struct MemberRow {
     engines: u32,
     zone: Option<String>,
     voting: bool,
+    /// True if an operator keeps leadership off the node.
+    cordoned: bool,
+    /// The groups whose leadership an operator has transferred to the node.
+    pinned_groups: Vec<u32>,
 }
 
 #[derive(Serialize, Debug)]
@@ -305,6 +293,9 @@ struct GroupRow {
     role: &'static str,
     leader: Option<u32>,
     preferred: u32,
+    /// On a leader, the reason why it leads in place of the preferred node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leader_reason: Option<&'static str>,
     /// True if this replica leads, has committed in its term, and has recently heard from a
     /// majority.
     serves: bool,
@@ -503,6 +494,7 @@ impl<'a> Report<'a> {
             ready: not_ready_because.is_none(),
             not_ready_because,
             fatal: gathered.fatal.as_ref().map(Fatal::to_string),
+            health: health::HealthRow::of(facts.node, gathered),
             uptime_ms: millis(facts.started.elapsed()),
             startup_ms: millis(facts.startup),
             listen: &facts.listen,
@@ -555,7 +547,12 @@ impl<'a> Report<'a> {
 
 fn member_row(node: &meta::Node, meta: &Meta) -> MemberRow {
     let profile = meta.profile(node.node);
+    let leadership = meta.leadership();
+    let pins = leadership.pins.iter().filter(|(_, pinned)| **pinned == node.node);
+
     MemberRow {
+        cordoned: leadership.cordoned.contains(&node.node),
+        pinned_groups: pins.map(|(group, _)| group.0).collect(),
         engines: node.engines,
         zone: profile.map(|it| it.zone.clone()).filter(|zone| !zone.is_empty()),
         voting: profile.is_none_or(|it| it.is_voting),
@@ -597,6 +594,7 @@ fn group_row(engine: u32, group: &GroupStatus) -> GroupRow {
         role: group.role,
         leader: group.leader.map(|n| n.0),
         preferred: group.preferred.0,
+        leader_reason: group.leader_reason.map(Reason::name),
         serves: group.serves(),
         confirmed_ms: group.confirmed.map(millis),
         term: group.term.0,

@@ -61,6 +61,7 @@ pub fn node(node: &Node, to: &Renaming) -> String {
         conflict,
         second_leader_term,
         is_barred: _,
+        is_reluctant: _,
         pause: _,
     } = &node.raft;
     assert!(conflict.is_none(), "every leader has the committed entries");

@@ -3,21 +3,27 @@
 
 use super::Context;
 use crate::ids::NodeId;
+use crate::shard::replica::balance::can_take_over;
 use crate::shard::replica::members::RESIGNATIONS_MAX;
 use crate::shard::step::Step;
 use wire::Code;
 
 impl Context<'_> {
-    /// Starts a leadership transfer if the node is stopping, or if balancing calls for one.
+    /// Starts a leadership transfer if the node is stopping, or if balancing calls for one. Also
+    /// decides which followers are left behind.
+    #[inline]
     pub fn balance_leadership(&mut self, step: &mut Step<'_>) {
-        if self.replica.should_resign() {
-            return self.try_to_resign(step);
+        let is_review_due = self.replica.balance.begin_review(step.now, &step.shared.fitness);
+        if is_review_due {
+            self.replica.review_followers(step.now, &step.shared.fitness);
         }
 
         let replica = &mut *self.replica;
-        let peers = &step.shared.peers;
-        if let Some(to) =
-            replica.balance.due_transferee(step.now, replica.node, &replica.raft, peers)
+        if replica.should_resign() {
+            self.try_to_resign(step);
+        } else if is_review_due
+            && let Some(to) =
+                replica.balance.due_transferee(step.now, replica.node, &replica.raft, step.shared)
         {
             self.transfer_leadership(step, to);
         }
@@ -30,10 +36,10 @@ impl Context<'_> {
 
         // After a first attempt, `transferee` is the node that failed to take over.
         let failed = self.replica.transferee.filter(|_| tried > 0);
-        let peers = &step.shared.peers;
+        let shared = &*step.shared;
         if !self.replica.raft.is_transferring()
             && let Some(to) =
-                self.replica.balance.best_transferee(step.now, &self.replica.raft, failed, peers)
+                self.replica.balance.best_transferee(step.now, &self.replica.raft, failed, shared)
         {
             self.replica.resignations = Some(tried + 1);
             self.transfer_leadership(step, to);
@@ -53,8 +59,8 @@ impl Context<'_> {
             return Err(Code::NodeUnknown);
         }
 
-        let suspected = &step.shared.peers.suspected;
-        if !self.replica.balance.can_take_over(step.now, &self.replica.raft, to, suspected) {
+        let is_unfit = step.shared.fitness.of(to).is_last_resort();
+        if is_unfit || !can_take_over(step.now, &self.replica.raft, to, step.shared) {
             return Err(Code::NodeBehind);
         }
         if !step.shared.peers.has_room(step.now, to) || self.replica.raft.is_transferring() {

@@ -1,4 +1,4 @@
-//! The queue entries that only a leader can propose, because they depend on its wall clock and its
+//! The queue entries that only a leader can propose, because they depend on the wall clock and its
 //! resources: the ticks of schedules, and the memory and disk budgets of queues.
 //!
 //! The leader also validates new schedules, and warns of queues that are halted or nearly full.
@@ -35,6 +35,14 @@ const BACKFILLS_AT_ONCE_MAX: usize = 8;
 /// The minimum interval between warnings about halted or nearly full queues.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
+/// The step back of the wall clock from which schedules follow it, in milliseconds. After a shorter
+/// one they wait, so that no tick fires twice.
+const REWIND_MS_MIN: u64 = 60_000;
+/// The maximum number of schedules whose next tick moves back in one loop iteration.
+const REWINDS_AT_ONCE_MAX: usize = 256;
+/// The time for which the wall clock must stay back before schedules follow it.
+const REWIND_AFTER: Duration = Duration::from_secs(5);
+
 /// The leader's state for its background queue tasks: proposing schedule ticks, queue budgets and
 /// backfills, and warning about full queues.
 pub struct QueueDuties {
@@ -47,6 +55,13 @@ pub struct QueueDuties {
     pub needed_page: Option<u64>,
     /// The backfill that was last looked at.
     last_backfill: BackfillTurn,
+    /// The latest wall clock time from which a next tick may have been computed. A new leader does
+    /// not know it, and checks all schedules.
+    latest_ms: u64,
+    /// The time since which the wall clock has been far before `latest_ms`.
+    set_back_since: Option<Time>,
+    /// The wall clock time up to which ticks may have fired before a rewind.
+    fired_until_ms: u64,
 }
 
 impl QueueDuties {
@@ -56,6 +71,9 @@ impl QueueDuties {
         warn_at: Time::ZERO,
         needed_page: None,
         last_backfill: BackfillTurn::FIRST,
+        latest_ms: u64::MAX,
+        set_back_since: None,
+        fired_until_ms: 0,
     };
 
     /// Proposes the schedule ticks that are due, and a new queue budget if one is needed. Both are
@@ -100,20 +118,72 @@ impl QueueDuties {
         step: &Step<'_>,
         entries: &mut Vec<(Kind, Vec<u8>)>,
     ) {
+        if machine.next_ticks().next().is_none() {
+            return;
+        }
+        let Some(now_ms) = step.shared.majority_clock.map(|clock| clock.read(step.now)) else {
+            // The engine has not read the wall clock yet.
+            self.wake_at = step.now + CLOCK_CHECK_EVERY;
+            return;
+        };
+
         // The schedules are ordered by their next ticks, so the first that is not due ends the
         // loop.
         for (number, schedule) in machine.next_ticks().take(FIRINGS_AT_ONCE_MAX) {
-            let Some(now_ms) = step.shared.unix_ms(step.now) else {
-                // The engine has not read the wall clock yet.
-                self.wake_at = step.now + CLOCK_CHECK_EVERY;
-                break;
-            };
             if now_ms < schedule.next_ms {
                 let left = Duration::from_millis(schedule.next_ms - now_ms);
                 self.wake_at = step.now + left.min(CLOCK_CHECK_EVERY);
                 break;
             }
-            entries.push((kind::SCHEDULE_FIRE, fire(number, &schedule, now_ms).encode()));
+            let tick = fire(number, &schedule, now_ms, self.fired_until_ms);
+            entries.push((kind::SCHEDULE_FIRE, tick.encode()));
+        }
+
+        if machine.rules().rewound_ticks {
+            self.rewind_schedules(machine, step.now, now_ms, entries);
+        }
+    }
+
+    /// Adds entries that move the next ticks back, if they were computed while the wall clock was
+    /// far ahead. Otherwise the schedules would be silent until it got there again.
+    fn rewind_schedules(
+        &mut self,
+        machine: &Machine,
+        now: Time,
+        now_ms: u64,
+        entries: &mut Vec<(Kind, Vec<u8>)>,
+    ) {
+        let tolerated_ms = now_ms.saturating_add(REWIND_MS_MIN);
+        if self.latest_ms <= tolerated_ms {
+            self.latest_ms = self.latest_ms.max(now_ms);
+            self.set_back_since = None;
+            return;
+        }
+        let since = *self.set_back_since.get_or_insert(now);
+        if now.since(since) < REWIND_AFTER {
+            return;
+        }
+
+        let rewinds = machine.next_ticks().filter_map(|(number, schedule)| {
+            let ticks = Ticks::read(schedule.when, schedule.zone, Level::NEWEST)?;
+            let next_ms = ticks.after(now_ms)?;
+            let skips_a_tick = schedule.next_ms > ticks.after(tolerated_ms)?;
+            let tick_ms = schedule.next_ms;
+            skips_a_tick.then_some(ScheduleTick {
+                schedule: number,
+                tick_ms,
+                next_ms,
+                pushes: false,
+            })
+        });
+
+        let rewinds = Vec::from_iter(rewinds.take(REWINDS_AT_ONCE_MAX));
+        if rewinds.is_empty() {
+            self.latest_ms = now_ms;
+        }
+        for rewind in rewinds {
+            self.fired_until_ms = self.fired_until_ms.max(rewind.tick_ms);
+            entries.push((kind::SCHEDULE_FIRE, rewind.encode()));
         }
     }
 
@@ -249,7 +319,8 @@ fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom>
 }
 
 /// Builds the log entry for a schedule whose tick is due, or whose first tick is not computed yet.
-fn fire(number: u64, schedule: &Schedule<'_>, now_ms: u64) -> ScheduleTick {
+/// The ticks before `fired_until_ms` may have fired before a rewind.
+fn fire(number: u64, schedule: &Schedule<'_>, now_ms: u64, fired_until_ms: u64) -> ScheduleTick {
     let tick_ms = schedule.next_ms;
     assert!(tick_ms <= now_ms, "no tick is proposed early");
 
@@ -258,6 +329,8 @@ fn fire(number: u64, schedule: &Schedule<'_>, now_ms: u64) -> ScheduleTick {
     let is_missed = now_ms - tick_ms > TICK_LATE_MS_MAX;
     let (pushes, from_ms) = match schedule.missed {
         _ if tick_ms == 0 => (false, now_ms),
+        // The clock has jumped forward again, so it was wrong when it went back.
+        _ if is_missed && tick_ms < fired_until_ms => (false, now_ms),
         Missed::Skip | Missed::Once if is_missed => (schedule.missed == Missed::Once, now_ms),
         _ => (true, tick_ms),
     };
@@ -286,7 +359,7 @@ mod tests {
                 zone,
                 payload,
             };
-            let ScheduleTick { pushes, next_ms, .. } = fire(1, &schedule, now_ms);
+            let ScheduleTick { pushes, next_ms, .. } = fire(1, &schedule, now_ms, 0);
             (pushes, next_ms)
         };
         assert_eq!(at(Missed::Skip, 6_500), (true, 6_000), "it is only late");

@@ -24,6 +24,10 @@ const DOUBLINGS_MAX: u32 = 2;
 /// The maximum number of unanswered requests for pages.
 const REQUESTS_MAX: usize = PAGES_AT_ONCE_MAX / 2;
 
+/// The bytes that may wait for a link before requests for pages are ignored. They are repeated once
+/// the link is free.
+const LINK_BACKLOG_BYTES_MAX: usize = 32 << 20;
+
 /// A replica that may be asked for a page.
 #[derive(Clone, Copy)]
 enum Source {
@@ -91,7 +95,10 @@ impl Fetches {
             self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
         }
         self.end(page);
+        self.extend_timeouts(now);
+    }
 
+    fn extend_timeouts(&mut self, now: Time) {
         let due = self.answer_due(now);
         for until in self.asked.values_mut() {
             *until = due;
@@ -136,6 +143,13 @@ impl Replica {
     pub(super) fn fetch_pages(&mut self, step: &mut Step<'_>) {
         if self.pages.fetches.lacking.is_empty() {
             return;
+        }
+
+        // No request is lost while its page may be waiting for the link.
+        if let Some(Source::Peer(node)) = self.page_source()
+            && step.shared.links.has_backlog_from(step.now, node, ASK_AGAIN)
+        {
+            self.pages.fetches.extend_timeouts(step.now);
         }
         self.expire_page_requests(step);
 
@@ -214,11 +228,15 @@ impl Replica {
         if self.has_diverged() && from != self.node {
             return;
         }
+        if step.shared.links.queued_bytes(from) > LINK_BACKLOG_BYTES_MAX {
+            return;
+        }
 
         if self.state.bodies().is_some_and(|bodies| bodies.is_spent(page)) {
             self.give(step, from, PageGive { page, file: &[] });
         } else if let Some(bodies) = self.pages.get(page) {
-            self.give(step, from, PageGive { page, file: &self.file_of(page, bodies) });
+            let file = self.file_of(page, bodies);
+            self.give(step, from, PageGive { page, file: &file });
         } else {
             self.pages.read(step, self.group, page, FileWork::Lend);
             if self.pages.busy.get(&page).is_some_and(|work| !matches!(work, FileWork::Save(_))) {
@@ -229,18 +247,25 @@ impl Replica {
 
     /// Sends a page file that was read from disk to the replicas that requested it.
     pub(super) fn lend_file(&mut self, step: &mut Step<'_>, page: u64, file: &[u8]) {
-        for (_, to) in self.pages.borrowers.iter().filter(|(lent, _)| *lent == page) {
-            self.give(step, *to, PageGive { page, file });
+        let borrowers = self.pages.borrowers.iter().filter(|(lent, _)| *lent == page);
+        for to in Vec::from_iter(borrowers.map(|(_, to)| *to)) {
+            self.give(step, to, PageGive { page, file });
         }
         self.pages.borrowers.retain(|(lent, _)| *lent != page);
     }
 
-    fn give(&self, step: &mut Step<'_>, to: NodeId, give: PageGive<'_>) {
+    fn give(&mut self, step: &mut Step<'_>, to: NodeId, give: PageGive<'_>) {
         if to == self.node {
             return self.feed_page(step, give);
         }
+        if step.shared.links.queued_bytes(to) > LINK_BACKLOG_BYTES_MAX {
+            return;
+        }
+
         let header = Header { shard: self.group.0, ..Header::new(PageGive::KIND, 0) };
-        wire::frame(step.effects.peers.to(to.0), &header, |b| give.encode(b));
+        let mut frame = Vec::new();
+        wire::frame(&mut frame, &header, |b| give.encode(b));
+        self.send_for_catching_up(step, to, frame);
     }
 
     /// Handles a page from another replica.

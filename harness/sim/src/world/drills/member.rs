@@ -2,10 +2,11 @@
 
 use crate::world::disk::{Disk, Progress};
 
-use engine::effects::{Effects, FileJob, PageJob};
+use engine::effects::{Effects, FileJob, PageJob, SnapshotRead};
 use engine::engine::{Engine, EngineConfig, Input};
 use engine::ids::{ConnId, GroupId, NodeId};
 use engine::time::Time;
+use engine::wal::Write;
 use std::collections::BTreeMap;
 use std::mem::take;
 use wire::header::PROTOCOL_MAX;
@@ -26,6 +27,10 @@ pub(super) struct Member {
     pub(super) set_aside: u32,
     /// True if the node is partitioned from all others.
     pub(super) is_cut_off: bool,
+    /// True while no disk operation completes.
+    pub(super) is_disk_hung: bool,
+    /// The WAL write that waits for the disk.
+    write: Option<Write>,
     /// The time of the node's next crash.
     pub(super) crash_at: Time,
     pub(super) start_at: Time,
@@ -41,6 +46,8 @@ impl Member {
             conflicts: BTreeMap::new(),
             set_aside: 0,
             is_cut_off: false,
+            is_disk_hung: false,
+            write: None,
             crash_at: Time::MAX,
             start_at: Time::ZERO,
         }
@@ -86,7 +93,9 @@ impl Member {
             if engine.has_work() {
                 engine.work(now, engine::machine::Slice::WHOLE, &mut self.effects);
             }
-            if !self.use_disk(now) {
+
+            self.write = self.write.or(self.effects.write.take());
+            if self.is_disk_hung || !self.use_disk(now) {
                 break;
             }
         }
@@ -94,7 +103,7 @@ impl Member {
 
     /// Performs the engine's disk operations. Returns false if there were none.
     fn use_disk(&mut self, now: Time) -> bool {
-        let (write, effects) = (self.effects.write.take(), &mut self.effects);
+        let (write, effects) = (self.write.take(), &mut self.effects);
         let (segments, saves) = (take(&mut effects.segments), take(&mut effects.saves));
         let (drops, jobs) = (take(&mut effects.drops), take(&mut effects.pages));
         let is_busy = write.is_some() || segments.len() + saves.len() + jobs.len() > 0;
@@ -119,9 +128,25 @@ impl Member {
             }
         }
 
+        take(&mut self.effects.reads).into_iter().for_each(|read| self.read_snapshot(now, read));
         jobs.into_iter().for_each(|job| self.do_page_job(now, job));
         take(&mut self.effects.files).into_iter().for_each(|job| self.do_file_job(job));
         is_busy
+    }
+
+    fn read_snapshot(&mut self, now: Time, read: SnapshotRead) {
+        match read {
+            SnapshotRead::Whole(group, index) => {
+                let file = self.disk.snapshot(group, index).expect("the snapshot exists").to_vec();
+                self.on(now, Input::SnapshotRead { group, piece: &file });
+                self.on(now, Input::SnapshotRead { group, piece: &[] });
+            }
+            SnapshotRead::Piece(read) => {
+                let file = self.disk.snapshot(read.group, read.piece.index);
+                let bytes = file.map(|file| file[read.piece.range()].to_vec());
+                self.on(now, Input::PieceRead { read: &read, bytes: bytes.as_deref() });
+            }
+        }
     }
 
     fn do_file_job(&mut self, job: FileJob) {

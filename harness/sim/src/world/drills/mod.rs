@@ -1,15 +1,17 @@
 //! Drills: faults that lose data or fork a history, which the checkers of the main run cannot
-//! follow. Each runs on a separate small cluster, after the main run of some seeds.
+//! follow, and faults whose cost only shows on an otherwise calm cluster. Each runs on a separate
+//! small cluster, after the main run of some seeds.
 
 mod member;
 mod pages;
 mod replicas;
 mod rig;
+mod sick_node;
 
 use super::World;
 use crate::layout::EngineId;
 use crate::workload::coverage::Coverage;
-use crate::{Failure, Shape};
+use crate::{Failure, Features, Options, Report, Shape};
 use engine::engine::{EngineConfig, QueueBudget};
 use engine::ids::{Incarnation, NodeId};
 use engine::level::{Kinds, Level};
@@ -19,6 +21,16 @@ use wire::random::Random;
 
 /// Each drill runs for one of every `DRILL_ONE_IN` seeds.
 const DRILL_ONE_IN: u64 = 11;
+
+/// Runs only the drill of a sick node.
+///
+/// # Errors
+/// A [`Failure`] if the clients are served worse than they should be.
+pub fn run_sick_node(seed: u64) -> Result<Report, Failure> {
+    let mut report = Report::default();
+    World::new(Options::only(seed, Features::NONE)).drill_sick_node(seed, &mut report.cells)?;
+    Ok(report)
+}
 
 impl World {
     /// Runs this seed's drill, if it has one.
@@ -37,9 +49,16 @@ impl World {
             3..=5 => self.rig(3, rng).and_then(|rig| replicas::revert_majority(rig, cells)),
             6 => self.rig(1, rng).and_then(|rig| replicas::lose_last_batch(rig, cells)),
             7 => self.rig(3, rng).and_then(|rig| replicas::diverge(rig, cells)),
+            8..=9 => return self.drill_sick_node(rng.u64(..), cells),
             _ => Ok(()),
         };
         done.map_err(|why| Failure::Safety(format!("a drill: {why}")))
+    }
+
+    fn drill_sick_node(&mut self, seed: u64, cells: &mut Coverage) -> Result<(), Failure> {
+        let base = self.config(EngineId { node: 0, engine: 0 });
+        let done = sick_node::run(&base, seed, cells);
+        done.map_err(|why| Failure::Liveness(format!("the drill of a sick node: {why}")))
     }
 
     /// Starts nodes that run the newest feature level and keep no sealed page in memory.

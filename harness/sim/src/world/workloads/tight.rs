@@ -7,8 +7,8 @@
 //!
 //! Once the cluster has converged, the workers have it to themselves for two tests:
 //!
-//! 1. Something else fills one node's disk. No data may be added then, and all data must be
-//!    readable and removable.
+//! 1. Something else fills the disks of all nodes but one. No data may be added then, and all data
+//!    must be readable and removable.
 //! 2. With room on all nodes, one queue and one namespace must each reach most of the cluster's
 //!    budget before their first refusal, although another name has just borrowed it.
 
@@ -166,15 +166,15 @@ impl Tight {
         let (stage, workers, aim) = match self.stage {
             Stage::Cycling | Stage::Yielding | Stage::Finished => return Ok(()),
             Stage::Stocking => {
-                let members = Vec::from_iter(world.voting_nodes().map(|node| node.0 - 1));
-                world.filled = self.rng.choice(members);
+                world.filled = Vec::from_iter(world.voting_nodes().map(|node| node.0 - 1));
+                world.filled.swap_remove(self.rng.usize(..world.filled.len()));
                 self.resume_at = world.now + SPREADS_WITHIN;
                 (Stage::EmptyingOnFullDisk, all, Aim::Empty)
             }
             Stage::EmptyingOnFullDisk => (Stage::AddingOnFullDisk, all, Aim::Fill),
             Stage::AddingOnFullDisk => {
                 self.check_nothing_added(world)?;
-                world.filled = None;
+                world.filled.clear();
                 (Stage::Returning(0), all, Aim::Empty)
             }
             Stage::Borrowing(first) => {
@@ -194,11 +194,11 @@ impl Tight {
         Ok(())
     }
 
-    /// Checks the workers whose shard has a voter on the node with the full disk.
+    /// Checks the workers whose shard has a voter on a node with a full disk.
     fn check_nothing_added(&self, world: &World) -> Result<(), String> {
         for worker in self.workers.iter().filter(|worker| worker.service != Service::Locks) {
             let group = GroupId::of_shard(worker.shard(world.invariants.splits.layout));
-            let is_affected = world.replicas(group).any(|(node, _)| Some(node) == world.filled);
+            let is_affected = world.replicas(group).any(|(node, _)| world.filled.contains(&node));
             hold!(
                 !is_affected || worker.bytes() == 0,
                 "{:?} data was added although a disk is full",
