@@ -5,7 +5,7 @@ use crate::Done;
 use crate::args::{Common, Status};
 use crate::cluster::table::{self, show_phi, state_name};
 use crate::http::{Endpoint, Limits};
-use crate::output::colour::{GREEN, RED, YELLOW};
+use crate::output::colour::{RED, YELLOW};
 use crate::output::{Failure, Output, exit};
 use crate::probes::probe_all;
 use client::admin::Change;
@@ -43,7 +43,9 @@ pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
     let view = View::new(&topology, &probes);
     let document = document(&topology.nodes, &view, &probes);
     output.result(&document, &table(&topology.nodes, &view, &probes, status, output))?;
-    Ok(ExitCode::from(exit::of_state(view.state())))
+
+    let state = Growth::new(&statuses(&probes)).state(&view);
+    Ok(ExitCode::from(exit::of_state(state)))
 }
 
 /// Prints the status document that a node serves over HTTP.
@@ -154,7 +156,7 @@ fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, Error>]) -> Val
 
     let mut node_rows = Vec::new();
     for ((node, probe), status) in nodes.iter().zip(probes).zip(&statuses) {
-        node_rows.push(node_json(node, probe, status.as_ref(), view));
+        node_rows.push(node_json(node, probe, status.as_ref(), view, &growth));
     }
 
     // Group 0 is the meta shard, which appears only in "groups".
@@ -162,7 +164,7 @@ fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, Error>]) -> Val
 
     json!({
         "cluster": view.cluster,
-        "state": view.state().name(),
+        "state": growth.state(view).name(),
         "nodes": node_rows,
         "shards": shard_rows.collect::<Vec<_>>(),
         "split": table::split(&growth),
@@ -177,6 +179,7 @@ fn node_json(
     probe: &Result<Probe, Error>,
     status: Option<&Value>,
     view: &View,
+    growth: &Growth,
 ) -> Value {
     let seen = view.node(node.id);
     let mut row = json!({
@@ -184,6 +187,8 @@ fn node_json(
         "address": node.address,
         "engines": node.engines,
         "up": probe.is_ok(),
+        "health": seen.map(|seen| table::health(seen, growth)),
+        "cordoned": growth.cordoned.contains(&node.id),
         "phi": seen.and_then(|seen| seen.phi),
         "peer_round_trip_us": seen.and_then(|seen| seen.round_trip_us),
         "leads": led_by(node.id, view),
@@ -272,7 +277,8 @@ fn table(
 ) -> String {
     let mut out = format!("cluster {}, {} shards\n", view.cluster, table::shard_count(view));
     let statuses = statuses(probes);
-    out.push_str(&node_table(nodes, view, probes, &statuses, output));
+    let growth = Growth::new(&statuses);
+    out.push_str(&node_table(nodes, view, &growth, probes, &statuses, output));
 
     for (node, status) in nodes.iter().zip(&statuses) {
         let Some(status) = status else { continue };
@@ -281,7 +287,7 @@ fn table(
 
     out.push_str(&anonymous_clients(&statuses));
     out.push_str(&table::problems(view, output));
-    out.push_str(&table::notices(view, &Growth::new(&statuses), output));
+    out.push_str(&table::notices(view, &growth, output));
     out.push_str(&page_problems(view, probes, output));
 
     if options.shards {
@@ -297,6 +303,7 @@ fn table(
 fn node_table(
     nodes: &[Node],
     view: &View,
+    growth: &Growth,
     probes: &[Result<Probe, Error>],
     statuses: &[Option<Value>],
     output: &Output,
@@ -309,14 +316,11 @@ fn node_table(
     let ms = |us: Option<f64>| us.map_or(String::from("-"), |us| format!("{:.2} ms", us / 1e3));
     for ((node, probe), status) in nodes.iter().zip(probes).zip(statuses) {
         let Node { id, address, engines, .. } = node;
-        let state = match probe {
-            Ok(_) => output.paint("up   ", GREEN),
-            Err(_) => output.paint("down ", RED),
-        };
+        let seen = view.node(node.id).expect("the view was built from these nodes");
+        let state = table::node_state(seen, growth, output);
 
-        let seen = view.node(node.id);
-        let phi = show_phi(seen.and_then(|seen| seen.phi));
-        let peer_rtt = ms(seen.and_then(|seen| seen.round_trip_us));
+        let phi = show_phi(seen.phi);
+        let peer_rtt = ms(seen.round_trip_us);
         let client_rtt = ms(probe.as_ref().ok().map(|probe| probe.round_trip.as_secs_f64() * 1e6));
 
         let security = status.as_ref().map_or("-", security_mode).readable();

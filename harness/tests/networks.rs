@@ -6,6 +6,7 @@
 mod addresses;
 mod distance;
 mod regions;
+mod relays;
 mod restarts;
 mod connection_limit;
 mod silence;

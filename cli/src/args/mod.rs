@@ -479,8 +479,8 @@ pub enum Cluster {
     /// placement, and the leader can reach all of them. The `group` column is the shard's Raft
     /// group number, which `transfer-leader` takes.
     ///
-    /// The exit status is 4 if any shard has no leader; 8 if replicas are missing or unreachable;
-    /// otherwise 0.
+    /// The exit status is 4 if any shard has no leader; 8 if replicas are missing or unreachable,
+    /// or a voter is sick; otherwise 0.
     #[command(after_help = "Examples:\n  tercet cluster status\n  \
         tercet cluster status --json | jq '.groups[] | select(.settled | not)'")]
     Status,
@@ -626,17 +626,62 @@ pub enum Cluster {
     /// Transfer a shard's leadership to another replica
     ///
     /// GROUP is a Raft group number, as shown by `tercet cluster status` and /status: group 0 is
-    /// the meta shard, and shard S is group S + 1. Leadership eventually returns to the shard's
-    /// preferred node if that node is healthy.
-    #[command(
-        after_help = "Example:\n  tercet cluster transfer-leader 1 2   # make node 2 lead shard 0"
-    )]
+    /// the meta shard, and shard S is group S + 1. The node leads while it is healthy, until
+    /// `auto` in place of NODE hands the shard back to the cluster's own choice.
+    #[command(after_help = "Examples:\n  \
+        tercet cluster transfer-leader 1 2      # make node 2 lead shard 0\n  \
+        tercet cluster transfer-leader 1 auto   # hand shard 0 back")]
     TransferLeader {
         /// Raft group number: 0 for the meta shard, S + 1 for shard S
         group: u32,
-        /// ID of the new leader, which must be a voter of the shard
+        /// ID of the new leader, which must be a voter of the shard, or `auto`
+        #[arg(value_parser = leader)]
+        node: Leader,
+    },
+    /// Keep leadership off a node, and wait until it has moved
+    ///
+    /// The node keeps its replicas and its votes. It leads only a shard that no other voter can
+    /// lead. The cordon lasts through restarts, until `uncordon`.
+    #[command(after_help = "Example:\n  tercet cluster cordon 3")]
+    Cordon {
+        /// ID of the node
+        node: u32,
+        /// Maximum time to wait for the leaders to move
+        #[arg(long, default_value = "30s", value_parser = parse_duration)]
+        timeout: Duration,
+    },
+    /// Let a cordoned node lead again
+    #[command(after_help = "Example:\n  tercet cluster uncordon 3")]
+    Uncordon {
+        /// ID of the node
         node: u32,
     },
+    /// Tell whether every shard would keep a working majority without these nodes
+    ///
+    /// A voter works if it answers, is healthy, and keeps up with its leader. The exit status is 0
+    /// if the nodes can stop, and 1 if they cannot.
+    #[command(after_help = "Example:\n  until tercet cluster can-stop 3; do sleep 1; done")]
+    CanStop {
+        /// IDs of the nodes that would stop together
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<u32>,
+    },
+}
+
+/// The leader that an operator asks for.
+#[derive(Clone, Copy, Debug)]
+pub enum Leader {
+    /// The node with this ID.
+    Node(u32),
+    /// The node that the cluster chooses.
+    Auto,
+}
+
+fn leader(text: &str) -> Result<Leader, String> {
+    if text.eq_ignore_ascii_case("auto") {
+        return Ok(Leader::Auto);
+    }
+    text.parse().map(Leader::Node).map_err(|_| String::from("expected a node's ID, or `auto`"))
 }
 
 /// A session's id, given as 32 hexadecimal digits.

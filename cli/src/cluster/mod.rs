@@ -6,7 +6,8 @@
 //! change therefore continues, and repeating the command resumes the wait.
 //!
 //! `join` and `addresses` validate a node before it is added or moved, `remove` removes nodes,
-//! `backup`, `encryption` and `rotation` write backups, and `table` prints the status.
+//! `leaders` moves leadership, `backup`, `encryption` and `rotation` write backups, and `table`
+//! prints the status.
 
 mod addresses;
 mod backup;
@@ -14,6 +15,7 @@ mod config;
 mod cost;
 mod encryption;
 mod join;
+mod leaders;
 mod locate;
 mod plan;
 mod remove;
@@ -23,7 +25,7 @@ mod split;
 pub mod table;
 
 use crate::Done;
-use crate::args::{Cluster, Common};
+use crate::args::{Cluster, Common, Leader};
 use crate::output::{Failure, Output, exit, hex};
 use crate::probes::probe_all;
 use client::admin::{JoinMode, NewNode, NodeIdentity, Topology};
@@ -47,8 +49,6 @@ const STABLE_FOR: Duration = Duration::from_secs(1);
 /// reports the intended placement. The tool then cannot tell whether replicas are still going to
 /// move to the new node.
 const STABLE_FOR_UNKNOWN_PLACEMENT: Duration = Duration::from_secs(5);
-/// The time allowed for a leadership transfer.
-const TRANSFER_MAX: Duration = Duration::from_secs(5);
 
 pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
     let mut tool = Tool {
@@ -81,7 +81,11 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
             tool.replace(*node, address, *timeout)?
         }
         Cluster::MoveNode { node, address, timeout } => tool.relocate(*node, address, *timeout)?,
-        Cluster::TransferLeader { group, node } => tool.transfer(*group, *node)?,
+        Cluster::TransferLeader { group, node: Leader::Node(id) } => tool.transfer(*group, *id)?,
+        Cluster::TransferLeader { group, node: Leader::Auto } => tool.hand_back(*group)?,
+        Cluster::Cordon { node, timeout } => tool.cordon(*node, *timeout)?,
+        Cluster::Uncordon { node } => tool.uncordon(*node)?,
+        Cluster::CanStop { nodes } => return tool.can_stop(nodes),
         Cluster::Backup { path, verify: true, identity, .. } => backup::verify(path, identity)?,
         Cluster::Backup { path, keep, every, timeout, encrypt_to, .. } => {
             let recipients = encryption::recipients(encrypt_to)?;
@@ -204,7 +208,7 @@ impl Tool<'_> {
         let (view, growth) = self.survey()?;
         let text = table::table(&view, &growth, self.output);
         self.output.result(&table::document(&view, &growth), &text)?;
-        Ok(ExitCode::from(exit::of_state(view.state())))
+        Ok(ExitCode::from(exit::of_state(growth.state(&view))))
     }
 
     /// Runs `tercet cluster add-node`. For a node that is already a member, it resumes the wait.
@@ -367,41 +371,6 @@ impl Tool<'_> {
         let groups = view.groups_of(id);
         self.join(&candidate, address, JoinMode::InPlace)?;
         self.await_joined(&candidate, address, &groups, Wait::AtMost(timeout))
-    }
-
-    /// Transfers the leadership of `group` to node `id`, and waits until that node leads.
-    fn transfer(&mut self, group: u32, id: u32) -> Result<Outcome, Failure> {
-        let view = self.view()?;
-        check_member(&view, id)?;
-        let Some(old_leader) = view.groups.get(group as usize).map(|it| it.leader) else {
-            let last = view.groups.len() - 1;
-            return Err(Failure::Usage(format!(
-                "there is no group {group}: this cluster has groups 0 to {last}, and shard s is group s + 1"
-            )));
-        };
-
-        self.transport.leader_move(&self.servers, group, id)?;
-
-        let terms = PollTerms {
-            timeout: TRANSFER_MAX,
-            timeout_error_prefix: format!(
-                "the transfer of group {group} to node {id} was requested"
-            ),
-            must_stay_done_for: &|_| Duration::ZERO,
-        };
-        self.poll_until(&terms, |view, _| match view.groups[group as usize].leader {
-            Some(leader) if leader == id => Ok(()),
-            Some(leader) => Err(format!("node {leader} leads group {group}")),
-            None => Err(no_leader(&[group])),
-        })?;
-
-        Ok(Outcome {
-            document: json!({ "group": group, "leader": id, "before": old_leader }),
-            text: match group.checked_sub(1) {
-                Some(shard) => format!("node {id} leads shard {shard} (group {group})"),
-                None => format!("node {id} leads the meta shard (group 0)"),
-            },
-        })
     }
 
     /// Polls the cluster until `is_done` has returned `Ok` in every poll for as long as `terms`

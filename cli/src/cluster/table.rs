@@ -2,9 +2,12 @@
 
 use crate::output::Output;
 use crate::output::colour::{GREEN, RED, YELLOW};
-use client::survey::{Group, Growth, MemberKind, Node, Revert, Split, State, View, sorted};
+use client::survey::{
+    Group, Growth, MemberKind, Node, Revert, Sickness, Split, State, View, describe_skew, sorted,
+};
 use client::text::format_ranges;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use wire::text::Readable;
 
@@ -24,6 +27,8 @@ pub fn document(view: &View, growth: &Growth) -> Value {
             "peer_round_trip_us": node.round_trip_us,
             "level_max": node.level_max,
             "zone": growth.zones.get(&node.id),
+            "health": health(node, growth),
+            "cordoned": growth.cordoned.contains(&node.id),
             "voting": !growth.non_voting.contains(&node.id),
             "replicas": replicas_of(node.id, view, growth),
             "learners": view.groups(|g| g.member_ids(MemberKind::Learners).contains(&node.id)),
@@ -35,8 +40,8 @@ pub fn document(view: &View, growth: &Growth) -> Value {
         "cluster": view.cluster,
         "epoch": view.epoch,
         "level": view.level,
-        "settled": view.state() == State::Settled,
-        "state": view.state().name(),
+        "settled": growth.state(view) == State::Settled,
+        "state": growth.state(view).name(),
         "shards": shard_count(view),
         "split": split(growth),
         "critical_zones": growth.critical_zones(view),
@@ -44,6 +49,36 @@ pub fn document(view: &View, growth: &Growth) -> Value {
         "nodes": view.nodes.iter().map(node).collect::<Vec<_>>(),
         "groups": view.groups.iter().map(|it| group(it, growth)).collect::<Vec<_>>(),
     })
+}
+
+/// Converts a node's health to JSON, or returns null if the node does not answer.
+pub fn health(node: &Node, growth: &Growth) -> Value {
+    if node.error.is_some() {
+        return Value::Null;
+    }
+
+    let sickness = growth.sick.get(&node.id);
+    json!({
+        "state": sickness.map_or("healthy", |it| &it.state),
+        "cause": sickness.map(|it| &it.cause),
+        "clock_ahead_ms": growth.clocks_ahead_ms.get(&node.id),
+    })
+}
+
+/// Returns a node's state for the `state` column of a table.
+pub fn node_state(node: &Node, growth: &Growth, output: &Output) -> String {
+    if node.error.is_some() {
+        output.paint("down ", RED)
+    } else if growth.sick.contains_key(&node.id) {
+        output.paint("sick ", RED)
+    } else {
+        output.paint("up   ", GREEN)
+    }
+}
+
+/// Describes a sickness, to follow the name of a node.
+pub fn describe_sickness(sickness: &Sickness) -> String {
+    format!("is sick ({}): {}", sickness.state.readable(), sickness.cause.readable())
 }
 
 /// Converts the split in progress to JSON, or returns null if there is none.
@@ -72,6 +107,8 @@ pub fn group(group: &Group, growth: &Growth) -> Value {
         "shard": group.group.checked_sub(1),
         "leader": group.leader,
         "preferred": group.preferred,
+        "pinned_to": growth.pins.get(&group.group),
+        "leader_reason": growth.leader_reasons.get(&group.group),
         "voters": group.member_ids(MemberKind::Voters),
         "learners": group.member_ids(MemberKind::Learners),
         "non_voting": growth.observers(group.group),
@@ -103,8 +140,8 @@ pub fn problems(view: &View, output: &Output) -> String {
 }
 
 /// Returns one line each for a split in progress, a zone whose loss would cost a shard its
-/// majority, a shard with a diverged replica, reverted nodes, a node that has failed, and replicas
-/// that are lost.
+/// majority, a shard with a diverged replica, reverted nodes, a node that has failed, is sick, is
+/// cordoned or has a wrong clock, and replicas that are lost.
 pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
     let mut lines = Vec::new();
     if let Some(split) = &growth.split {
@@ -130,6 +167,16 @@ pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
     for (node, why) in &growth.failures {
         lines.push(output.paint(&format!("node {node}: {}", why.readable()), RED));
     }
+    for (node, sickness) in &growth.sick {
+        lines.push(output.paint(&format!("node {node} {}", describe_sickness(sickness)), RED));
+    }
+    for (node, ahead_ms) in &growth.clocks_ahead_ms {
+        let text = format!("warning: node {node}: {}", describe_skew(*ahead_ms));
+        lines.push(output.paint(&text, YELLOW));
+    }
+    for node in &growth.cordoned {
+        lines.push(format!("node {node} is cordoned, until `tercet cluster uncordon {node}`"));
+    }
 
     let lost = growth.lost_majorities(view);
     if !lost.is_empty() {
@@ -148,7 +195,8 @@ fn describe_revert(Revert { reverted, intact, groups, .. }: &Revert) -> String {
     )
 }
 
-fn nodes(ids: &[u32]) -> String {
+/// Names one or more nodes.
+pub fn nodes(ids: &[u32]) -> String {
     let noun = if ids.len() == 1 { "node" } else { "nodes" };
     format!("{noun} {}", format_ranges(ids))
 }
@@ -199,7 +247,8 @@ pub fn progress(view: &View, split: &Split) -> String {
     )
 }
 
-fn names(groups: &[u32]) -> String {
+/// Names Raft groups: by shard number, or as the meta shard.
+pub fn names(groups: &[u32]) -> String {
     let shards: Vec<u32> = groups.iter().filter_map(|group| group.checked_sub(1)).collect();
     let own = groups.contains(&0).then(|| String::from("the meta shard"));
     let shards = (!shards.is_empty()).then(|| format!("shards {}", format_ranges(&shards)));
@@ -220,9 +269,43 @@ pub fn table(view: &View, growth: &Growth, output: &Output) -> String {
     out.push_str(&node_table(view, growth, output));
     out.push_str(&group_table(view, growth, output));
     out.push('\n');
+    out.push_str(&leader_reasons(view, growth));
     out.push_str(&notices(view, growth, output));
     out.truncate(out.trim_end().len());
     out
+}
+
+/// Returns one line for each reason why shards are not led by their preferred nodes.
+fn leader_reasons(view: &View, growth: &Growth) -> String {
+    let mut groups_by_reason = BTreeMap::<String, Vec<u32>>::new();
+    for group in &view.groups {
+        if let Some(reason) = leader_reason(group, growth) {
+            groups_by_reason.entry(reason).or_default().push(group.group);
+        }
+    }
+
+    let lines = groups_by_reason.iter();
+    lines.map(|(reason, groups)| format!("{}: {reason}\n", names(groups))).collect()
+}
+
+fn leader_reason(group: &Group, growth: &Growth) -> Option<String> {
+    if let Some(&node) = growth.pins.get(&group.group) {
+        let delay = if group.leader == Some(node) { "" } else { " once it can lead" };
+        return Some(format!(
+            "pinned to node {node}{delay}, until `tercet cluster transfer-leader GROUP auto`"
+        ));
+    }
+
+    let why = match growth.leader_reasons.get(&group.group)?.as_str() {
+        "down" => "is down",
+        "sick" => "is sick",
+        "cordoned" => "is cordoned",
+        "far" => "is much further from a majority than the others",
+        "broken-link" => "does not reach every node",
+        "returning" => "has yet to keep up for a while",
+        _ => return None,
+    };
+    Some(format!("not led by the preferred node {}, which {why}", group.preferred?))
 }
 
 /// Returns a heading, and one line for each node.
@@ -234,10 +317,7 @@ fn node_table(view: &View, growth: &Growth, output: &Output) -> String {
     let mut out = format!("node  {:<width$}  {head}{zone_head}\n", "address");
 
     for node in &view.nodes {
-        let state = match node.error {
-            None => output.paint("up   ", GREEN),
-            Some(_) => output.paint("down ", RED),
-        };
+        let state = node_state(node, growth, output);
         let membership = match node.standing.as_deref() {
             Some("in") if growth.non_voting.contains(&node.id) => "non-voting",
             reported => reported.unwrap_or("-"),
