@@ -366,13 +366,14 @@ mutants: ## Plant known bugs in a copy of the tree, and see each caught (WHAT=si
 		$(if $(RENEW),--renew) $(BUGS)
 
 CHAOS = $(BENCH) chaos --seed $(SEED) $(if $(TLS),--tls) $(VOLUME_FLAG)
-chaos.3 = $(CHAOS) --nodes 3 --minutes 6 --resp-layout single --json "$(REPORTS)/chaos/3-nodes.json" $(ARGS)
-chaos.5 = $(CHAOS) --nodes 5 --minutes 6 --resp-layout spread --json "$(REPORTS)/chaos/5-nodes.json" $(ARGS)
+chaos.3 = $(CHAOS) --nodes 3 --minutes 7.5 --resp-layout single --json "$(REPORTS)/chaos/3-nodes.json" $(ARGS)
+chaos.5 = $(CHAOS) --nodes 5 --minutes 7.5 --resp-layout spread --json "$(REPORTS)/chaos/5-nodes.json" $(ARGS)
 chaos.kills = $(CHAOS) --nodes 3 --minutes 0 --kills 20 --json "$(REPORTS)/chaos/kills.json" $(ARGS)
-chaos.all = $(chaos.3) && $(chaos.5) && $(chaos.kills)
+chaos.sick = $(CHAOS) --nodes 3 --minutes 0 --sick 3 --json "$(REPORTS)/chaos/sick.json" $(ARGS)
+chaos.all = $(chaos.3) && $(chaos.5) && $(chaos.kills) && $(chaos.sick)
 
 .PHONY: chaos
-chaos: $(if $(PROGRAMS),,release) ## Real nodes under faults and load, 3 then 5 of them, 14 minutes (WHAT=3, 5 or kills: one part; SEED=1; KEEP=1; TLS=1; VOLUME=cloud; TERCET_IO=epoll; ARGS=; as root)
+chaos: $(if $(PROGRAMS),,release) ## Real nodes under faults and load, 3 then 5 of them, 23 minutes (WHAT=3, 5, kills or sick: one part; SEED=1; KEEP=1; TLS=1; VOLUME=cloud; TERCET_IO=epoll; ARGS=; as root)
 	$(call choose,all)
 
 .PHONY: soak

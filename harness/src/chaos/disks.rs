@@ -1,4 +1,4 @@
-//! The nodes' small volumes, and the ballast file that fills one to simulate a full disk.
+//! The nodes' small volumes, and their faults: a ballast file fills one, or it is frozen.
 
 use super::ChaosError;
 use crate::cluster::ClusterConfig;
@@ -72,5 +72,25 @@ pub fn free(dir: &Path) -> Result<(), ChaosError> {
             Err(ChaosError::Tool { what: format!("removing {}", path.display()), why })
         }
         _ => Ok(()),
+    }
+}
+
+/// A volume on which all writes hang, until this is dropped.
+#[derive(Debug)]
+pub struct Frozen(String);
+
+impl Frozen {
+    /// Freezes the volume at `dir`. Returns `None` if its file system cannot be frozen.
+    pub fn new(dir: &Path) -> Option<Frozen> {
+        let dir = dir.display().to_string();
+        super::tool::tool(&["fsfreeze", "--freeze", &dir]).ok().map(|()| Frozen(dir))
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        if let Err(why) = super::tool::tool(&["fsfreeze", "--unfreeze", &self.0]) {
+            eprintln!("{why}");
+        }
     }
 }

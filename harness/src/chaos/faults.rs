@@ -1,11 +1,12 @@
 //! Injects the scheduled faults into processes, links and disks, and undoes them.
 
 use super::ChaosError;
-use super::disks;
+use super::disks::{self, Frozen};
 use super::fill::{Filled, Filler, Greeting};
-use super::namespaces::{Cut, Link, Network};
+use super::namespaces::{Cut, HOST, Link, Network};
 use super::schedule::{Event, Fault};
 use super::splits::{SHARDS, Splits};
+use super::throttle::Throttle;
 use super::vanish::{self, Sockets, Vanished, Watch};
 use crate::cluster::{Cluster, ClusterError, START_MAX};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
@@ -24,6 +25,8 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(2);
 /// The interval for polling the locks and connections of vanished clients, whose host a fault has
 /// dropped off the network.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The bandwidth of a thin link, in Mbit/s.
+const THIN_MEGABITS: u32 = 5;
 
 /// The changes that an active fault has made, recorded so that they can be undone.
 #[derive(Debug, Default)]
@@ -37,6 +40,10 @@ struct Active {
     links: Vec<u32>,
     /// The nodes whose disk is full.
     filled: Vec<u32>,
+    frozen: Option<(u32, Frozen)>,
+    throttled: Option<(u32, Throttle)>,
+    /// The node whose link is thin.
+    thin: Option<u32>,
     /// The processes whose open-file limit was lowered, each with its previous limit.
     bounded: Vec<(u32, Rlimit)>,
     /// The state of a `fill-connections` fault: the target node, the thread that opens the
@@ -147,6 +154,9 @@ impl<'a> Injector<'a> {
                 }
                 active.filled.clone_from(&targets);
             }
+            Fault::HungDisk | Fault::SlowCpu | Fault::ThinLink | Fault::Unreachable => {
+                active = self.impair(event.fault, targets[0])?;
+            }
             Fault::TakeFiles => {
                 let living = self.living(&targets);
                 active.bounded = living.iter().filter_map(|node| self.take_files(*node)).collect();
@@ -169,6 +179,26 @@ impl<'a> Injector<'a> {
         Ok(description)
     }
 
+    /// Injects a fault that leaves `node` half working.
+    fn impair(&self, fault: Fault, node: u32) -> Result<Active, ChaosError> {
+        let mut active = Active::default();
+        match fault {
+            Fault::HungDisk => {
+                active.frozen = Frozen::new(self.volume_of(node)).map(|it| (node, it))
+            }
+            Fault::SlowCpu => {
+                active.throttled = self.cluster.pid(node).map(|pid| (node, Throttle::start(pid)));
+            }
+            Fault::ThinLink => {
+                let network = self.network.as_deref().expect("the fault was not left out");
+                network.limit(node, Some(THIN_MEGABITS))?;
+                active.thin = Some(node);
+            }
+            _ => active.cuts = [Cut { from: HOST, to: node }].into(),
+        }
+        Ok(active)
+    }
+
     /// Undoes the fault number `index`.
     ///
     /// # Errors
@@ -189,6 +219,9 @@ impl<'a> Injector<'a> {
                 let network = self.network.as_deref().expect("its link was taken down");
                 network.link(node, Link::Up)?;
             }
+        }
+        if let Some(node) = active.thin {
+            self.network.as_deref().expect("its link was limited").limit(node, None)?;
         }
         for (pid, before) in active.bounded {
             // Ignore a failure: if the process has exited, there is no limit to restore.
@@ -490,6 +523,8 @@ impl<'a> Injector<'a> {
 
 impl Drop for Injector<'_> {
     fn drop(&mut self) {
+        self.active.clear();
+
         // Resume all nodes, because a paused process would not handle SIGTERM.
         for node in 1..=self.nodes {
             let _ = self.cluster.signal(node, Signal::CONT);
@@ -536,6 +571,9 @@ fn describe(active: &Active) -> Option<String> {
         cuts,
         nodes("link down:", &active.links),
         nodes("disk full:", &active.filled),
+        active.frozen.as_ref().map(|(node, _)| format!("disk frozen: {node}")),
+        active.throttled.as_ref().map(|(node, _)| format!("throttled {node}")),
+        active.thin.map(|node| format!("{THIN_MEGABITS} Mbit/s: {node}")),
         nodes("no descriptors: process", &bounded),
     ];
     description.into_iter().flatten().next()

@@ -31,6 +31,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 const PREFIX: &str = "tercet-chaos-";
 /// The directory in which `ip netns` registers named namespaces.
 const NAMES: &str = "/run/netns";
+/// The last octet of this machine's IP address. In a [`Cut`], it stands for the clients here.
+pub const HOST: u32 = 254;
 /// The last octet of the first client host's IP address.
 const MACHINES_FROM: u8 = 100;
 /// The number of client hosts after which addresses are reused.
@@ -134,7 +136,7 @@ impl Network {
             "ip", "link", "add", &ours, "type", "veth", "peer", "name", "host", "netns", &switch,
         ])?;
         tool(&["ip", "-n", &switch, "link", "set", "host", "master", "bridge0", "up"])?;
-        let host = format!("{}/24", self.ip(254));
+        let host = format!("{}/24", self.ip(HOST as u8));
         tool(&["ip", "addr", "add", &host, "dev", &ours])?;
         tool(&["ip", "link", "set", &ours, "up"])?;
         for node in 1..=self.nodes {
@@ -212,6 +214,27 @@ impl Network {
     pub fn link(&self, node: u32, state: Link) -> Result<(), ChaosError> {
         let word = if state == Link::Up { "up" } else { "down" };
         tool(&["ip", "-n", &self.name("sw"), "link", "set", &format!("n{node}"), word])
+    }
+
+    /// Limits a node's link to `megabits` per second in each direction, or with `None` removes the
+    /// limit.
+    ///
+    /// # Errors
+    /// [`ChaosError::Tool`] if the `tc` command fails.
+    pub fn limit(&self, node: u32, megabits: Option<u32>) -> Result<(), ChaosError> {
+        let ends =
+            [(self.space(node), String::from("eth0")), (self.name("sw"), format!("n{node}"))];
+        for (space, device) in ends {
+            let command = match megabits {
+                Some(rate) => {
+                    format!("replace dev {device} root tbf rate {rate}mbit burst 16kb latency 50ms")
+                }
+                None => format!("del dev {device} root"),
+            };
+            let words = ["tc", "-n", &space, "qdisc"].into_iter().chain(command.split(' '));
+            tool(&Vec::from_iter(words))?;
+        }
+        Ok(())
     }
 
     /// Changes a node's address. [`Network::cut`] and [`Network::homes`] still use the initial one.

@@ -28,9 +28,9 @@ pub(super) struct Play<'a, 'h, 's> {
     /// True if a fault has ended, so that recovery must be measured as soon as no fault is active.
     is_healed: bool,
     healing: Option<(Healing, Reported)>,
-    /// The number of operations that each workload had completed successfully when a fault began,
-    /// by fault index.
-    ops_before: BTreeMap<usize, [u64; LOADS.len()]>,
+    /// The active faults by index, each with the number of operations that each workload had
+    /// completed successfully when it began.
+    ops_before: BTreeMap<usize, (Fault, [u64; LOADS.len()])>,
 }
 
 /// Records whether a late recovery has already been reported.
@@ -109,10 +109,11 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
     }
 
     fn begin(&mut self, index: usize, event: &Event) -> Result<(), ChaosError> {
+        self.record_stall();
         self.is_healed = false;
         self.leave_healing();
         self.recent_faults.add(event.fault);
-        self.ops_before.insert(index, self.ops());
+        self.ops_before.insert(index, (event.fault, self.ops()));
         let hit = self.injector.begin(index, event)?;
         let row = self.report.faults.entry(event.fault.name()).or_default();
         let what = match hit {
@@ -130,15 +131,25 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
     }
 
     fn end(&mut self, index: usize, event: &Event) -> Result<(), ChaosError> {
+        self.record_stall();
         let ops = self.ops();
         let FaultOutcome { filled, broken } = self.injector.end(index)?;
         self.is_healed = true;
         self.note(format!("{} is over", event.fault));
         self.report.failures.extend(broken);
-        if let (Some(filled), Some(before)) = (filled, self.ops_before.remove(&index)) {
+        if let (Some(filled), Some((_, before))) = (filled, self.ops_before.remove(&index)) {
             self.filled(event, filled, before, ops);
         }
         Ok(())
+    }
+
+    /// Charges the longest stall since the last beginning or end of a fault to the active faults.
+    fn record_stall(&mut self) {
+        let stall_ms = self.shared.stalls.take_longest().as_secs_f64() * 1e3;
+        for (fault, _) in self.ops_before.values() {
+            let row = self.report.faults.entry(fault.name()).or_default();
+            row.stall_ms_max = row.stall_ms_max.max(stall_ms);
+        }
     }
 
     /// Records the result of a fault that used up a node's connection limit, and checks that other

@@ -8,6 +8,7 @@ use super::profiles::ProfileReport;
 use super::redis::RedisReport;
 use super::run::{LOADS, RunConfig};
 use super::schedule::Fault;
+use super::sick::SickReport;
 use super::topic::TopicReport;
 use super::vanish::Vanished;
 use crate::report::machine::Origin;
@@ -31,6 +32,8 @@ pub struct ChaosReport {
     pub run: Option<RunReport>,
     /// The results of the test that kills leaders, if that test was run.
     pub kills: Option<KillsReport>,
+    /// The results of the comparison of sick and dead nodes, if it was run.
+    pub sick: Option<SickReport>,
 }
 
 /// The results of one run that injects scheduled faults into a cluster under load.
@@ -98,6 +101,9 @@ pub struct FaultReport {
     /// The number of times that the fault had no target, for example because the node was already
     /// dead.
     pub missed: u64,
+    /// The longest time for which a client of the library could not write while the fault lasted,
+    /// in milliseconds. Other faults may have overlapped it.
+    pub stall_ms_max: f64,
 }
 
 /// The recovery times for one kind of fault: from its end to the first successful write.
@@ -267,6 +273,7 @@ impl RunReport {
             "fault",
             "times",
             "nothing to hit",
+            "longest stall",
             "first write: median",
             "max",
             "bound",
@@ -276,6 +283,7 @@ impl RunReport {
         for (name, row) in &self.faults {
             let mut cells = vec![name.to_string(), row.begun.to_string(), row.missed.to_string()];
             let seconds = |ms: f64| format!("{:.2} s", ms / 1e3);
+            cells.push(seconds(row.stall_ms_max));
             if let Some(first) = self.first_writes.get(name) {
                 let came = !first.slowest_ms.is_empty();
                 let of = |ms: f64| if came { seconds(ms) } else { "-".into() };
@@ -379,7 +387,7 @@ fn silences(silences_ms: &[f64]) -> String {
 }
 
 /// The median of sorted figures.
-fn median(sorted: &[f64]) -> f64 {
+pub(super) fn median(sorted: &[f64]) -> f64 {
     let half = sorted.len() / 2;
     match sorted.len() {
         0 => 0.0,
@@ -391,7 +399,7 @@ fn median(sorted: &[f64]) -> f64 {
 impl ChaosReport {
     /// Creates an empty report.
     pub fn new(flags: Vec<String>) -> ChaosReport {
-        ChaosReport { origin: Origin::here(flags), run: None, kills: None }
+        ChaosReport { origin: Origin::here(flags), run: None, kills: None, sick: None }
     }
 
     /// Returns the report as JSON.
@@ -402,7 +410,7 @@ impl ChaosReport {
     }
 }
 
-fn table(head: &[&str]) -> Table {
+pub(super) fn table(head: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED).set_header(head);
     table

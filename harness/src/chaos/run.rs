@@ -14,6 +14,7 @@ use super::redis::RedisClients;
 use super::report::{NotRun, RunReport};
 use super::schedule::{Fault, SESSION_TTL_MS, Schedule};
 use super::splits::{SHARDS, SHARDS_MAX, Splits};
+use super::stalls::Stalls;
 use super::topic::{QUEUE_MEMORY, Traffic};
 use crate::cluster::resp::layout_flag;
 use crate::cluster::{Cluster, ClusterConfig, Keep, Servers};
@@ -84,14 +85,14 @@ impl Drop for Scratch {
 
 /// The network namespaces and small disks with which faults are injected, as far as this host
 /// supports them. `not_run` lists the requested faults that it cannot inject.
-struct Facilities {
-    network: Option<Network>,
+pub(super) struct Facilities {
+    pub network: Option<Network>,
     volume: Option<VolumeSpec>,
-    not_run: Vec<NotRun>,
+    pub not_run: Vec<NotRun>,
 }
 
 impl Facilities {
-    fn find(config: &RunConfig) -> Facilities {
+    pub fn find(config: &RunConfig) -> Facilities {
         let cluster = &config.cluster;
         let volume = cluster.limits.volume.map(|spec| disks::sized(spec, cluster.cores));
         let mut facilities = Facilities { network: None, volume, not_run: Vec::new() };
@@ -105,12 +106,13 @@ impl Facilities {
                 }
             }
         }
-        if config.faults.contains(&Fault::DiskFull) && volume.is_none() {
+        if config.faults.iter().any(|fault| fault.needs_volume()) && volume.is_none() {
             match disks::mountable(cluster) {
                 Ok(volume) => facilities.volume = Some(volume),
                 Err(why) => {
                     let why = format!("no small file system can be mounted here: {why}");
-                    facilities.not_run.push(NotRun::new(Fault::DiskFull, &why));
+                    let faults = config.faults.iter().filter(|fault| fault.needs_volume());
+                    facilities.not_run.extend(faults.map(|it| NotRun::new(*it, &why)));
                 }
             }
         }
@@ -131,6 +133,7 @@ impl Facilities {
 pub(super) struct Shared<'a> {
     pub interrupted: &'a AtomicBool,
     pub election_allowance: Duration,
+    pub stalls: Stalls,
     stop: AtomicBool,
     /// The number of successful operations that each workload last reported.
     pub ops: [AtomicU64; LOADS.len()],
@@ -207,6 +210,7 @@ fn run_cluster(
     let shared = Shared {
         interrupted,
         election_allowance: config.election_allowance,
+        stalls: Stalls::start(&servers)?,
         stop: AtomicBool::new(false),
         ops: Default::default(),
         progress: Mutex::new(progress),
@@ -257,7 +261,7 @@ fn run_cluster(
 }
 
 /// Starts the nodes, and waits until they serve every interface.
-fn start(config: &RunConfig, facilities: &Facilities) -> Result<Cluster, ChaosError> {
+pub(super) fn start(config: &RunConfig, facilities: &Facilities) -> Result<Cluster, ChaosError> {
     let nodes = cluster_config(config, facilities);
     let cluster = Cluster::start(if config.is_secure { nodes.secured()? } else { nodes })?;
 

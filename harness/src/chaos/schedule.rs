@@ -58,6 +58,14 @@ pub enum Fault {
     LinkDown,
     /// A node's disk is full.
     DiskFull,
+    /// The leader's file system is frozen, so that its writes hang.
+    HungDisk,
+    /// The leader runs for only 10 ms in each 100 ms, as under a CPU quota.
+    SlowCpu,
+    /// The leader's link carries 5 Mbit/s in each direction.
+    ThinLink,
+    /// The clients cannot reach the leader; the other nodes can.
+    Unreachable,
     /// A node's open-file limit is lowered to the number of files that it has open.
     TakeFiles,
     /// Idle connections exhaust a node's limit on clients, or its limit on connections that have
@@ -73,7 +81,7 @@ pub enum Fault {
 
 impl Fault {
     /// All kinds of fault.
-    pub const ALL: [Fault; 18] = [
+    pub const ALL: [Fault; 22] = [
         Fault::KillLeader,
         Fault::KillFollower,
         Fault::KillMajority,
@@ -92,6 +100,10 @@ impl Fault {
         Fault::FillConnections,
         Fault::VanishClients,
         Fault::Split,
+        Fault::HungDisk,
+        Fault::SlowCpu,
+        Fault::ThinLink,
+        Fault::Unreachable,
     ];
 
     /// The name on the command line and in reports.
@@ -110,6 +122,10 @@ impl Fault {
             Fault::CutLink => "cut-link",
             Fault::LinkDown => "link-down",
             Fault::DiskFull => "disk-full",
+            Fault::HungDisk => "hung-disk",
+            Fault::SlowCpu => "slow-cpu",
+            Fault::ThinLink => "thin-link",
+            Fault::Unreachable => "unreachable",
             Fault::CutAll => "cut-all",
             Fault::TakeFiles => "take-files",
             Fault::FillConnections => "fill-connections",
@@ -120,7 +136,17 @@ impl Fault {
 
     /// Returns true if the fault needs network namespaces.
     pub fn needs_network(self) -> bool {
-        self.is_cut() || self == Fault::VanishClients
+        self.is_cut() || matches!(self, Fault::VanishClients | Fault::ThinLink | Fault::Unreachable)
+    }
+
+    /// Returns true if the fault needs a volume for each node.
+    pub fn needs_volume(self) -> bool {
+        matches!(self, Fault::DiskFull | Fault::HungDisk)
+    }
+
+    /// Returns true if the fault leaves a node half working.
+    fn is_partial(self) -> bool {
+        matches!(self, Fault::HungDisk | Fault::SlowCpu | Fault::ThinLink | Fault::Unreachable)
     }
 
     /// Returns true for a network partition between running nodes.
@@ -137,12 +163,13 @@ impl Fault {
     /// True if no other fault may overlap this one or its recovery. `before` lists the faults that
     /// are already scheduled.
     ///
-    /// `CutAll` is always isolated. A fault that affects only clients is isolated the first time
-    /// that its kind occurs. Some of its checks are skipped if a node or link fault overlaps it, so
-    /// this ensures that they run at least once.
+    /// `CutAll` is always isolated, and so is a partial fault, whose cost is to be measured. A
+    /// fault that affects only clients is isolated the first time that its kind occurs. Some of its
+    /// checks are skipped if a node or link fault overlaps it, so this ensures that they run at
+    /// least once.
     fn is_isolated(self, before: &[Event]) -> bool {
         let is_first = || !before.iter().any(|event| event.fault == self);
-        self == Fault::CutAll || self.affects_only_clients() && is_first()
+        self == Fault::CutAll || self.is_partial() || self.affects_only_clients() && is_first()
     }
 
     /// Returns the time limit from the end of the fault to the first write in each shard.
@@ -172,6 +199,9 @@ impl Fault {
             Fault::CutLeader | Fault::CutHalves | Fault::CutOneWay => (500, 6_000),
             Fault::CutLink | Fault::LinkDown => (500, 6_000),
             Fault::DiskFull => (4_000, 9_000),
+            Fault::HungDisk | Fault::SlowCpu | Fault::ThinLink | Fault::Unreachable => {
+                (8_000, 10_000)
+            }
             Fault::CutAll if length_ms / 4 >= LONG_CUT_MS => (LONG_CUT_MS, 90_000),
             Fault::CutAll => (5_000, 90_000),
             Fault::TakeFiles => (2_000, 8_000),
@@ -298,7 +328,7 @@ mod tests {
 
     const LENGTH: Duration = Duration::from_secs(120);
     /// The length of the fault schedule in `make chaos`.
-    const MAKE: Duration = Duration::from_secs(350);
+    const MAKE: Duration = Duration::from_secs(440);
 
     fn all(seed: u64, length: Duration) -> Schedule {
         Schedule::new(seed, &Fault::ALL, length, None, 4)
@@ -380,7 +410,7 @@ mod tests {
     #[test]
     fn the_first_write_after_a_cut_comes_within_three_seconds() {
         for fault in Fault::ALL {
-            let is_cut = fault.needs_network() && !fault.affects_only_clients();
+            let is_cut = fault.name().starts_with("cut-") || fault == Fault::LinkDown;
             assert_eq!(fault.first_write_max() == Duration::from_secs(3), is_cut, "{fault}");
         }
     }

@@ -10,6 +10,7 @@ use crate::chaos::profiles::ProfileReport;
 use crate::chaos::report::ChaosReport;
 use crate::chaos::run::{RunConfig, run};
 use crate::chaos::schedule::Fault;
+use crate::chaos::sick::{self, SickReport};
 use crate::cluster::ClusterConfig;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -70,6 +71,10 @@ FAULTS:
   cut-link        partition the leader from one other node
   link-down       disconnect the leader from all nodes and clients
   disk-full       fill a node's disk; if the node exits (E202), restart it once there is space
+  hung-disk       freeze the file system of the leader's volume
+  slow-cpu        let the leader run for only 10 ms in each 100 ms
+  thin-link       limit the leader's link to 5 Mbit/s in each direction
+  unreachable     drop the clients' packets to the leader; the other nodes still reach it
   cut-all         partition all nodes from each other for 5 s to 90 s, with no other fault; for at least 60 s in
                   runs of 250 s or more
   take-files      lower a running node's open-file limit to its current use
@@ -87,10 +92,16 @@ RECOVERY TIME:
   skipped if the next fault begins first, which never happens after cut-all. --election-timeout extends these
   limits by the extra time that two elections take.
 
+SICK NODES:
+  With --sick, a client with the default TTL holds 32 locks, and keeps 64 puts of 512 bytes in flight. Each of
+  kill-leader, hung-disk, disk-full, slow-cpu and thin-link hits a new cluster, and the puts from 7 s to 10 s later
+  count. The run fails for a lost lock, or a median rate below 0.8 of that beside the killed node.
+
 PRIVILEGES:
-  The cuts, link-down and vanish-clients need network namespaces: root, or CAP_SYS_ADMIN and CAP_NET_ADMIN, and the
-  programs ip and nft. disk-full needs a mount: root or CAP_SYS_ADMIN. Without these, such faults are reported as
-  NOT RUN, the others run, and the exit code is 4. To skip them on purpose, list the others in --faults.
+  The cuts, link-down, thin-link, unreachable and vanish-clients need network namespaces: root, or CAP_SYS_ADMIN and
+  CAP_NET_ADMIN, and the programs ip, nft and tc. disk-full and hung-disk need a mount: root or CAP_SYS_ADMIN. Without
+  these, such faults are reported as NOT RUN, the others run, and the exit code is 4. To skip them on purpose, list
+  the others in --faults.
 
 EXAMPLES:
   Five minutes with three nodes, with the results in a file:
@@ -140,6 +151,10 @@ pub(super) struct ChaosArguments {
     /// long writes pause each time.
     #[arg(long, default_value_t = 0, value_name = "N")]
     kills: u32,
+    /// After the fault schedule, compare the rate of writes beside a sick node with that beside a
+    /// dead one, in this many rounds of two minutes.
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    sick: u32,
     /// Make the nodes require TLS and tokens, both from other nodes and from the test's clients.
     #[arg(long)]
     tls: bool,
@@ -167,6 +182,20 @@ impl ChaosArguments {
             config.set_election_timeout(timeout);
         }
         config
+    }
+
+    fn run_config(&self, data_dir: &Path, faults: Vec<Fault>) -> RunConfig {
+        RunConfig {
+            cluster: self.cluster(data_dir),
+            election_allowance: self.election_allowance(),
+            length: Duration::from_secs_f64(self.minutes * 60.0),
+            seed: self.seed,
+            faults,
+            hold: self.hold,
+            resp_layout: self.resp_layout,
+            is_secure: self.tls,
+            is_profiled: self.profile,
+        }
     }
 
     /// Returns the extra time that two elections take, so that a split vote is no failure.
@@ -208,17 +237,7 @@ pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u6
     if arguments.minutes > 0.0 {
         let all = Fault::ALL.to_vec();
         let faults = if arguments.faults.is_empty() { all } else { arguments.faults.clone() };
-        let config = RunConfig {
-            cluster: arguments.cluster(&data_dir),
-            election_allowance: arguments.election_allowance(),
-            length: Duration::from_secs_f64(arguments.minutes * 60.0),
-            seed: arguments.seed,
-            faults,
-            hold: arguments.hold,
-            resp_layout: arguments.resp_layout,
-            is_secure: arguments.tls,
-            is_profiled: arguments.profile,
-        };
+        let config = arguments.run_config(&data_dir, faults);
         let bar = bar("faults and load");
         let ran =
             run(&config, &interrupted, &mut |done| bar.set_position((done * BAR_STEPS) as u64));
@@ -244,6 +263,17 @@ pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u6
         println!("{}", killed.lines());
         report.kills = Some(killed);
     }
+    if arguments.sick > 0 {
+        let config = arguments.run_config(&data_dir, sick::FAULTS.to_vec());
+        let bar = bar("sick nodes");
+        let compared = sick::compare(&config, arguments.sick, &interrupted, &mut |done| {
+            bar.set_position((done * BAR_STEPS) as u64);
+        });
+        bar.finish_and_clear();
+        let compared = compared?;
+        println!("{}", compared.table());
+        report.sick = Some(compared);
+    }
     // Remove the directory only if it is empty, so that data which was kept on purpose survives.
     let _ = std::fs::remove_dir(&data_dir);
     if let Some(path) = &arguments.json {
@@ -263,6 +293,7 @@ fn verdict(report: &ChaosReport) -> Result<u64, Failure> {
     failures.extend(near.map_or_else(Vec::new, NearReport::missing));
     let profiles = report.kills.as_ref().and_then(|kills| kills.profiles.as_ref());
     failures.extend(profiles.and_then(ProfileReport::failure));
+    failures.extend(report.sick.iter().flat_map(SickReport::failures));
     if !failures.is_empty() {
         return Err(Failure::Unhealed(failures.join("; ")));
     }

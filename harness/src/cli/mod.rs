@@ -23,7 +23,7 @@ mod units;
 
 use crate::chaos::ChaosError;
 use crate::chaos::holder::{HOLD, hold};
-use crate::chaos::reader::{READ, read_keys};
+use crate::chaos::near::reader::{READ, read_keys};
 use crate::cluster::ClusterError;
 use crate::cluster::ask::AskError;
 use crate::cluster::launch::{LAUNCH, exec_program};

@@ -3,7 +3,7 @@
 //! # How it works
 //!
 //! 1. One thread per key writes increasing numbers through an ordinary client.
-//! 2. Processes with near caches ([`reader`](super::reader)) read the keys. No read may return less
+//! 2. Processes with near caches ([`reader`]) read the keys. No read may return less
 //!    than the highest number that was acknowledged or read before it began
 //!    ([`RisingCheck`](crate::checks::RisingCheck)).
 //! 3. Each process in turn is paused (SIGSTOP) for longer than its lease, while the writes
@@ -13,8 +13,11 @@
 //! version, which is read again after a failure. A delayed write therefore cannot overwrite a later
 //! one.
 
+pub mod owner;
+pub mod reader;
+
+use self::reader::{Board, READ, key};
 use super::ChaosError;
-use super::reader::{Board, READ, key};
 use crate::cluster::Servers;
 use crate::cluster::launch::sibling_program;
 use crate::report::grouped;
@@ -180,7 +183,7 @@ impl NearCaches {
         let client = servers.config().name("near-writer").connect();
         let client = client.map_err(|why| failed(io::Error::other(why)))?;
         let policy = Policy { sharing: NearCacheMode::WriteBack, ..Policy::DEFAULT };
-        let set = client.cache().namespaces().set(super::owner::NAMESPACE, policy).wait();
+        let set = client.cache().namespaces().set(owner::NAMESPACE, policy).wait();
         set.map_err(|why| failed(io::Error::other(why)))?;
         let (board, log) = (Arc::new(Board::new().map_err(failed)?), dir.join("near.log"));
         let (input, output) = (board.file(), File::create(&log));
@@ -200,7 +203,7 @@ impl NearCaches {
             let (client, board, shared) = (client.clone(), Arc::clone(&board), Arc::clone(&shared));
             std::thread::spawn(move || write(&client, &board, index, &shared))
         };
-        let writers = (0..super::reader::KEYS).map(write).collect();
+        let writers = (0..reader::KEYS).map(write).collect();
         let attacked = Arc::clone(&shared);
         let attacker = std::thread::spawn(move || attack(readers, &start, &attacked));
         Ok(NearCaches { board, shared, log, writers, attacker: Some(attacker) })
