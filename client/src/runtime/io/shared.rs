@@ -194,8 +194,8 @@ impl Shared {
         if todo.starts_resolver {
             self.start_resolver();
         }
-        while let Some(request) = todo.relay_requests.pop() {
-            self.ask_relay(request);
+        if todo.asks_relays {
+            self.ask_relays();
         }
     }
 
@@ -386,7 +386,15 @@ impl Shared {
         }
     }
 
+    /// Starts a thread for each connection that waits for a relay.
     #[cold]
+    fn ask_relays(self: &Arc<Shared>) {
+        let requests = self.lock().connections.take_relay_requests();
+        for request in requests {
+            self.ask_relay(request);
+        }
+    }
+
     fn ask_relay(self: &Arc<Shared>, request: RelayRequest) {
         let link = request.link;
         let finish = move |shared: &Arc<Shared>, relayed| {

@@ -20,7 +20,7 @@ use crate::runtime::call::{
 use crate::runtime::clock::Moment;
 use crate::runtime::config::Config;
 use crate::runtime::error::Error;
-use crate::runtime::net::connections::{Connections, Read, RelayRequest, Write};
+use crate::runtime::net::connections::{Connections, Read, Write};
 use crate::runtime::net::handshake::WRONG_PORT;
 use crate::runtime::net::inbox::Body;
 use bytes::Bytes;
@@ -66,15 +66,15 @@ pub(crate) struct Todo {
     pub write: Option<Write>,
     pub wakes_io_thread: bool,
     pub starts_resolver: bool,
-    pub relay_requests: Vec<RelayRequest>,
+    pub asks_relays: bool,
     pub is_session_closed: bool,
 }
 
 impl Todo {
     pub fn is_empty(&self) -> bool {
-        let has_flag = self.wakes_io_thread || self.starts_resolver || self.is_session_closed;
-        let has_io = self.write.is_some() || !self.relay_requests.is_empty();
-        self.completions.is_empty() && !has_io && !has_flag
+        let starts_threads = self.starts_resolver || self.asks_relays;
+        let has_flag = self.wakes_io_thread || starts_threads || self.is_session_closed;
+        self.completions.is_empty() && self.write.is_none() && !has_flag
     }
 }
 
@@ -384,7 +384,7 @@ impl Inner {
         self.drain(now);
         self.todo.write = self.connections.collect(&mut self.core);
         self.todo.starts_resolver = self.connections.take_wants_resolver();
-        self.todo.relay_requests = self.connections.take_relay_requests();
+        self.todo.asks_relays = self.connections.has_relay_requests();
 
         // Decide on the wake-up first, because batching needs an I/O thread that is awake.
         self.wake_io_thread_if_needed();

@@ -485,6 +485,11 @@ impl Connections {
         Ok(socket.into())
     }
 
+    /// True if [`Connections::take_relay_requests`] would return any.
+    pub fn has_relay_requests(&self) -> bool {
+        !self.relay_requests.is_empty()
+    }
+
     /// Returns the requests to relays that need a thread.
     pub fn take_relay_requests(&mut self) -> Vec<RelayRequest> {
         std::mem::take(&mut self.relay_requests)
