@@ -1,8 +1,8 @@
 //! The budget of file descriptors: how the open-file limit is divided among files, HTTP and
 //! wire-protocol connections.
 //!
-//! Descriptors for files, peer links, HTTP and relays are reserved first. The data threads share the
-//! rest equally, for the connections of clients.
+//! Descriptors for files, peer links, HTTP and relays are reserved first. The data threads share
+//! the rest equally, for the connections of clients.
 
 use node::net::{CLIENTS_MAX, ConnectionLimits, NEWCOMERS_MAX};
 use rustix::process::{Resource, getrlimit};
