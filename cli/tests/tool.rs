@@ -314,7 +314,7 @@ fn a_shard_without_a_majority_shows_no_leader_and_such_a_meta_shard_blocks_chang
     }
     let status = run(&fake, &["status"]);
     let text = String::from_utf8_lossy(&status.stdout).into_owned();
-    assert!(text.contains("without a majority: the meta shard, shards 1"), "{text}");
+    assert!(text.contains("without a majority: the meta shard, shard 1"), "{text}");
     assert!(text.contains("replicas missing: shards 0, 2"), "{text}");
 
     let removed = run(&fake, &["cluster", "remove-node", "3"]);

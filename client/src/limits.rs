@@ -34,6 +34,8 @@ pub const RELAY_AFTER: Duration = Duration::from_secs(1);
 pub const RELAY_MAX: Duration = Duration::from_secs(2);
 /// The interval at which the direct way to a node is tried while a relay is in use.
 pub const DIRECT_RETRY_EVERY: Duration = Duration::from_secs(5);
+/// The time for which a relay is preferred to a direct way that connects, but keeps falling silent.
+pub const DIRECT_AVOIDED_FOR: Duration = Duration::from_secs(30);
 /// The maximum amount by which a replica's round-trip time may exceed the leader's. A more distant
 /// replica is sent no reads.
 pub const REPLICA_FARTHER_MAX: Duration = Duration::from_millis(20);

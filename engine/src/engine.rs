@@ -245,6 +245,8 @@ pub struct Engine {
     plan_budgets_at: Time,
     liveness: Liveness,
     monitor: Monitor,
+    /// The ailment in the last [`Note::Health`](crate::effects::Note::Health).
+    noted_ailment: Option<Ailment>,
     skew: Option<nodes::Skew>,
     wake_at: Time,
     /// An input or a turn after this time shows that the process was paused.
@@ -332,6 +334,7 @@ impl Engine {
         let mut engine = Engine {
             scrub: Scrub::new(now + config.check_every),
             monitor: Monitor::new(now, config.election_timeout_min, config.election_timeout_max),
+            noted_ailment: None,
             skew: None,
             shared,
             config,

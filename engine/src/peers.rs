@@ -276,6 +276,14 @@ impl Peers {
         self.leases_distrusted_until = Some(now + DISTRUST);
     }
 
+    /// Sends this engine's health report to the linked peers.
+    pub fn send_vitals(&self, vitals: &Vitals, effects: &mut Effects) {
+        let header = Header::new(Vitals::KIND, 0);
+        for node in &self.linked {
+            wire::frame(effects.peers.to(node.0), &header, |b| vitals.encode(b));
+        }
+    }
+
     /// Sends the peers a pulse (heartbeat), and `vitals` if a report is due. Also updates the set
     /// of suspected peers. Call it at [`Peers::wake_at`].
     pub fn pulse(&mut self, now: Time, vitals: &Vitals, effects: &mut Effects) {
@@ -289,13 +297,11 @@ impl Peers {
         let next = Time((period_of(now.0) + 1) * PULSE_EVERY_NS);
         self.pulse_at = if self.by_node.is_empty() { None } else { Some(next) };
 
-        let is_report_due = core::mem::take(&mut self.is_report_due);
         for node in &self.linked {
             self.send_pulse(now, *node, effects);
-            if is_report_due {
-                let header = Header::new(Vitals::KIND, 0);
-                wire::frame(effects.peers.to(node.0), &header, |b| vitals.encode(b));
-            }
+        }
+        if core::mem::take(&mut self.is_report_due) {
+            self.send_vitals(vitals, effects);
         }
 
         let silent = self.by_node.iter().filter(|(_, peer)| peer.suspicion.phi(now) >= SUSPECTED);

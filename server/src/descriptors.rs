@@ -35,7 +35,7 @@ const PRINCIPALS_MAX: u64 = 256;
 /// Each has two descriptors.
 const RELAYS_ONE_IN: u64 = 64;
 /// The highest limit on relayed connections.
-const RELAYS_MAX: u64 = 4096;
+const RELAYS_MAX: u64 = 16_384;
 /// The number of descriptors per data thread, for its I/O rings and wake-up events.
 const FILES_OF_THREAD: u64 = 24;
 /// The number of descriptors per engine besides its WAL segments: for snapshots, directories, and

@@ -38,7 +38,7 @@ Exit status:
   6    `cluster`: the operation is still in progress at the timeout; repeat the command to continue
   7    the result could not be printed (closed pipe, full disk); changes took effect, but an
        acquired lock was released and a popped message was returned to its queue
-  8    `status`, `cluster status`: all shards are available, but replicas are missing or unreachable
+  8    `status`, `cluster status`: all shards are available, but replicas are missing, unreachable or sick
   9    `cache check`: a stale read was detected
   124  `lock run`: the lock was lost or about to expire, so the command was stopped or not started
   126  `lock run`, `queue work`: the command could not be executed (127: it was not found)
@@ -479,8 +479,8 @@ pub enum Cluster {
     /// placement, and the leader can reach all of them. The `group` column is the shard's Raft
     /// group number, which `transfer-leader` takes.
     ///
-    /// The exit status is 4 if any shard has no leader; 8 if replicas are missing or unreachable,
-    /// or a voter is sick; otherwise 0.
+    /// The exit status is 4 if any shard has no leader or cannot store writes; 8 if replicas are
+    /// missing or unreachable, or a voter is sick; otherwise 0.
     #[command(after_help = "Examples:\n  tercet cluster status\n  \
         tercet cluster status --json | jq '.groups[] | select(.settled | not)'")]
     Status,
@@ -658,8 +658,8 @@ pub enum Cluster {
     },
     /// Tell whether every shard would keep a working majority without these nodes
     ///
-    /// A voter works if it answers, is healthy, and keeps up with its leader. The exit status is 0
-    /// if the nodes can stop, and 1 if they cannot.
+    /// A voter works if it answers, is healthy, keeps up with its leader, and hears the others. The
+    /// exit status is 0 if the nodes can stop, and 1 if they cannot.
     #[command(after_help = "Example:\n  until tercet cluster can-stop 3; do sleep 1; done")]
     CanStop {
         /// IDs of the nodes that would stop together

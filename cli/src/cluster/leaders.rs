@@ -5,7 +5,6 @@ use super::{Outcome, PollTerms, Tool, check_member, check_meta_majority, no_lead
 use crate::Done;
 use crate::output::{Failure, exit};
 use client::survey::{Group, Growth, MemberKind, View, sorted};
-use client::text::format_ranges;
 use serde_json::json;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -139,6 +138,10 @@ impl Tool<'_> {
             text += &format!("\nnode {id} {}", why_not_working(*id, &view, &growth));
         }
 
+        if !at_risk.is_empty() {
+            text += &describe_obstacles(&ids, &view, &growth);
+        }
+
         let document = json!({
             "nodes": ids,
             "can_stop": at_risk.is_empty(),
@@ -170,10 +173,12 @@ fn name(group: u32) -> String {
     }
 }
 
-/// Fails if node `id` would give leadership away again at once.
+/// Fails if node `id` cannot lead, or would give leadership away again at once.
 fn check_may_lead(id: u32, growth: &Growth) -> Result<(), Failure> {
     let text = if growth.cordoned.contains(&id) {
         format!("node {id} is cordoned. Run `tercet cluster uncordon {id}` first")
+    } else if growth.non_voting.contains(&id) {
+        format!("node {id} is non-voting, so it cannot lead")
     } else if let Some(sickness) = growth.sick.get(&id) {
         format!("node {id} {}", table::describe_sickness(sickness))
     } else {
@@ -195,7 +200,7 @@ fn has_handed_over(id: u32, view: &View, growth: &Growth) -> Result<(), String> 
     let pending = view.groups(is_pending);
     match pending.is_empty() {
         true => Ok(()),
-        false => Err(format!("the leaders of groups {} are moving", format_ranges(&pending))),
+        false => Err(format!("the leadership of {} is moving", table::names(&pending))),
     }
 }
 
@@ -211,6 +216,29 @@ fn voters_not_working(groups: &[u32], view: &View, growth: &Growth) -> Vec<u32> 
     nodes.sort_unstable();
     nodes.dedup();
     nodes
+}
+
+/// Returns lines about what else keeps the nodes `stopped` from stopping: broken links between the
+/// other nodes, and shards with too few voters.
+fn describe_obstacles(stopped: &[u32], view: &View, growth: &Growth) -> String {
+    let mut text = String::new();
+    let others =
+        Vec::from_iter(view.nodes.iter().map(|it| it.id).filter(|it| !stopped.contains(it)));
+    for one in &others {
+        for other in others.iter().filter(|it| *it > one && !growth.are_linked(*one, **it)) {
+            text += &format!("\nthe link between nodes {one} and {other} is broken");
+        }
+    }
+
+    let has_too_few = |group: &Group| {
+        let voters = group.member_ids(MemberKind::Voters);
+        let remaining = voters.iter().filter(|it| !stopped.contains(it)).count();
+        remaining <= voters.len() / 2
+    };
+    if view.groups.iter().any(has_too_few) {
+        text += "\ntoo few voters would remain even if all were healthy, so waiting does not help";
+    }
+    text
 }
 
 fn why_not_working(id: u32, view: &View, growth: &Growth) -> String {

@@ -96,7 +96,11 @@ impl Move {
             |node: &u32| group.member(*node).map_or(has.contains(node), |member| member.voter);
         let add: Vec<u32> = wants.iter().copied().filter(|node| !is_complete(node)).collect();
         let remove: Vec<u32> = has.difference(&wants).copied().collect();
-        let leader = Some(wanted.leader).filter(|node| group.leader != Some(*node));
+
+        // Leadership does not move to a cordoned node, nor away from an operator's choice.
+        let chosen = growth.pins.get(&group.group).copied().unwrap_or(wanted.leader);
+        let is_moving = group.leader != Some(chosen) && !growth.cordoned.contains(&chosen);
+        let leader = is_moving.then_some(chosen);
 
         let differs = !add.is_empty() || !remove.is_empty() || leader.is_some();
         differs.then_some(Move { group: group.group, add, remove, leader })

@@ -141,7 +141,7 @@ pub fn problems(view: &View, output: &Output) -> String {
 
 /// Returns one line each for a split in progress, a zone whose loss would cost a shard its
 /// majority, a shard with a diverged replica, reverted nodes, a node that has failed, is sick, is
-/// cordoned or has a wrong clock, and replicas that are lost.
+/// cordoned or has a broken link or a wrong clock, and replicas that are lost.
 pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
     let mut lines = Vec::new();
     if let Some(split) = &growth.split {
@@ -169,6 +169,19 @@ pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
     }
     for (node, sickness) in &growth.sick {
         lines.push(output.paint(&format!("node {node} {}", describe_sickness(sickness)), RED));
+    }
+    let stalled = growth.stalled_groups(view);
+    if !stalled.is_empty() {
+        let text = format!(
+            "writes to {} wait for a sick node. Repair it, or start the nodes that are down",
+            names(&stalled)
+        );
+        lines.push(output.paint(&text, RED));
+    }
+    for (node, peers) in &growth.broken_links {
+        let text =
+            format!("warning: node {node} does not hear {}. Check the network", nodes(peers));
+        lines.push(output.paint(&text, YELLOW));
     }
     for (node, ahead_ms) in &growth.clocks_ahead_ms {
         let text = format!("warning: node {node}: {}", describe_skew(*ahead_ms));
@@ -251,7 +264,8 @@ pub fn progress(view: &View, split: &Split) -> String {
 pub fn names(groups: &[u32]) -> String {
     let shards: Vec<u32> = groups.iter().filter_map(|group| group.checked_sub(1)).collect();
     let own = groups.contains(&0).then(|| String::from("the meta shard"));
-    let shards = (!shards.is_empty()).then(|| format!("shards {}", format_ranges(&shards)));
+    let noun = if shards.len() == 1 { "shard" } else { "shards" };
+    let shards = (!shards.is_empty()).then(|| format!("{noun} {}", format_ranges(&shards)));
     own.into_iter().chain(shards).collect::<Vec<_>>().join(", ")
 }
 

@@ -295,17 +295,25 @@ impl Transport {
     ///
     /// If all requests fail and at least one node refused the credential, retries for up to
     /// `CREDENTIAL_GRACE`, because a newly created token may not have reached the nodes yet.
+    /// An address that accepts a connection and does not answer is asked twice more, because a load
+    /// balancer may choose another node.
     fn ask_maps(
         &self,
         addresses: &[String],
         ask: fn(&Transport, &str) -> Result<ClusterMap, ConnectionError>,
     ) -> Vec<Result<ClusterMap, ConnectionError>> {
         let begun = Instant::now();
+        let mut attempts = 0;
         loop {
             let maps = in_parallel(addresses, |address| ask(self, address));
-            let is_denied =
-                maps.iter().any(|map| map.as_ref().is_err_and(|why| why.denial().is_some()));
-            if !is_denied || maps.iter().any(Result::is_ok) || begun.elapsed() >= CREDENTIAL_GRACE {
+            attempts += 1;
+
+            let errors = || maps.iter().filter_map(|map| map.as_ref().err());
+            let is_denied = errors().any(|why| why.denial().is_some());
+            let is_silent = errors().any(|why| matches!(why, ConnectionError::NoAnswer(_)));
+            let may_retry = (is_denied && begun.elapsed() < CREDENTIAL_GRACE)
+                || (is_silent && attempts < SILENT_ATTEMPTS_MAX);
+            if !may_retry || maps.iter().any(Result::is_ok) {
                 return maps;
             }
             std::thread::sleep(BACKOFF_MAX);
@@ -327,6 +335,9 @@ impl Transport {
         done.map(|_| ())
     }
 }
+
+/// The number of times that the topology is requested from addresses that do not answer.
+const SILENT_ATTEMPTS_MAX: u32 = 3;
 
 /// Returns the error for an answer that is not the `expected` message.
 fn unexpected(expected: &str, kind: Kind, body: &[u8]) -> ConnectionError {

@@ -96,6 +96,7 @@ use base::timers::Timers;
 use core::time::Duration;
 use protocol::calls::Call;
 use protocol::links::{Backoff, Link, LinkKey, Purpose, index_of};
+use protocol::liveness::Silence;
 use protocol::proxied::ProxiedSessions;
 use protocol::replicas::Zone;
 use protocol::routes::{EngineCount, Fetch, LoneNode, Startup};
@@ -233,6 +234,8 @@ pub struct Core<A> {
     links: Slab<Link>,
     link_by_key: BTreeMap<LinkKey, LinkId>,
     backoffs: BTreeMap<Arc<str>, Backoff>,
+    /// The addresses that have lately fallen silent.
+    silences: BTreeMap<Arc<str>, Silence>,
     /// The core's own sessions, followed by the proxied sessions, which a gateway uses on behalf of
     /// its callers. Indexed by `SessionKey`.
     sessions: Vec<Session>,
@@ -306,6 +309,7 @@ impl<A: ShardRequest> Core<A> {
             links: Slab::default(),
             link_by_key: BTreeMap::new(),
             backoffs: BTreeMap::new(),
+            silences: BTreeMap::new(),
             sessions,
             proxied: ProxiedSessions::default(),
             waits: WaitSessions::default(),

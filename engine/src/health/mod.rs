@@ -77,7 +77,7 @@ impl Ailment {
                 "the node's disk is stalled: its writes take over 1 s, or do not complete. Check its volume"
             }
             Ailment::Full => {
-                "the node is out of memory or disk space while the majority has room, so it falls behind. Free space on its volume, raise its --memory, or delete data"
+                "the node is out of memory or disk space, so it falls behind the others. Free space on its volume, raise its --memory, or delete data"
             }
             Ailment::Starved => {
                 "the node's threads run much later than those of the other nodes. Check its CPU quota, swapping, and the load of its host"

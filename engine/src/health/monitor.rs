@@ -1,6 +1,6 @@
 //! An engine's measurements, and its verdict on itself.
 
-use super::{Ailment, Report, Verdict, Vitals};
+use super::{Ailment, Report, Vitals};
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 
@@ -21,6 +21,11 @@ const STARVED_TIMEOUT_DIVISOR: u32 = 8;
 const WORSE_FACTOR: u32 = 4;
 /// A node is far if its distance exceeds twice the majority's by this much.
 const FAR_MARGIN: Duration = Duration::from_millis(10);
+/// The time for which a node still counts as far after its round trips have become short. A thin
+/// link looks well as soon as its node leads nothing.
+const FAR_HELD_FOR: Duration = Duration::from_secs(15);
+/// The time after its start for which an engine may not have heard its peers yet.
+const STARTING_FOR: Duration = Duration::from_secs(3);
 /// The weight of a new sample in the moving averages is one in this many.
 const MEMORY: u32 = 8;
 
@@ -35,6 +40,8 @@ pub struct Observation<'a> {
     pub heard: &'a [(Duration, Option<Vitals>)],
     /// True if the node is short of memory or disk space.
     pub is_short: bool,
+    /// True if its resident memory is close to the budget, which may pass by itself.
+    pub is_critical: bool,
     /// See [`Vitals::has_little_room`].
     pub has_little_room: bool,
     /// See [`Vitals::is_behind`].
@@ -72,6 +79,12 @@ impl Lasting {
         self.is_on = self.score == top || (self.is_on && self.score > 0);
         self.is_on
     }
+
+    /// Begins the condition without waiting for it to last.
+    fn begin(&mut self) {
+        self.score = self.onset * self.recovery;
+        self.is_on = true;
+    }
 }
 
 /// The state with which an engine judges itself.
@@ -80,6 +93,7 @@ pub struct Monitor {
     pub due_at: Time,
     /// The result of the last assessment.
     pub report: Report,
+    started_at: Time,
     timeout_min: Duration,
     /// The position of the current interval in its range, in milliseconds.
     spread_ms: u64,
@@ -90,6 +104,7 @@ pub struct Monitor {
     /// The conditions of [`Ailment::ALL`].
     ailments: [Lasting; Ailment::ALL.len()],
     far: Lasting,
+    far_until: Time,
     broken_link: Lasting,
 }
 
@@ -111,12 +126,14 @@ impl Monitor {
         Monitor {
             due_at: now + ASSESS_EVERY,
             report: Report::default(),
+            started_at: now,
             timeout_min,
             spread_ms: 0,
             write_began_at: None,
             longest_write: Duration::ZERO,
             ailments,
             far: Lasting::new(seconds(3), seconds(3)),
+            far_until: now,
             broken_link: Lasting::new(seconds(2), seconds(3)),
         }
     }
@@ -150,13 +167,9 @@ impl Monitor {
         let shortest = ASSESS_EVERY - Duration::from_millis(SPREAD_MS / 2);
         self.due_at = now + shortest + Duration::from_millis(self.spread_ms);
 
-        let mut ailment = None;
-        for (at, candidate) in Ailment::ALL.into_iter().enumerate() {
-            let applies = self.shows(candidate, now, &own, seen);
-            let is_lasting = self.ailments[at].update(applies);
-            if is_lasting {
-                ailment.get_or_insert(candidate);
-            }
+        for ailment in Ailment::ALL {
+            let applies = self.shows(ailment, now, &own, seen);
+            self.ailments[position(ailment)].update(applies);
         }
 
         // A busy loop lengthens the round trips that it measures, at both of their ends.
@@ -164,12 +177,41 @@ impl Monitor {
         let is_far = seen.is_majority(|it| own.distance > 2 * it.distance + margin, false);
         let has_broken_link = seen.reports().any(|it| it.reach > own.reach);
 
-        let verdict = Verdict {
-            ailment,
-            is_far: self.far.update(is_far),
-            has_broken_link: self.broken_link.update(has_broken_link),
-        };
-        self.report = Report { vitals: own, verdict };
+        if self.far.update(is_far) {
+            self.far_until = now + FAR_HELD_FOR;
+        }
+
+        self.report.vitals = own;
+        self.report.verdict.is_far = now < self.far_until;
+        self.report.verdict.has_broken_link = self.broken_link.update(has_broken_link);
+        self.assess_room(now, seen);
+    }
+
+    /// Judges only the node's room. Call it when a shortage begins, so that the peers leave the
+    /// node behind before they would refuse writes for it.
+    pub fn assess_room(&mut self, now: Time, seen: &Observation<'_>) {
+        if seen.is_short && seen.has_majority_room() {
+            self.ailments[position(Ailment::Full)].begin();
+        }
+
+        // A node that starts without room must be sent nothing until it knows about the others.
+        let is_presumed_full = seen.is_short
+            && self.is_starting(now)
+            && seen.reports().count() < seen.majority()
+            && seen.voters > seen.majority();
+
+        let mut lasting = Ailment::ALL.into_iter().filter(|it| self.has(*it));
+        let ailment = if is_presumed_full { Some(Ailment::Full) } else { lasting.next() };
+        self.report.verdict.ailment = ailment;
+    }
+
+    /// True while the engine may not have heard its peers yet, so that its verdict says little.
+    pub fn is_starting(&self, now: Time) -> bool {
+        now.since(self.started_at) < STARTING_FOR
+    }
+
+    fn has(&self, ailment: Ailment) -> bool {
+        self.ailments[position(ailment)].is_on
     }
 
     fn measure(&mut self, now: Time, seen: &Observation<'_>) -> Vitals {
@@ -207,11 +249,14 @@ impl Monitor {
             }
             Ailment::StalledDisk => {
                 let is_faster = |it: &Vitals| it.write_time * WORSE_FACTOR < own.write_time;
-                let is_stalled =
-                    own.write_time > WRITE_STALLED && seen.is_majority(is_faster, true);
-                is_stalled || self.pending_write(now) > WRITE_HUNG
+                let is_worse = seen.is_majority(is_faster, true) || seen.is_unanimous(is_faster);
+                (own.write_time > WRITE_STALLED && is_worse) || self.pending_write(now) > WRITE_HUNG
             }
-            Ailment::Full => seen.is_short && seen.is_majority(|it| !it.has_little_room, false),
+            Ailment::Full => {
+                // A node that was left behind cannot catch up, whatever has become of the others.
+                let is_stuck = self.has(Ailment::Full) && seen.is_short && seen.is_behind;
+                is_stuck || ((seen.is_short || seen.is_critical) && seen.has_majority_room())
+            }
             Ailment::Starved => {
                 own.loop_delay > self.timeout_min / STARVED_TIMEOUT_DIVISOR
                     && seen.is_majority(|it| it.loop_delay * WORSE_FACTOR < own.loop_delay, false)
@@ -220,6 +265,11 @@ impl Monitor {
             Ailment::NoLeader => seen.lacks_leader,
         }
     }
+}
+
+/// The index of an ailment in [`Ailment::ALL`].
+fn position(ailment: Ailment) -> usize {
+    ailment as usize - 1
 }
 
 impl Observation<'_> {
@@ -240,6 +290,16 @@ impl Observation<'_> {
     fn is_majority(&self, is_well: impl Fn(&Vitals) -> bool, is_unknown_well: bool) -> bool {
         let vitals = self.heard.iter().map(|(_, vitals)| vitals.as_ref());
         vitals.filter(|it| it.map_or(is_unknown_well, &is_well)).count() >= self.majority()
+    }
+
+    /// True if the engine hears another voting node, and all that it hears do well.
+    fn is_unanimous(&self, is_well: impl Fn(&Vitals) -> bool) -> bool {
+        let mut vitals = self.heard.iter().map(|(_, vitals)| vitals.as_ref());
+        !self.heard.is_empty() && vitals.all(|it| it.is_some_and(&is_well))
+    }
+
+    fn has_majority_room(&self) -> bool {
+        self.is_majority(|it| !it.has_little_room, false)
     }
 
     /// The round trip to the nearest majority, or zero if the engine needs or hears none.

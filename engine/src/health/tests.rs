@@ -20,6 +20,7 @@ struct Node {
     /// The time by which each assessment is late.
     lateness: Duration,
     is_short: bool,
+    is_behind: bool,
     lacks_leader: bool,
 }
 
@@ -32,6 +33,7 @@ impl Node {
             heard: vec![(WELL.distance, Some(peers)); 2],
             lateness: Duration::ZERO,
             is_short: false,
+            is_behind: false,
             lacks_leader: false,
         }
     }
@@ -46,8 +48,9 @@ impl Node {
                 is_voter: true,
                 heard: &self.heard,
                 is_short: self.is_short,
+                is_critical: false,
                 has_little_room: self.is_short,
-                is_behind: false,
+                is_behind: self.is_behind,
                 lacks_leader: self.lacks_leader,
                 has_replica: true,
             };
@@ -83,8 +86,40 @@ fn a_node_is_full_only_beside_a_majority_with_room() {
     for (has_little_room, expected) in [(false, Some(Ailment::Full)), (true, None)] {
         let mut node = Node::beside(Vitals { has_little_room, ..WELL });
         node.is_short = true;
-        assert_eq!(node.run(1_200).ailment, expected);
+        assert_eq!(node.run(1).ailment, expected);
     }
+}
+
+#[test]
+fn a_full_node_that_has_fallen_behind_stays_sick_when_a_peer_is_lost() {
+    for (is_behind, expected) in [(true, Some(Ailment::Full)), (false, None)] {
+        let mut node = Node::beside(WELL);
+        node.is_short = true;
+        node.run(5_000);
+
+        node.is_behind = is_behind;
+        node.heard.pop();
+        assert_eq!(node.run(5_000).ailment, expected);
+    }
+}
+
+#[test]
+fn a_node_that_starts_without_room_is_full_until_it_has_heard_the_others() {
+    let mut node = Node::beside(Vitals { has_little_room: true, ..WELL });
+    node.is_short = true;
+    let second = node.heard.pop();
+    assert_eq!(node.run(1).ailment, Some(Ailment::Full));
+
+    node.heard.extend(second);
+    assert_eq!(node.run(1).ailment, None);
+}
+
+#[test]
+fn a_stalled_disk_is_found_beside_a_single_peer() {
+    let mut node = Node::beside(WELL);
+    node.heard.pop();
+    node.monitor.on_write_begun(node.now);
+    assert_eq!(node.run(1_600).ailment, Some(Ailment::StalledDisk));
 }
 
 #[test]
@@ -128,6 +163,10 @@ fn a_node_is_far_only_if_the_majority_is_much_closer() {
         let mut node = Node::beside(Vitals { distance: of_peers, ..WELL });
         node.heard.iter_mut().for_each(|(round_trip, _)| *round_trip = distance);
         assert_eq!(node.run(4_000), Verdict { is_far, ..Verdict::default() });
+
+        node.heard.iter_mut().for_each(|(round_trip, _)| *round_trip = of_peers);
+        assert_eq!(node.run(10_000).is_far, is_far, "a short recovery does not count");
+        assert!(!node.run(10_000).is_far);
     }
 }
 

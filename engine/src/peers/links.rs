@@ -36,7 +36,7 @@ use wire::peer::{Fragment, LinkAck, LinkMark};
 use wire::{Header, Kind};
 
 /// The smallest window of all of a node's engines together, in bytes.
-const NODE_WINDOW_BYTES_MIN: u64 = 64 << 10;
+const NODE_WINDOW_BYTES_MIN: u64 = 32 << 10;
 /// The smallest window of one engine, and the smallest fragment, in bytes.
 const WINDOW_BYTES_MIN: u64 = 8 << 10;
 /// Data for catching up may queue for the shortest election timeout divided by this.

@@ -36,6 +36,8 @@ const WATCH_FOR: Duration = Duration::from_secs(6);
 const LOCKS: usize = 32;
 const PUTS_IN_FLIGHT: usize = 64;
 const KEYS: u64 = 1_000;
+/// One put in this many has a new key, because a full node refuses only growth.
+const NEW_KEY_EVERY: u64 = 50;
 const VALUE: [u8; 512] = [b'x'; 512];
 
 /// The results of all trials, by the name of the fault.
@@ -48,13 +50,28 @@ struct Trial {
     /// The rate divided by that of the same round's baseline.
     ratio: f64,
     stall_ms_max: f64,
+    puts_failed: u64,
     locks_lost: usize,
+}
+
+/// The numbers of puts that have succeeded and failed.
+#[derive(Default)]
+struct Puts {
+    written: AtomicU64,
+    failed: AtomicU64,
 }
 
 impl SickReport {
     /// Formats the report as a table with a row for each fault.
     pub fn table(&self) -> String {
-        let head = ["fault", "puts/s", "against a dead node", "longest stall", "locks lost"];
+        let head = [
+            "fault",
+            "puts/s",
+            "against a dead node",
+            "longest stall",
+            "puts failed",
+            "locks lost",
+        ];
         let mut table = table(&head);
 
         for (name, trials) in &self.0 {
@@ -65,6 +82,7 @@ impl SickReport {
                 grouped(median_of(trials, |it| it.puts_per_second)),
                 format!("{:.2} ({})", median_of(trials, |it| it.ratio), ratios.join(", ")),
                 format!("{:.2} s", stall_ms / 1e3),
+                trials.iter().map(|it| it.puts_failed).sum::<u64>().to_string(),
                 locks_lost(trials).to_string(),
             ]);
         }
@@ -140,12 +158,12 @@ fn run_trial(config: &RunConfig, fault: Fault) -> Result<Trial, ChaosError> {
     let guards: Result<Vec<_>, _> = (0..LOCKS).map(acquire).collect();
     let guards = guards.map_err(LoadError::from)?;
 
-    let written = AtomicU64::new(0);
+    let puts = Puts::default();
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        scope.spawn(|| write_keys(&client, &written, &is_over));
+        scope.spawn(|| write_keys(&client, &puts, &is_over));
         let count_lost = || guards.iter().filter(|guard| guard.lost().is_some()).count();
-        let trial = measure(&mut cluster, &mut facilities, fault, &written, count_lost);
+        let trial = measure(&mut cluster, &mut facilities, fault, &puts, count_lost);
         is_over.store(true, Ordering::Relaxed);
         trial
     })
@@ -156,7 +174,7 @@ fn measure(
     cluster: &mut Cluster,
     facilities: &mut Facilities,
     fault: Fault,
-    written: &AtomicU64,
+    puts: &Puts,
     count_lost: impl Fn() -> usize,
 ) -> Result<Trial, ChaosError> {
     let servers = cluster.servers();
@@ -172,29 +190,32 @@ fn measure(
     }
 
     sleep(COUNT_AFTER);
-    let before = written.load(Ordering::Relaxed);
+    let before = puts.written.load(Ordering::Relaxed);
     sleep(COUNT_FOR);
-    let puts = written.load(Ordering::Relaxed) - before;
+    let counted = puts.written.load(Ordering::Relaxed) - before;
     sleep(WATCH_FOR);
 
     let trial = Trial {
-        puts_per_second: puts as f64 / COUNT_FOR.as_secs_f64(),
+        puts_per_second: counted as f64 / COUNT_FOR.as_secs_f64(),
         ratio: 1.0,
         stall_ms_max: stalls.take_longest().as_secs_f64() * 1e3,
+        puts_failed: puts.failed.load(Ordering::Relaxed),
         locks_lost: count_lost(),
     };
     injector.end(0)?;
     Ok(trial)
 }
 
-/// Keeps [`PUTS_IN_FLIGHT`] puts in flight, and counts those that succeed.
-fn write_keys(client: &Client, written: &AtomicU64, is_over: &AtomicBool) {
+/// Keeps [`PUTS_IN_FLIGHT`] puts in flight, and counts their outcomes.
+fn write_keys(client: &Client, puts: &Puts, is_over: &AtomicBool) {
     let mut in_flight = VecDeque::new();
-    for key in (0..KEYS).cycle().take_while(|_| !is_over.load(Ordering::Relaxed)) {
+    for number in (0..u64::MAX).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+        let key = if number.is_multiple_of(NEW_KEY_EVERY) { number } else { number % KEYS };
         in_flight.push_back(client.cache().put(format!("sick/{key}"), VALUE).send());
         if in_flight.len() == PUTS_IN_FLIGHT {
             let oldest = in_flight.pop_front().expect("the queue is full");
-            written.fetch_add(oldest.wait().is_ok().into(), Ordering::Relaxed);
+            let count = if oldest.wait().is_ok() { &puts.written } else { &puts.failed };
+            count.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

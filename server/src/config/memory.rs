@@ -88,6 +88,11 @@ impl MemoryBudget {
         self.share(16, 512 << 20).max(for_one_request)
     }
 
+    /// The buffers of relayed connections.
+    pub fn relays(self) -> usize {
+        self.share(16, 512 << 20)
+    }
+
     /// The bodies of unanswered HTTP requests.
     pub fn http_requests(self) -> usize {
         self.share(32, 64 << 20)

@@ -250,7 +250,7 @@ impl Overview {
 impl Health {
     fn of(view: &View, growth: &Growth, nodes: &BTreeMap<u32, NodeDetails>) -> Health {
         let troubles = Health::troubles(view, growth, nodes);
-        let (tone, word) = match view.state() {
+        let (tone, word) = match growth.state(view) {
             State::Settled | State::Moving if troubles.is_empty() && growth.split.is_some() => {
                 ("info", "Splitting")
             }
@@ -305,6 +305,11 @@ impl Health {
 
         for (node, sickness) in &diagnostics.sick {
             troubles.push(format!("Node {node} is sick: {}.", sickness.cause));
+        }
+        for (node, peers) in &diagnostics.broken_links {
+            for peer in peers {
+                troubles.push(format!("Node {node} does not hear node {peer}."));
+            }
         }
         for (node, ahead_ms) in &diagnostics.clocks_ahead_ms {
             troubles.push(format!("Node {node}: {}.", describe_skew(*ahead_ms)));

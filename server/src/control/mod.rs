@@ -37,6 +37,7 @@ use crate::telemetry::otlp::Tally;
 use crate::telemetry::status::{Facts, Gathered, NoteCounts, Phase, Report};
 use crossbeam::channel::{Receiver, Sender, TryRecvError};
 use engine::cluster::{Halt, PeerAddresses};
+use engine::health::Ailment;
 use engine::machine::meta::{Meta, Node, Standing};
 use engine::status::EngineStatus;
 use futures_lite::AsyncReadExt;
@@ -53,6 +54,7 @@ use pages::PageWorkers;
 use queries::Queries;
 use snapshots::{Job, SnapshotWriters};
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::rc::Rc;
@@ -640,6 +642,8 @@ struct State {
     fatal: RefCell<Option<Fatal>>,
     queries: Queries,
     prober: Prober,
+    /// The ailment that each engine last reported.
+    ailments: RefCell<BTreeMap<u32, Option<Ailment>>>,
     /// The time of the last warning about a long round-trip time.
     round_trip_warned_at: Cell<Option<Instant>>,
     /// True if, at some time since startup, every replica placed on this node existed and had
@@ -667,6 +671,7 @@ impl State {
             fatal: RefCell::default(),
             queries: Queries::default(),
             prober: Prober::new(guard.tls().cloned()),
+            ailments: RefCell::default(),
             round_trip_warned_at: Cell::default(),
             had_all_replicas: Cell::default(),
             shutdown: Cell::new(Shutdown::Running),

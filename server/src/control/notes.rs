@@ -43,13 +43,6 @@ fn describe_file(file: FileCheck) -> String {
     }
 }
 
-fn log_health(engine: u32, ailment: Option<Ailment>) {
-    match ailment {
-        Some(ailment) => warn!(engine, cause = ailment.name(), "{}", ailment.explain()),
-        None => info!(engine, "healthy again"),
-    }
-}
-
 /// Logs a note about damaged, diverged or reverted data.
 fn log_damage(engine: u32, note: Note) {
     match note {
@@ -148,7 +141,7 @@ impl State {
             Note::SlowLink { node, round_trip, timeout_min } => {
                 self.warn_of_round_trip(node, round_trip, timeout_min);
             }
-            Note::Health { ailment } => log_health(engine, ailment),
+            Note::Health { ailment } => self.log_health(engine, ailment),
             Note::ClockSkew { ahead_ms } => warn!(ahead_ms, "{CLOCK_SKEW}"),
             Note::ReplicaMade { group } => {
                 info!(%group, shard = %group.label(), engine, "created a replica on this node")
@@ -197,6 +190,19 @@ impl State {
         }
 
         self.notes.set(counts);
+    }
+
+    /// Records an engine's ailment, and logs it if that changes the node's.
+    fn log_health(&self, engine: u32, ailment: Option<Ailment>) {
+        let mut ailments = self.ailments.borrow_mut();
+        let before = ailments.values().flatten().min().copied();
+        ailments.insert(engine, ailment);
+
+        match ailments.values().flatten().min().copied() {
+            unchanged if unchanged == before => {}
+            Some(ailment) => warn!(cause = ailment.name(), "{}", ailment.explain()),
+            None => info!("healthy again"),
+        }
     }
 
     /// Warns about a long round-trip time. The warning is rate-limited, because every engine

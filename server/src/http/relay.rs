@@ -8,8 +8,10 @@
 use super::site::Site;
 use super::stream::Stream;
 use crate::budget::Share;
+use crate::config::MemoryBudget;
+use crate::descriptors;
 use node::mailbox::{RelayRequest, RelayWay, ToCore};
-use node::net::{HELLO_BYTES_MAX, Socket, write_error};
+use node::net::{HELLO_BYTES_MAX, Socket, Throttle, write_error};
 use std::io;
 use std::time::Duration;
 use tls::Security;
@@ -24,7 +26,13 @@ use wire::{Code, Header, Kind};
 const SETUP_MAX: Duration = Duration::from_millis(1_500);
 /// The size of the buffer for each direction, in bytes.
 const BUFFER_BYTES: usize = 16 << 10;
-const TOO_MANY: &str = "this node relays too many connections. Use another, or connect directly";
+const TOO_MANY: &str = "this node relays too many connections. Let clients reach every node's advertised address, or raise its open-file limit and its --memory";
+
+/// The number of connections that a node relays at once.
+pub(super) fn connections_max(memory: MemoryBudget) -> usize {
+    let by_files = descriptors::relays(descriptors::files_max()) as usize;
+    by_files.min(memory.relays() / (2 * BUFFER_BYTES))
+}
 
 /// Answers a request for a relay, and serves the connection until it ends.
 pub async fn serve(site: &Site, client: Stream, request: RelayRequest) {
@@ -51,6 +59,10 @@ async fn relay(site: &Site, client: Stream, relay: RelayRequest) -> io::Result<(
 
     let mut share = Share::new(&site.relays, principal);
     let Some(serving) = site.serving.get().filter(|_| share.resize(1)) else {
+        static THROTTLE: Throttle = Throttle::new();
+        if THROTTLE.admit().is_some() {
+            tracing::warn!(%caller, limit = connections_max(site.memory), "{TOO_MANY}");
+        }
         return refuse(client, Code::Busy, TOO_MANY).await;
     };
 

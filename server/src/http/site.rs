@@ -2,11 +2,11 @@
 
 use super::Later;
 use super::forward::Forwarder;
+use super::relay;
 use super::response::Answer;
 use super::slots::{FREE_BYTES, Usage};
 use crate::budget::Budget;
 use crate::config::MemoryBudget;
-use crate::descriptors;
 use crate::security::{Caller, Guard};
 use crate::telemetry::status::{Facts, Gathered};
 use arc_swap::ArcSwap;
@@ -83,7 +83,7 @@ impl Site {
             guard,
             memory,
             bodies,
-            relays: Budget::new(descriptors::relays(descriptors::files_max()) as usize, 0),
+            relays: Budget::new(relay::connections_max(memory), 0),
             to_relay: async_channel::unbounded(),
             serving: OnceLock::new(),
             nodes: ArcSwap::default(),

@@ -29,6 +29,10 @@ pub struct Growth {
     pub failures: BTreeMap<u32, String>,
     /// The nodes that report that they are sick.
     pub sick: BTreeMap<u32, Sickness>,
+    /// Maps a node to the running nodes that it has not heard for seconds, although others do.
+    pub broken_links: BTreeMap<u32, Vec<u32>>,
+    /// Maps a node to the running nodes that it does not hear at present.
+    pub(super) unheard: BTreeMap<u32, Vec<u32>>,
     /// Maps a node whose wall clock differs from the majority's to the time by which it is ahead.
     pub clocks_ahead_ms: BTreeMap<u32, i64>,
     /// The nodes that an operator keeps leadership off.

@@ -4,6 +4,9 @@ use super::growth::{ids, leader_rows};
 use super::{Group, Growth, MemberKind, State, View, groups, number, text};
 use serde_json::Value;
 
+/// The suspicion level (phi) from which a node no longer counts as heard.
+const SUSPECTED: f64 = 8.0;
+
 /// The reason why a node is sick, as the node itself reports it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -31,6 +34,16 @@ impl Growth {
             if let Some(ahead_ms) = health["clock_ahead_ms"].as_i64() {
                 self.clocks_ahead_ms.insert(node, ahead_ms);
             }
+
+            let running = statuses.iter().flatten().filter_map(|it| number(it, "node"));
+            let unheard = Vec::from_iter(running.filter(|it| *it != node && !hears(status, *it)));
+            if unheard.is_empty() {
+                continue;
+            }
+            if health["broken_link"] == true {
+                self.broken_links.insert(node, unheard.clone());
+            }
+            self.unheard.insert(node, unheard);
         }
 
         for (group, row) in leader_rows(statuses) {
@@ -48,21 +61,41 @@ impl Growth {
     }
 
     /// Returns the state of the cluster: that of its worst group, and at best degraded while a
-    /// voter is sick.
+    /// voter is sick. [Stalled groups](Growth::stalled_groups) count as having no majority.
     pub fn state(&self, view: &View) -> State {
         let has_sick_voter = |group: &Group| {
             group.member_ids(MemberKind::Voters).iter().any(|node| self.sick.contains_key(node))
         };
-        let is_degraded = view.groups.iter().any(has_sick_voter);
-        view.state().max(if is_degraded { State::Degraded } else { State::Settled })
+
+        if !self.stalled_groups(view).is_empty() {
+            State::NoMajority
+        } else if view.groups.iter().any(has_sick_voter) {
+            view.state().max(State::Degraded)
+        } else {
+            view.state()
+        }
+    }
+
+    /// Returns the groups whose majority needs a voter that stores nothing, because it is full or
+    /// its disk is stalled. Their writes wait.
+    pub fn stalled_groups(&self, view: &View) -> Vec<u32> {
+        let stores_nothing = |node: &u32| {
+            self.sick.get(node).is_some_and(|it| it.state == "full" || it.state == "stalled-disk")
+        };
+
+        view.groups(|group| {
+            let mut voters = group.member_ids(MemberKind::Voters);
+            voters.retain(|node| answers(view, *node));
+            let storing = voters.iter().filter(|node| !stores_nothing(node)).count();
+            storing < voters.len() && storing < majority(group)
+        })
     }
 
     /// Returns the voters of `group` that answer, are healthy, and keep up with its leader.
     pub fn working_voters(&self, view: &View, group: &Group) -> Vec<u32> {
         let mut voters = group.member_ids(MemberKind::Voters);
         voters.retain(|node| {
-            let answers = view.node(*node).is_some_and(|it| it.error.is_none());
-            answers && !self.sick.contains_key(node) && !group.missing.contains(node)
+            answers(view, *node) && !self.sick.contains_key(node) && !group.missing.contains(node)
         });
         voters
     }
@@ -73,11 +106,38 @@ impl Growth {
             let mut remaining = self.working_voters(view, group);
             remaining.retain(|node| !stopped.contains(node));
 
+            let could_lead = |node: &u32| {
+                let followers = remaining.iter().filter(|other| self.are_linked(*node, **other));
+                followers.count() >= majority(group)
+            };
+
             // Only a leader knows whether the other voters keep up.
-            let majority = group.member_ids(MemberKind::Voters).len() / 2 + 1;
-            group.leader.is_none() || remaining.len() < majority
+            group.leader.is_none() || !remaining.iter().any(could_lead)
         })
     }
+
+    /// True if two running nodes hear each other, or are the same.
+    pub fn are_linked(&self, one: u32, other: u32) -> bool {
+        let misses = |node, peer| self.unheard.get(&node).is_some_and(|it| it.contains(&peer));
+        !misses(one, other) && !misses(other, one)
+    }
+}
+
+fn majority(group: &Group) -> usize {
+    group.member_ids(MemberKind::Voters).len() / 2 + 1
+}
+
+fn answers(view: &View, node: u32) -> bool {
+    view.node(node).is_some_and(|it| it.error.is_none())
+}
+
+/// True if the node with this status hears `peer`, or does not say.
+fn hears(status: &Value, peer: u32) -> bool {
+    let is_heard = |link: &Value| {
+        let is_suspected = link["phi"].as_f64().is_some_and(|phi| phi >= SUSPECTED);
+        link["node"] == peer && link["linked"] == true && !is_suspected
+    };
+    status["twins"].as_array().is_none_or(|links| links.iter().any(is_heard))
 }
 
 /// Describes a wall clock that is `ahead_ms` ahead of the majority's.
@@ -144,6 +204,26 @@ mod tests {
         let hung = with_ailment(3, "stalled-disk");
         assert_eq!(hung.majorities_lost_without(&view(&[]), &[2]), [0]);
         assert!(hung.majorities_lost_without(&view(&[]), &[3]).is_empty());
+    }
+
+    #[test]
+    fn a_node_cannot_stop_while_the_others_do_not_hear_each_other() {
+        let status = |node: u32, heard: &[u32]| {
+            let links = heard.iter().map(|it| json!({ "node": it, "linked": true, "phi": 0.1 }));
+            Some(json!({ "node": node, "twins": Vec::from_iter(links) }))
+        };
+        let growth = Growth::new(&[status(1, &[3]), status(2, &[1, 3]), status(3, &[1, 2])]);
+
+        assert_eq!(growth.majorities_lost_without(&view(&[]), &[3]), [0]);
+        assert!(growth.majorities_lost_without(&view(&[]), &[2]).is_empty());
+    }
+
+    #[test]
+    fn a_group_that_needs_a_full_voter_has_no_majority() {
+        let mut view = view(&[2, 3]);
+        view.nodes[1].error = Some("refused".into());
+        assert_eq!(with_ailment(3, "full").state(&view), State::NoMajority);
+        assert_eq!(with_ailment(3, "behind").state(&view), State::Degraded);
     }
 
     #[test]

@@ -136,7 +136,9 @@ impl<A: ShardRequest> Core<A> {
             Ok(key) if self.link_by_key.get(&key).is_some_and(|link| self.links[link.0].is_up) => {
                 None
             }
-            Ok(key) => denial_at(&key.address),
+            Ok(key) if self.has_open_link() => denial_at(&key.address),
+            // The leader may be reachable only through the nodes that refuse.
+            Ok(key) => denial_at(&key.address).or_else(|| self.backoffs.keys().find_map(denial_at)),
             Err(_) if self.has_open_link() => None,
             // The client does not know where the shard's leader is, and has no connection on which
             // to ask. Any node could tell it, so report a recent denial from any address as the

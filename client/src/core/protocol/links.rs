@@ -139,6 +139,9 @@ pub(in crate::core) struct Link {
     pub heard_at: Moment,
     /// The last time at which a reply was found to be overdue.
     pub suspected_at: Moment,
+    pub opened_at: Moment,
+    /// True if an attempt to open the connection's companion has failed.
+    pub has_lost_companion: bool,
     /// The shortest round-trip time measured on this connection. Only the requests in
     /// `Link::other_requests`, such as heartbeats, are measured.
     pub round_trip: Option<Duration>,
@@ -177,6 +180,8 @@ impl Link {
             heartbeats_in_flight: 0,
             heard_at: now,
             suspected_at: Moment(0),
+            opened_at: now,
+            has_lost_companion: false,
             round_trip: None,
             last_error: None,
             out: Vec::new(),
@@ -366,7 +371,7 @@ fn reconnect_delay(failures: u32) -> Duration {
 pub(in crate::core) struct Backoff {
     /// The number of consecutive failed attempts to connect.
     pub failures: u32,
-    until: Moment,
+    pub until: Moment,
     pub detour: Detour,
     /// The most recent error.
     pub why: ConnectionError,
@@ -408,6 +413,8 @@ impl<A: ShardRequest> Core<A> {
             engine: key.engine,
         });
         self.link_by_key.insert(key, id);
+
+        self.open_companion_ahead(now, id);
         id
     }
 
@@ -484,7 +491,9 @@ impl<A: ShardRequest> Core<A> {
         }
 
         self.forget_engine_count_if_disconnected(&link.key.address);
+        let is_silent = matches!(why, ConnectionError::Silent(_));
         let cause = self.begin_backoff(now, &mut link, why);
+        self.note_lost_link(now, &link, is_silent);
 
         // Retry the requests that were sent on this connection, and then those that were queued.
         let address = link.key.address;
@@ -531,7 +540,7 @@ impl<A: ShardRequest> Core<A> {
             return why;
         }
         if link.key.is_relayed {
-            self.on_relayed_link_lost(now, link);
+            self.on_relayed_link_lost(now, link, &why);
             return why;
         }
         let previous = self.backoffs.get(&link.key.address);
@@ -551,7 +560,7 @@ impl<A: ShardRequest> Core<A> {
 
         // A node that has only just gone has probably died, and then no relay reaches it either.
         let relay_at = if link.is_up { now + RELAY_AFTER } else { now };
-        let detour = previous.map_or(Detour::starting_at(relay_at), |it| it.detour);
+        let detour = previous.map_or(Detour::starting_at(relay_at), |it| it.detour.clone());
 
         let backoff = Backoff { failures, until, detour, why: cause.clone(), denial };
         self.backoffs.insert(Arc::clone(&link.key.address), backoff);

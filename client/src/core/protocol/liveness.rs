@@ -12,6 +12,9 @@
 //! A large frame delays all that follows it. So the core opens a *companion*, a second connection
 //! to the same engine that carries only heartbeats. Its replies renew the leases, and show that the
 //! node is alive while the upload lasts. A slow download shows through [`Core::on_bytes`].
+//!
+//! The upload may leave no room for the companion's handshake. The upload then starts again, and
+//! this time both connections are opened together.
 
 use super::calls::{Call, Stage};
 use super::links::{Link, LinkKey, Purpose};
@@ -27,6 +30,16 @@ use core::time::Duration;
 
 /// The [`LinkKey::lane`] of a companion. An engine has one, whatever its number of lanes.
 const COMPANION_LANE: u32 = u32::MAX;
+
+/// The time for which the silence of an address is remembered.
+const SILENCE_REMEMBERED_FOR: Duration = Duration::from_secs(10);
+
+/// The last connection to an address that was closed for its silence.
+#[derive(Clone, Copy)]
+pub(in crate::core) struct Silence {
+    at: Moment,
+    was_uploading: bool,
+}
 
 impl Link {
     /// True if a reply is overdue, and nothing has arrived since that was noticed.
@@ -139,8 +152,7 @@ impl<A: ShardRequest> Core<A> {
         let companion = &self.links[companion_id.0];
         if !companion.is_up {
             // Only the first attempt to connect gets the benefit of the doubt.
-            return companion.relay.is_some()
-                || !self.backoffs.contains_key(&companion.key.address);
+            return !self.links[id.0].has_lost_companion;
         }
 
         let is_answering = !companion.is_suspect();
@@ -156,6 +168,44 @@ impl<A: ShardRequest> Core<A> {
         let link = &self.links[id.0];
         let key = LinkKey { lane: COMPANION_LANE, ..link.key.clone() };
         if key.is_relayed { self.relayed_link(now, &key) } else { self.link_to(now, &key).ok() }
+    }
+
+    /// Opens the companion of a new connection, if an upload to its address has just failed.
+    pub(in crate::core) fn open_companion_ahead(&mut self, now: Moment, id: LinkId) {
+        let link = &self.links[id.0];
+        let silence = self.recent_silence(now, &link.key.address);
+        if !link.is_companion() && silence.is_some_and(|it| it.was_uploading) {
+            self.companion_of(now, id);
+        }
+    }
+
+    fn recent_silence(&self, now: Moment, address: &str) -> Option<Silence> {
+        self.silences.get(address).copied().filter(|it| now.since(it.at) < SILENCE_REMEMBERED_FOR)
+    }
+
+    /// Draws the conclusions from a connection that has closed, or could not be established.
+    pub(in crate::core) fn note_lost_link(&mut self, now: Moment, lost: &Link, is_silent: bool) {
+        let address = &lost.key.address;
+        if lost.is_companion() && !lost.is_up {
+            let is_served =
+                |link: &Link| LinkKey { lane: COMPANION_LANE, ..link.key.clone() } == lost.key;
+            for id in self.links_that(is_served) {
+                self.links.get_mut(id.0).expect("it was just found").has_lost_companion = true;
+            }
+        }
+        if !is_silent || !lost.is_up {
+            return;
+        }
+
+        // A path that takes a new connection and falls silent again may pass only small packets.
+        let earlier = self.recent_silence(now, address);
+        if !lost.key.is_relayed && earlier.is_some_and(|it| it.at <= lost.opened_at) {
+            self.avoid_direct_way(now, address);
+        }
+
+        self.silences.retain(|_, it| now.since(it.at) < SILENCE_REMEMBERED_FOR);
+        let silence = Silence { at: now, was_uploading: lost.may_be_uploading() };
+        self.silences.insert(Arc::clone(address), silence);
     }
 
     /// Repeats on `companion` each `SessionOpen` that waits behind an upload on `id`, because its

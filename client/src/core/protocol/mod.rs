@@ -24,7 +24,7 @@ pub(super) mod calls;
 pub(super) mod denials;
 mod lifecycle;
 pub(super) mod links;
-mod liveness;
+pub(super) mod liveness;
 pub(super) mod proxied;
 mod relays;
 pub(super) mod replicas;

@@ -1,19 +1,21 @@
 //! Reaches a member through another node while the direct way to it fails.
 //!
 //! The *relay* only copies bytes, so a relayed connection works like a direct one. It is used for
-//! the calls to a shard's leader, once an attempt to connect to the leader's address has failed.
-//! The direct way is tried again at intervals, and takes over as soon as it works.
+//! the calls to a shard's leader, once an attempt to connect to the leader's address has failed, or
+//! two connections in a row have fallen silent. The direct way is tried again at intervals, and
+//! takes over as soon as it works.
 
 use super::links::{Link, LinkKey};
 use crate::core::base::time::Moment;
+use crate::core::types::outcome::ConnectionError;
 use crate::core::types::request::ShardRequest;
 use crate::core::{Core, LinkId};
-use crate::limits::{DIRECT_RETRY_EVERY, REST_MAX};
+use crate::limits::{DIRECT_AVOIDED_FOR, DIRECT_RETRY_EVERY, REST_MAX};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 /// The state of relaying to an address that has failed.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(in crate::core) struct Detour {
     /// The earliest time of the next attempt through a relay.
     not_before: Moment,
@@ -21,11 +23,13 @@ pub(in crate::core) struct Detour {
     failures: usize,
     /// The time at which the direct way is next tried, while a relayed connection is up.
     direct_at: Moment,
+    /// The error with which a relay last refused.
+    pub refusal: Option<ConnectionError>,
 }
 
 impl Detour {
     pub fn starting_at(not_before: Moment) -> Detour {
-        Detour { not_before, failures: 0, direct_at: Moment(0) }
+        Detour { not_before, failures: 0, direct_at: Moment(0), refusal: None }
     }
 }
 
@@ -88,12 +92,31 @@ impl<A: ShardRequest> Core<A> {
         addresses
     }
 
+    /// Treats the direct way to `address` as failed for a while, if another node could relay.
+    pub(in crate::core) fn avoid_direct_way(&mut self, now: Moment, address: &Arc<str>) {
+        let has_relay = self.uses_relays && self.relays().iter().any(|it| it != address);
+        let Some(backoff) = self.backoffs.get_mut(address).filter(|_| has_relay) else { return };
+
+        backoff.failures += 1;
+        backoff.until = now + DIRECT_AVOIDED_FOR;
+        backoff.detour = Detour::starting_at(now);
+    }
+
     /// Moves on to the next relay after `link` has closed, and rests once all have failed.
-    pub(in crate::core) fn on_relayed_link_lost(&mut self, now: Moment, link: &Link) {
+    pub(in crate::core) fn on_relayed_link_lost(
+        &mut self,
+        now: Moment,
+        link: &Link,
+        why: &ConnectionError,
+    ) {
         let relays = self.relays().len().max(1);
         let rest = self.rng.jitter(REST_MAX);
         let Some(backoff) = self.backoffs.get_mut(&link.key.address) else { return };
 
+        // The direct way is no longer avoided, because this one is no better.
+        backoff.until = backoff.until.min(now + rest);
+
+        backoff.detour.refusal = matches!(why, ConnectionError::Said(_)).then(|| why.clone());
         backoff.detour.failures += 1;
         if !link.is_up && backoff.detour.failures.is_multiple_of(relays) {
             backoff.detour.not_before = now + rest;

@@ -1,7 +1,7 @@
 //! Routing: fetching the topology, tracking each shard's leader and choosing its connection.
 
 use super::calls::{Call, Stage};
-use super::links::{Link, LinkKey};
+use super::links::{Backoff, Link, LinkKey};
 use super::splits;
 use crate::core::base::time::Moment;
 use crate::core::types::map::ClusterMap;
@@ -106,12 +106,15 @@ impl<A: ShardRequest> Core<A> {
     /// answer from another cluster then suggests that the node advertises the wrong address, so the
     /// message points to `tercetd --advertise`.
     pub(in crate::core) fn unreachable(&self, address: Arc<str>) -> Obstacle {
-        let Some(why) = self.backoffs.get(&address).map(|backoff| &backoff.why) else {
+        let Some(Backoff { why, detour, .. }) = self.backoffs.get(&address) else {
             return Obstacle::Resting(address);
         };
 
-        let why = match why {
-            ConnectionError::World(_) | ConnectionError::OtherCluster
+        let why = match (why, &detour.refusal) {
+            (ConnectionError::World(_), Some(refusal)) => {
+                ConnectionError::io(&format!("{why}, and a relay answered: {refusal}"))
+            }
+            (ConnectionError::World(_) | ConnectionError::OtherCluster, _)
                 if !self.settings.addresses.contains(&address) =>
             {
                 ConnectionError::io(&format!(

@@ -106,7 +106,13 @@ fn an_upload_to_a_node_that_takes_no_second_connection_ends_at_the_usual_time() 
     world.core.on_closed(world.now, companion, ConnectionError::io("timed out"));
 
     world.pass(SILENCE_MAX / 4 * 3);
-    assert!(world.connection_events().1.contains(&link));
+    let (mut opened, closed) = world.connection_events();
+    assert!(closed.contains(&link));
+
+    // The next attempt opens its companion before the upload can fill the link.
+    world.pass(ms(200));
+    opened.extend(world.connection_events().0);
+    assert_eq!(opened.iter().filter(|(_, address)| **address == *"one:1").count(), 2);
 }
 
 #[test]
@@ -117,16 +123,7 @@ fn a_relay_is_used_only_while_the_direct_way_fails() {
     world.core.on_closed(world.now, first, ConnectionError::io("reset"));
 
     let lost_at = world.now;
-    let relayed = 'found: loop {
-        world.pass(ms(10));
-        for (link, _) in world.serve_node_two(1) {
-            if world.core.relay_of(link).is_some() {
-                break 'found link;
-            }
-            world.core.on_closed(world.now, link, ConnectionError::io("refused"));
-        }
-        assert!(world.now < lost_at + 3 * RELAY_AFTER, "no relay is tried");
-    };
+    let relayed = world.await_relay(false);
     assert!(world.now >= lost_at + RELAY_AFTER, "a failover needs no relay");
     assert_eq!(**world.core.relay_of(relayed).unwrap(), *"two:1");
 
@@ -151,4 +148,54 @@ fn a_relay_is_used_only_while_the_direct_way_fails() {
     world.accept(direct, 0);
     world.pass(ms(1));
     assert!(world.connection_events().1.contains(&relayed));
+}
+
+impl World {
+    /// Runs until a relayed connection is opened, and returns it. Node 1 accepts direct connections
+    /// if `is_reachable`, but never answers a request.
+    fn await_relay(&mut self, is_reachable: bool) -> LinkId {
+        let until = self.now + 4 * SILENCE_MAX;
+        loop {
+            self.pass(ms(10));
+            for (link, _) in self.serve_node_two(1) {
+                match self.core.relay_of(link) {
+                    Some(_) => return link,
+                    None if is_reachable => self.accept(link, 0),
+                    None => self.core.on_closed(self.now, link, ConnectionError::io("refused")),
+                }
+            }
+            assert!(self.now < until, "no relay is tried");
+        }
+    }
+}
+
+#[test]
+fn a_direct_way_that_connects_and_keeps_falling_silent_gives_way_to_a_relay() {
+    let mut world = World::new(1);
+    world.core.use_relays();
+    world.watch();
+
+    let begun = world.now;
+    world.await_relay(true);
+    assert!(world.now >= begun + 2 * SILENCE_MAX, "one silence is not enough");
+}
+
+#[test]
+fn a_relays_refusal_is_part_of_the_error() {
+    let mut world = World::new(1);
+    world.core.use_relays();
+    let first = world.watch().link;
+    let address = Arc::clone(&world.core.links[first.0].key.address);
+    world.core.on_closed(world.now, first, ConnectionError::io("reset"));
+
+    let relayed = world.await_relay(false);
+    let refusal =
+        NodeError { code: Code::Busy.number(), text: b"too many"[..].into(), detail: None };
+    world.core.on_closed(world.now, relayed, ConnectionError::Said(refusal));
+
+    let error = world.core.unreachable(address).to_string();
+    assert!(
+        error.contains("refused, and a relay answered") && error.contains("too many"),
+        "{error}"
+    );
 }

@@ -47,7 +47,7 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Obstacle::Unsent => f.write_str("it was not sent yet"),
-            Obstacle::Nothing => Ok(()),
+            Obstacle::Nothing => f.write_str("the request was sent"),
             Obstacle::WindowFull => {
                 write!(f, "{WINDOW_REPLIES_MAX} calls of this client are open in the shard")
             }

@@ -463,7 +463,7 @@ impl Inner {
                 let hello = self.core.hello(engine, &self.name);
                 self.connections.open(now, link, address, relay, &hello);
             }
-            Event::Close { link } => self.connections.close(link),
+            Event::Close { link } => self.connections.abandon(link),
             Event::Ready => {
                 let answer = Answer::without_grant(OwnedReply::Ready);
                 if let Some(slot) = self.ready.take() {

@@ -44,20 +44,41 @@ impl Channel {
         let first = |credentials: Option<&[u8]>| {
             frame_of(&Hello { credentials: credentials.unwrap_or_default(), ..hello(engine, name) })
         };
-        let direct = Channel::open(transport, address, CONNECT_MAX, first);
-        let relays = transport.record_attempt(address, direct.is_ok());
+        let welcomed = |opened: Result<(Channel, Frame), ConnectionError>| {
+            let (channel, (header, body)) = opened?;
+            Ok((channel, welcome(&header, &body)?))
+        };
+        let through_relay = || {
+            let relays = transport.relays().towards(address);
+            relays.iter().find_map(|relay| {
+                let socket = Channel::relayed(transport, relay, address).ok()?;
+                Channel::greet(transport, address, socket, CONNECT_MAX, first).ok().map(Ok)
+            })
+        };
+
+        let prefers_relay = transport.relays().is_needed_for(address);
+        if prefers_relay && let Some(relayed) = through_relay() {
+            return welcomed(relayed).map_err(|error| transport.explain(error));
+        }
+
+        // Another cluster may use the same address on this side of a port forward.
+        let direct = welcomed(Channel::open(transport, address, CONNECT_MAX, first));
+        let has_missed = match &direct {
+            Ok((_, welcome)) => transport.relays().is_foreign(welcome.cluster),
+            Err(error) => !matches!(error, ConnectionError::Said(_)),
+        };
+        if has_missed
+            && !prefers_relay
+            && let Some(relayed) = through_relay()
+        {
+            transport.relays().on_detour(address);
+            return welcomed(relayed).map_err(|error| transport.explain(error));
+        }
 
         // If no relay helps either, the error of the direct way is the one to report.
-        let through = |relay: &String| {
-            let socket = Channel::relayed(transport, relay, address)?;
-            Channel::greet(transport, address, socket, CONNECT_MAX, first)
-        };
-        let opened =
-            direct.or_else(|error| relays.iter().find_map(|it| through(it).ok()).ok_or(error));
-
-        let explain = |error| transport.explain(error);
-        let (channel, (header, body)) = opened.map_err(explain)?;
-        Ok((channel, welcome(&header, &body).map_err(explain)?))
+        let (channel, welcome) = direct.map_err(|error| transport.explain(error))?;
+        transport.relays().on_direct(address, welcome.cluster);
+        Ok((channel, welcome))
     }
 
     /// Returns a socket that the node at `relay` has connected to the member at `address`.

@@ -20,15 +20,19 @@ use super::inbox::Inbox;
 use super::transport::Transport;
 use super::tunnel::{self, Decryptor, Encryptor};
 use crate::core::{ConnectionError, Core, LinkId, Moment, ShardRequest};
-use crate::limits::{CONNECT_MAX, DIRECT_WRITES_MAX, LOOKUP_QUEUE_MAX, TLS_HANDSHAKE_MAX};
+use crate::limits::{
+    CONNECT_MAX, DIRECT_WRITES_MAX, LOOKUP_QUEUE_MAX, TLS_HANDSHAKE_MAX, UPLOAD_BYTES_MIN,
+};
 use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
+use rustix::net::sockopt;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
+use std::time::Duration;
 use wire::Header;
 use wire::message::Hello;
 
@@ -91,6 +95,8 @@ struct Connection {
     is_blocked: bool,
     /// True while the connection is listed in `Connections::unsent`.
     is_listed: bool,
+    /// True if one write was large enough to be a slow upload.
+    has_written_much: bool,
 }
 
 enum Stage {
@@ -297,6 +303,7 @@ impl Connections {
             })),
             is_blocked: false,
             is_listed: false,
+            has_written_much: false,
         });
 
         if let Some(relay) = relay {
@@ -329,6 +336,16 @@ impl Connections {
             // open. Ignore the error if it is already shut down.
             let _shut = socket.shutdown(Shutdown::Both);
         }
+    }
+
+    /// Closes a connection that the core has given up. After a large write, the kernel discards
+    /// what it has not sent, which would compete with the next attempt.
+    pub fn abandon(&mut self, link: LinkId) {
+        let connection = self.get(link).filter(|it| it.has_written_much);
+        if let Some(socket) = connection.and_then(|it| it.socket.as_ref()) {
+            let _best_effort = sockopt::set_socket_linger(socket, Some(Duration::ZERO));
+        }
+        self.close(link);
     }
 
     /// Closes a connection, and reports it through [`Connections::next_failed`].
@@ -723,6 +740,7 @@ impl Connections {
         }
 
         let outbox = connection.outbox.take()?;
+        connection.has_written_much |= outbox.bytes.len() >= UPLOAD_BYTES_MIN;
         let socket = connection.socket.clone().expect("only a connected socket has output");
         Some(Write { link, socket, outbox, error: None })
     }

@@ -21,6 +21,7 @@ pub(crate) mod inbox;
 #[cfg(not(feature = "tls"))]
 pub(crate) mod no_tls;
 pub(crate) mod poller;
+mod relays;
 #[cfg(feature = "tls")]
 pub(crate) mod secure;
 pub(crate) mod transport;

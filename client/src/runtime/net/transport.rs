@@ -8,6 +8,7 @@
 //!   its last good content stays in use.
 
 use super::files::{check_no_pipe, is_pipe};
+use super::relays::Relays;
 use super::secure::{Dialer, Files, Session};
 use crate::core::ConnectionError;
 use std::fmt;
@@ -16,8 +17,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The maximum size of a token or a JWT, in bytes. A node limits the whole hello to 8 KiB.
 const TOKEN_BYTES_MAX: usize = 8_000;
-/// The number of relays that an administrative call tries.
-const RELAYS_MAX: usize = 2;
 
 /// The security settings for connecting to any node of a cluster: plain text, or TLS and a
 /// credential. It has no addresses, so it also serves for nodes that are discovered later.
@@ -38,9 +37,7 @@ const RELAYS_MAX: usize = 2;
 #[derive(Clone, Default)]
 pub struct Transport {
     secure: Option<Arc<Mutex<Secure>>>,
-    /// The addresses that last answered an administrative call, newest first. They relay the calls
-    /// to a node that cannot be reached.
-    relays: Arc<Mutex<Vec<String>>>,
+    relays: Arc<Mutex<Relays>>,
 }
 
 struct Secure {
@@ -121,16 +118,9 @@ impl Transport {
         Transport { secure: self.secure.clone(), relays: Arc::default() }
     }
 
-    /// Records whether a direct connection to `address` has worked. Returns the addresses that may
-    /// serve as relays.
-    pub(crate) fn record_attempt(&self, address: &str, has_worked: bool) -> Vec<String> {
-        let mut relays = self.relays.lock().unwrap_or_else(PoisonError::into_inner);
-        relays.retain(|it| it != address);
-        if has_worked {
-            relays.insert(0, address.to_owned());
-            relays.truncate(RELAYS_MAX);
-        }
-        relays.clone()
+    /// The relays of this transport's administrative calls.
+    pub(super) fn relays(&self) -> MutexGuard<'_, Relays> {
+        self.relays.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Begins a TLS session with "host:port". Returns `None` for plain text.

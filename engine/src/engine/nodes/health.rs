@@ -4,7 +4,7 @@
 use crate::budget::node::Shortage;
 use crate::effects::{Effects, Note};
 use crate::engine::Engine;
-use crate::health::{self, Ailment, Handicaps, Observation, SKEW_MS_MAX, Verdict};
+use crate::health::{self, Ailment, Handicaps, Monitor, Observation, SKEW_MS_MAX, Verdict};
 use crate::ids::NodeId;
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
@@ -27,22 +27,27 @@ impl Engine {
     /// Assesses this engine's health, and acts on any change of its own or a peer's.
     #[cold]
     pub(in crate::engine) fn assess_health(&mut self, now: Time, effects: &mut Effects) {
-        let before = self.monitor.report.verdict.ailment;
-        self.update_verdict(now);
+        self.update_verdict(now, effects, Monitor::assess);
         self.shared.peers.is_report_due = true;
 
-        let ailment = self.monitor.report.verdict.ailment;
-        if ailment != before {
-            effects.notes.push(Note::Health { ailment });
-        }
-
-        self.update_fitness(now);
         self.agree_on_wall_clock(now);
         self.review_skew(now, effects);
         self.wait_for_delayed_snapshots(now);
     }
 
-    fn update_verdict(&mut self, now: Time) {
+    /// Assesses this engine's health early, because the node's shortage has changed.
+    #[cold]
+    pub(in crate::engine) fn assess_room(&mut self, now: Time, effects: &mut Effects) {
+        self.update_verdict(now, effects, Monitor::assess_room);
+    }
+
+    /// Lets the monitor `judge` the facts, and acts on its verdict.
+    fn update_verdict(
+        &mut self,
+        now: Time,
+        effects: &mut Effects,
+        judge: fn(&mut Monitor, Time, &Observation<'_>),
+    ) {
         let own = self.config.node;
         let peers = &self.shared.peers;
         let heard_peers = self.voting_nodes().filter(|node| *node != own && self.is_up(*node));
@@ -58,13 +63,28 @@ impl Engine {
             voters: self.voting_nodes().count(),
             is_voter: self.voting_nodes().any(|node| node == own),
             heard: &heard,
-            is_short: room.shortage != Shortage::NONE || room.is_critical(),
+            is_short: room.shortage != Shortage::NONE,
+            is_critical: room.is_critical(),
             has_little_room: room.has_little_room(),
             is_behind: replicas().any(|replica| replica.is_behind(now)),
             lacks_leader: replicas().any(|replica| replica.lacks_leader()),
             has_replica: self.shards.len() > 0,
         };
-        self.monitor.assess(now, &seen);
+        let before = self.ailment();
+        judge(&mut self.monitor, now, &seen);
+
+        // A new ailment must reach the peers before the shortage that caused it.
+        let ailment = self.ailment();
+        if ailment != before {
+            let vitals = self.monitor.report.message(self.shared.unix_ms(now));
+            self.shared.peers.send_vitals(&vitals, effects);
+        }
+        if ailment != self.noted_ailment && !self.monitor.is_starting(now) {
+            self.noted_ailment = ailment;
+            effects.notes.push(Note::Health { ailment });
+        }
+
+        self.update_fitness(now);
     }
 
     /// The members that may have voting replicas.

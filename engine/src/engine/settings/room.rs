@@ -125,6 +125,10 @@ impl Engine {
             });
         }
 
+        if room.shortage != before.shortage {
+            self.assess_room(now, effects);
+        }
+
         // Tell the peers at once, because the shards' leaders act on this node's shortage.
         if room.shortage != before.shortage || room.is_critical() != before.is_critical() {
             self.broadcast_at = now;

@@ -203,12 +203,13 @@ impl Worker {
             return self.close_links(now, replaced, ENGINE_COUNT_CHANGED);
         }
 
-        let is_expected_engine = is_expected_node && hello.engine == peer_engine;
-        if !is_expected_engine {
-            self.log_link_refusal(
-                link,
-                "a different node or engine answered at the peer's address",
-            );
+        if !is_expected_node {
+            self.log_link_refusal(link, "a different node answered at the peer's address");
+            return self.close_now(now, index);
+        }
+
+        // A peer that is still starting answers for its first engine.
+        if hello.engine != peer_engine {
             return self.close_now(now, index);
         }
 

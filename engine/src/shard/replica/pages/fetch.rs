@@ -153,18 +153,20 @@ impl Replica {
         }
         self.expire_page_requests(step);
 
-        // The pages of an arriving snapshot must not fill the disk. The next page's size is
-        // unknown, so only require that one byte fits after the unsaved pages. `take_page` checks
-        // the real size.
-        let is_disk_full = self.snapshots.arriving().is_some()
-            && !step.shared.rooms.fits_on_disk(self.pages.unsaved_bytes + 1);
         let is_disk_busy = self.pages.saving() >= PAGES_AT_ONCE_MAX;
-        if is_disk_full || is_disk_busy {
+        if is_disk_busy {
             return;
         }
 
+        // The pages of an arriving snapshot must not fill the disk, so `take_page` drops those that
+        // do not fit. One is still requested at a time, because the messages may have been deleted
+        // since, and then the answer is empty.
+        let is_disk_full = self.snapshots.arriving().is_some()
+            && !step.shared.rooms.fits_on_disk(self.pages.unsaved_bytes + 1);
+        let requests_max = if is_disk_full { 1 } else { REQUESTS_MAX };
+
         let source = self.page_source();
-        while self.pages.fetches.asked.len() < REQUESTS_MAX {
+        while self.pages.fetches.asked.len() < requests_max {
             let Some(page) = self.pages.fetches.ask_next(step.now) else { break };
             let ask = |b: &mut Vec<u8>| PageAsk { page }.encode(b);
             match source {

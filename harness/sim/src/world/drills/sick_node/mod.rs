@@ -68,7 +68,6 @@ impl Fault {
             Fault::HungDisk | Fault::SlowDisk => Some(Ailment::StalledDisk),
             Fault::FullDisk => Some(Ailment::Full),
             Fault::SlowCpu => Some(Ailment::Starved),
-            Fault::ThinLink => Some(Ailment::Behind),
             _ => None,
         }
     }
@@ -79,7 +78,11 @@ impl Fault {
             Fault::Dead => cluster.set_paths(node, HOSTS, Path::CUT),
             Fault::HungDisk => cluster.nodes[node].syncs_every = Duration::MAX,
             Fault::SlowDisk => cluster.nodes[node].syncs_every = millis(1_500..4_000),
-            Fault::FullDisk => cluster.nodes[node].is_full = true,
+            Fault::FullDisk => {
+                // A shortage refuses only the writes that grow the state.
+                cluster.clients.iter_mut().for_each(|client| client.keys = u64::MAX);
+                cluster.nodes[node].is_full = true;
+            }
             Fault::SlowCpu => cluster.nodes[node].runs_every = millis(90..400),
             Fault::ThinLink => cluster.set_paths(node, HOSTS, thin(rng.u32(40_000..150_000))),
             Fault::Distant => {
@@ -135,12 +138,15 @@ fn compare_with_death(
     let puts_if_dead = count_puts(&mut twin);
     check_sessions(&twin)?;
 
+    let failed_at_first = failed(&cluster);
     fault.inject(&mut cluster, sick, rng);
     cluster.pass(COPES_WITHIN);
-    let failed_before = failed(&cluster);
+
+    // A node knows at once that it is full, so no put may be refused for it.
+    let failed_before = if fault == Fault::FullDisk { failed_at_first } else { failed(&cluster) };
     let puts = count_puts(&mut cluster);
     hold!(puts * 10 >= puts_if_dead * 8, "{puts} puts, and {puts_if_dead} with the node dead");
-    hold!(failed(&cluster) == failed_before, "puts still fail");
+    hold!(failed(&cluster) == failed_before, "puts fail");
     check_sessions(&cluster)?;
 
     for (at, node) in cluster.nodes.iter().enumerate() {
@@ -199,6 +205,10 @@ fn catch_up(mut cluster: Cluster, rng: &mut Random) -> Result<(), String> {
         |it: &Cluster| applied(it, away).iter().zip(&wanted).all(|(has, wanted)| has >= wanted);
     let time_max = Duration::from_secs(2 + data * 3 / 2 / u64::from(bytes_per_second));
     hold!(pass_until(&mut cluster, time_max, has_caught_up), "not caught up after {time_max:?}");
+
+    let is_long = data / u64::from(bytes_per_second) > 8;
+    let was_reported = cluster.nodes[away].ailments.contains(&Ailment::Behind);
+    hold!(was_reported || !is_long, "the node did not report that it was behind");
 
     let sent = cluster.nodes[away].bytes_in;
     hold!(sent * 10 <= data * 12, "{sent} bytes were sent for {data} bytes of data");
