@@ -13,12 +13,14 @@ use wire::{Code, Header, Kind};
 const CALLER: &str = "127.0.0.9";
 
 fn connect(to: SocketAddr) -> TcpStream {
-    let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
-    rustix::net::bind(&socket, &SocketAddr::new(CALLER.parse().unwrap(), 0)).unwrap();
-    rustix::net::connect(&socket, &to).unwrap();
+    let from = SocketAddr::new(CALLER.parse().expect("it is an address"), 0);
+    let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None);
+    let socket = socket.expect("a socket is made");
+    rustix::net::bind(&socket, &from).expect("the address is on loopback");
+    rustix::net::connect(&socket, &to).expect("the node listens");
 
     let socket = TcpStream::from(socket);
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).expect("the timeout is not zero");
     socket
 }
 
@@ -26,11 +28,11 @@ fn connect(to: SocketAddr) -> TcpStream {
 fn ask(socket: &mut TcpStream, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> (Kind, Vec<u8>) {
     let mut bytes = Vec::new();
     wire::frame(&mut bytes, &Header::new(kind, 1), body);
-    socket.write_all(&bytes).unwrap();
+    socket.write_all(&bytes).expect("the connection is open");
 
     let mut answer = Vec::new();
     loop {
-        if let Some(frame) = wire::split(&answer, 1 << 20).unwrap() {
+        if let Some(frame) = wire::split(&answer, 1 << 20).expect("the node sends frames") {
             return (frame.header.kind, frame.body.to_vec());
         }
         let mut byte = [0];

@@ -46,7 +46,18 @@ impl Transport {
 /// Connects to the node at `address`, measures its round-trip time and reads its status.
 fn query(transport: &Transport, address: &str) -> Result<Probe, ConnectionError> {
     let first_engine = 0;
-    let (mut channel, welcome) = Channel::visit(transport, address, first_engine, "probe")?;
+    let visit = || Channel::visit(transport, address, first_engine, "probe");
+
+    // A path that passes only small packets carries the welcome, and loses the status.
+    match read_status(visit()?) {
+        Err(ConnectionError::NoAnswer(_)) if transport.prefer_relay(address) => {
+            read_status(visit()?)
+        }
+        result => result,
+    }
+}
+
+fn read_status((mut channel, welcome): (Channel, Welcome)) -> Result<Probe, ConnectionError> {
     let Welcome { node, cluster, engines, shards, .. } = welcome;
 
     // Time three heartbeats without a session, and keep the fastest.

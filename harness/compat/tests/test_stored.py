@@ -116,6 +116,12 @@ class Opened:
             (row,) = (it for it in self.build.rows("cache namespace ls") if it["namespace"] == f"{copy}-auto")
             self.assert_contains(row, facts | {"eviction": "auto"})
 
+    def test_cordons_and_pins_are_kept_unless_restored(self):
+        for _, facts in self.each("chosen_leaders"):
+            status = self.build.tool("cluster status")
+            self.assertEqual(status["nodes"][0]["cordoned"], not self.is_restored)
+            self.assertEqual(status["groups"][facts["group"]]["pinned_to"], None if self.is_restored else 1)
+
     def test_every_call_of_a_run_is_applied(self):
         for copy, facts in self.each("runs"):
             self.assertEqual(self.visitor.ask("CacheGet", f"{copy}/run"), facts | {"value": b"abcde"})

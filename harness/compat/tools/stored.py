@@ -360,6 +360,15 @@ def auto_eviction(build: Build, copy: str) -> Facts:
     return policy
 
 
+def chosen_leaders(build: Build, copy: str) -> Facts:
+    """Leaves a shard that is pinned to the node, and the node cordoned."""
+    group = 1 + COPIES.index(copy)
+    build.tool(f"{ADMIN} cluster uncordon 1")
+    build.tool(f"{ADMIN} cluster transfer-leader {group} 1")
+    build.tool(f"{ADMIN} cluster cordon 1")
+    return {"group": group}
+
+
 KINDS = {
     growth: 17,
     layouts: 22,
@@ -380,6 +389,7 @@ KINDS = {
     runs: 21,
     subscriptions: 23,
     auto_eviction: 24,
+    chosen_leaders: 24,
 }
 """Each kind of state, and the level from which it exists."""
 

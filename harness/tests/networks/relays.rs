@@ -1,9 +1,10 @@
 //! Clients that reach only some of the nodes.
 
-use super::{done, network, three_in};
+use super::{network, three_in};
 use crate::common::written::WrittenKeys;
 use harness::chaos::namespaces::{Cut, HOST};
 use harness::cluster::Servers;
+use std::process::Command;
 
 #[test]
 #[ignore = "make networks runs it: it needs root"]
@@ -19,5 +20,11 @@ fn one_reachable_address_serves_every_shard_and_the_tool_under_tls() {
     let client = third.config().connect().expect("a client connects");
 
     WrittenKeys::put_many(&client, 30).assert_present(&client);
-    done(&cluster, &["can-stop", "1"]);
+
+    let mut tool = Command::new(fixture::program("tercet"));
+    tool.args(["--servers", &third.connection_string(), "cluster", "can-stop", "1"]);
+    wait::until_ok("the tool reaches every node", || {
+        let output = tool.output().expect("the tool runs");
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
 }

@@ -47,7 +47,7 @@ impl Relays {
         self.addresses.truncate(RELAYS_MAX);
     }
 
-    /// Records that a relay has reached `address` after the direct way had failed.
+    /// Records that the direct way to `address` has failed, so that a relay is needed.
     pub fn on_detour(&mut self, address: &str) {
         self.addresses.retain(|it| it != address);
         self.detours.retain(|_, at| at.elapsed() < DIRECT_AVOIDED_FOR);

@@ -118,6 +118,16 @@ impl Transport {
         Transport { secure: self.secure.clone(), relays: Arc::default() }
     }
 
+    /// Makes administrative calls to `address` try a relay first. Returns false if none is known.
+    pub(crate) fn prefer_relay(&self, address: &str) -> bool {
+        let mut relays = self.relays();
+        let has_relay = !relays.towards(address).is_empty();
+        if has_relay {
+            relays.on_detour(address);
+        }
+        has_relay
+    }
+
     /// The relays of this transport's administrative calls.
     pub(super) fn relays(&self) -> MutexGuard<'_, Relays> {
         self.relays.lock().unwrap_or_else(PoisonError::into_inner)

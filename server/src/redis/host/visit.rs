@@ -45,7 +45,7 @@ pub struct Hosts {
 /// A message to a data thread. Their number is bounded by that of connections.
 pub enum Message {
     Visit(Box<Visit>),
-    Dialed(Dial, io::Result<Socket>),
+    Dialed(Box<Dial>, io::Result<Socket>),
     /// A visitor's task has ended, so its connection must be closed.
     Abandoned,
 }
@@ -228,7 +228,7 @@ pub async fn dial(port: Arc<Port>) {
                 Err(io::ErrorKind::TimedOut.into())
             };
             let socket = or(connect, too_late).await;
-            port.hosts.send(dial.thread, Some(Message::Dialed(dial, socket)));
+            port.hosts.send(dial.thread, Some(Message::Dialed(Box::new(dial), socket)));
         });
     }
 }

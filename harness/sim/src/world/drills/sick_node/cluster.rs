@@ -340,12 +340,14 @@ impl Cluster {
     }
 
     fn close(&mut self, client: usize, link: LinkId) {
-        let is_closed = |_: &u32, it: &mut Connection| it.client == client && it.link == link;
-        for (index, connection) in self.connections.extract_if(.., is_closed) {
+        let mut connections = self.connections.iter();
+        let found = connections.find(|(_, it)| it.client == client && it.link == link);
+        let Some((&index, _)) = found else { return };
+
+        let connection = self.connections.remove(&index).expect("it was just found");
+        if connection.is_accepted {
             let conn = ConnId { index, generation: 1 };
-            if connection.is_accepted {
-                self.nodes[connection.node].member.on(self.now, Input::Closed { conn });
-            }
+            self.nodes[connection.node].member.on(self.now, Input::Closed { conn });
         }
     }
 }

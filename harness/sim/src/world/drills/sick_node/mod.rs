@@ -196,6 +196,7 @@ fn catch_up(mut cluster: Cluster, rng: &mut Random) -> Result<(), String> {
     let bytes_per_second = rng.u32(300_000..2_000_000);
     cluster.set_paths(away, HOSTS, thin(bytes_per_second));
     cluster.nodes[away].bytes_in = 0;
+    let returned_at = cluster.now;
 
     let applied = |cluster: &Cluster, node: usize| {
         Vec::from_iter(cluster.engine(node).shards().iter().map(|shard| shard.applied()))
@@ -206,7 +207,7 @@ fn catch_up(mut cluster: Cluster, rng: &mut Random) -> Result<(), String> {
     let time_max = Duration::from_secs(2 + data * 3 / 2 / u64::from(bytes_per_second));
     hold!(pass_until(&mut cluster, time_max, has_caught_up), "not caught up after {time_max:?}");
 
-    let is_long = data / u64::from(bytes_per_second) > 8;
+    let is_long = cluster.now.since(returned_at) > Duration::from_secs(6);
     let was_reported = cluster.nodes[away].ailments.contains(&Ailment::Behind);
     hold!(was_reported || !is_long, "the node did not report that it was behind");
 

@@ -72,6 +72,7 @@ impl Pipe {
 
     /// Returns the next frame that has arrived.
     pub fn receive(&mut self, now: Time) -> Option<Vec<u8>> {
-        self.frames.pop_front_if(|(at, _)| *at <= now).map(|(_, frame)| frame)
+        self.frames.front().filter(|(at, _)| *at <= now)?;
+        self.frames.pop_front().map(|(_, frame)| frame)
     }
 }
