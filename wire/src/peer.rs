@@ -564,7 +564,7 @@ messages! { PEERS:
     0x16c LinkMark {
         /// The bytes of bulk data that the sender has sent on the link.
         offset: u64 = 1 << 20,
-        /// The part of them that was not acknowledged, in bytes.
+        /// The part of them that was not acknowledged, in bytes; 0 = the mark measures no rate.
         in_flight: u64 = 64 << 10,
         /// The sender's clock at the time of sending, in nanoseconds.
         sent_at: u64 = 123_456_789,

@@ -208,7 +208,8 @@ impl Links {
         for link in &mut self.links {
             link.window.shrink_if_unused();
             if link.queued_bytes > 0 {
-                link.send_mark(now, out);
+                let mark = link.window.repeat_mark(now, !link.catch_up.is_empty());
+                link.write_mark(mark, out);
             }
         }
     }
@@ -321,6 +322,10 @@ impl Link {
 
     fn send_mark(&mut self, now: Time, out: &mut PeerOutbox) {
         let mark = self.window.mark(now, !self.catch_up.is_empty());
+        self.write_mark(mark, out);
+    }
+
+    fn write_mark(&self, mark: LinkMark, out: &mut PeerOutbox) {
         let header = header(LinkMark::KIND, self.mark_group);
         wire::frame(out.to(self.node.0), &header, |b| mark.encode(b));
     }

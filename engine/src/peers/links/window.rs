@@ -92,6 +92,12 @@ impl Window {
         LinkMark { offset: self.sent, in_flight, sent_at: now.0, has_backlog: has_backlog.into() }
     }
 
+    /// Returns a mark that follows no new data, and so measures no rate. The bytes that count as in
+    /// flight may have arrived long ago, while their acknowledgements queue in the other direction.
+    pub fn repeat_mark(&mut self, now: Time, has_backlog: bool) -> LinkMark {
+        LinkMark { in_flight: 0, ..self.mark(now, has_backlog) }
+    }
+
     /// Frees the acknowledged part of the window, and fits its size to the measured rate.
     pub fn on_ack(&mut self, now: Time, ack: &LinkAck) {
         // Ignore a duplicate, and an acknowledgement from an earlier connection.
@@ -103,6 +109,9 @@ impl Window {
 
         let round_trip = now.since(Time(ack.sent_at));
         let allowed = self.measure_idle_round_trip(now, round_trip) + self.delay;
+        if ack.in_flight == 0 {
+            return;
+        }
 
         // At the rate of this sample, `fitting` bytes have exactly the allowed round trip.
         let in_flight = ack.in_flight.min(BYTES_MAX * 2);
@@ -195,6 +204,18 @@ mod tests {
             let queued = run(window, now, (bytes_per_second, idle), 40) - idle;
             assert!(queued > DELAY * 9 / 10 && queued < DELAY * 11 / 10, "{queued:?}");
         }
+    }
+
+    #[test]
+    fn the_quick_answer_to_a_repeated_mark_does_not_widen_the_window() {
+        let now = &mut Time(1);
+        let window = &mut measured(now, Duration::from_millis(1));
+        window.on_sent(BYTES_MIN);
+
+        *now = *now + 2 * DELAY;
+        let LinkMark { offset, in_flight, sent_at, .. } = window.repeat_mark(*now, true);
+        window.on_ack(*now + Duration::from_millis(1), &LinkAck { offset, in_flight, sent_at });
+        assert_eq!(window.room(Class::CatchUp), BYTES_MIN);
     }
 
     #[test]

@@ -97,6 +97,8 @@ pub(crate) struct Invariants {
     /// A hash that covers both the state machine's snapshot and the membership, by group and
     /// applied index. All replicas of a group must have the same hash at the same index.
     states: BTreeMap<(GroupId, Index), u32>,
+    /// The same for the Raft configuration.
+    configurations: BTreeMap<(GroupId, Index), u32>,
     /// Each group's committed configuration, with the highest commit index at which it was seen.
     members: Vec<Option<(Index, Configuration)>>,
     /// The checker of the session heartbeats that leaders received.
@@ -146,6 +148,7 @@ impl Invariants {
             committed: vec![Vec::new(); groups],
             clocks: BTreeMap::new(),
             states: BTreeMap::new(),
+            configurations: BTreeMap::new(),
             members: vec![None; groups],
             heartbeats: Heartbeats::default(),
             outbox: OutboxChecker::default(),
@@ -664,9 +667,18 @@ impl Invariants {
             // The model does not predict these features' state, so check its invariants instead.
             shard.state().verify();
         }
-        let (index, hash) = (shard.applied(), crc::sum(&self.scratch));
+
+        let index = shard.applied();
+        let hash = crc::sum(&self.scratch[state_at..]);
         if *self.states.entry((at, index)).or_insert(hash) != hash {
             return Err(format!("group {at}: two states at {index}"));
+        }
+
+        // A split's child may be seeded at the cut with a later configuration of its parent. It
+        // never uses that, because its own members follow the cut.
+        let hash = crc::sum(&self.scratch[..state_at]);
+        if shard.group() == at && *self.configurations.entry((at, index)).or_insert(hash) != hash {
+            return Err(format!("group {at}: two configurations at {index}"));
         }
         Ok(())
     }

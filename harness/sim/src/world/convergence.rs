@@ -123,7 +123,7 @@ impl World {
 
     /// True if a group is led by its preferred node. If that node is not a voter, any leader is
     /// accepted.
-    fn is_balanced(&self, group: GroupId) -> bool {
+    pub(super) fn is_balanced(&self, group: GroupId) -> bool {
         let voters = self.invariants.members(group).into_iter().flat_map(Configuration::voters);
         let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
         self.replicas(group).all(|(_, shard)| {

@@ -84,7 +84,7 @@ impl Fault {
                 cluster.nodes[node].is_full = true;
             }
             Fault::SlowCpu => cluster.nodes[node].runs_every = millis(90..400),
-            Fault::ThinLink => cluster.set_paths(node, HOSTS, thin(rng.u32(40_000..150_000))),
+            Fault::ThinLink => cluster.set_paths(node, HOSTS, thin(rng.u32(40_000..100_000))),
             Fault::Distant => {
                 cluster.set_paths(node, HOSTS, Path { latency: millis(30..120), ..Path::GOOD })
             }
