@@ -94,8 +94,8 @@ pub(crate) struct Invariants {
     committed: Vec<Vec<Option<u32>>>,
     /// The state machine's clock, by group and applied index. All replicas must agree on it.
     clocks: BTreeMap<(GroupId, Index), Elapsed>,
-    /// A hash that covers both the state machine's snapshot and the membership, by group and
-    /// applied index. All replicas of a group must have the same hash at the same index.
+    /// A hash of the state machine's snapshot, by group and applied index. All replicas of a group
+    /// must have the same hash at the same index.
     states: BTreeMap<(GroupId, Index), u32>,
     /// The same for the Raft configuration.
     configurations: BTreeMap<(GroupId, Index), u32>,
