@@ -5,7 +5,7 @@ use super::faults::{FaultOutcome, Injector};
 use super::fill::Filled;
 use super::healing::{Healing, Outcome, RecentFaults};
 use super::report::{RunReport, TimelineEvent};
-use super::run::{LOADS, Shared, WRITER};
+use super::run::{LOADS, STANDING, Shared};
 use super::schedule::{Event, Fault, Schedule};
 use crate::cluster::{START_MAX, Servers};
 use std::collections::BTreeMap;
@@ -215,7 +215,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         if self.is_healed && self.injector.is_calm() {
             self.is_healed = false;
             if let Some(fault) = self.recent_faults.worst() {
-                let standing = self.ops()[WRITER];
+                let standing = self.ops()[STANDING];
                 let mut healing =
                     Healing::begin(fault, self.nodes, self.injector.splits.shards(), standing);
                 healing.bound += self.shared.election_allowance;
@@ -227,7 +227,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
     }
 
     fn poll_healing(&mut self) {
-        let standing = self.ops()[WRITER];
+        let standing = self.ops()[STANDING];
         let Some((healing, reported)) = &mut self.healing else { return };
         let fault = healing.fault;
         let bound = healing.bound;

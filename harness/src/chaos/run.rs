@@ -39,8 +39,9 @@ const RECOVERY_TIME: Duration = Duration::from_secs(10);
 /// The payload size. It is large enough to cause snapshots and WAL segment reuse within a minute.
 const PAYLOAD_BYTES: usize = 2_048;
 const KEYS: usize = 200;
-/// The index of the write-only workload in `LOADS`.
-pub(super) const WRITER: usize = 1;
+/// The index in `LOADS` of the workload that must resume after a cut. The contended locks cannot,
+/// until the sessions that it gave up during the cut have expired.
+pub(super) const STANDING: usize = 0;
 /// The scenario, number of connections and pipeline depth of each load.
 pub(super) const LOADS: [(Scenario, usize, usize); 3] =
     [(Scenario::Mixed, 12, 2), (Scenario::LocksContended, 8, 2), (Scenario::Deadlock, 8, 1)];
