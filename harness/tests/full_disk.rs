@@ -14,6 +14,8 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::thread::JoinHandle;
 use wait::TIMEOUT;
 use wire::Code;
 
@@ -23,6 +25,8 @@ const SMALL: u32 = 2;
 const EXIT_DISK_FULL: i32 = 28;
 const VALUE_BYTES: usize = 200_000;
 const SEGMENT_SIZE: &str = "20MiB";
+/// A disk with room for all segments and snapshots of [`fill`].
+const ROOMY_MIB: u32 = 352;
 
 /// The kind of file for which the small disk has no room.
 #[derive(Clone, Copy, PartialEq)]
@@ -65,8 +69,7 @@ impl SmallDisk {
         SmallDisk { at: at.to_owned(), holder, enter }
     }
 
-    /// Enlarges the file system.
-    fn grow(&self, mebibytes: u32) {
+    fn resize(&self, mebibytes: u32) {
         self.run(&["mount", "-o", &format!("remount,size={mebibytes}m")], &self.at);
     }
 
@@ -110,8 +113,33 @@ impl Drop for SmallDisk {
     }
 }
 
+/// A thread that overwrites some keys in turn, until it is stopped or dropped.
+struct Writer {
+    running: Arc<()>,
+    thread: JoinHandle<()>,
+}
+
+impl Writer {
+    fn start(client: &Client, keys: usize) -> Writer {
+        let running = Arc::new(());
+        let (cache, watched) = (client.cache(), Arc::downgrade(&running));
+        let thread = std::thread::spawn(move || {
+            for key in (0..keys).cycle().take_while(|_| watched.strong_count() > 0) {
+                // A put fails if there is no majority for too long.
+                let _ = cache.put(format!("key/{key}"), vec![1; VALUE_BYTES]).wait();
+            }
+        });
+        Writer { running, thread }
+    }
+
+    fn stop(self) {
+        drop(self.running);
+        self.thread.join().expect("the writer does not panic");
+    }
+}
+
 /// Writes until the node with the small disk exits, and checks that its log names the file. Then
-/// checks that the other nodes keep serving, and that the node rejoins once it has space.
+/// checks that the other nodes serve without it, and that the node rejoins once it has space.
 fn fill(file: NoRoomFor) {
     let (mebibytes, segments_max, says) = match file {
         NoRoomFor::Segment => (20 + 8, "12", ".seg: "),
@@ -120,15 +148,14 @@ fn fill(file: NoRoomFor) {
     let flags = ["--segment-size", SEGMENT_SIZE, "--segments-max", segments_max, "--wal", "mapped"];
     // Below feature level 20 no write is refused, so the disk fills as if something else had taken
     // its reserve.
-    let (disk, mut cluster) = start(Setup::failover(3).flags(&flags).level_max(19), mebibytes);
+    let (disk, mut cluster) = start(Setup::failover(3).flags(&flags).level_max(19), ROOMY_MIB);
+    // A node that the majority does not need would fall behind instead of filling its disk.
+    cluster.stop_node(1).expect("a node stops");
+    disk.resize(mebibytes);
     let client = cluster.client();
     let put = |key: usize| {
         let value = vec![key as u8; VALUE_BYTES];
-        client
-            .cache()
-            .put(format!("key/{}", key % 100), value)
-            .wait()
-            .expect("a put is acknowledged")
+        client.cache().put(format!("key/{key}"), value).wait().expect("a put is acknowledged")
     };
 
     if file == NoRoomFor::Snapshot {
@@ -138,16 +165,11 @@ fn fill(file: NoRoomFor) {
         disk.allocate_first_segments();
         (0..(60 << 20) / VALUE_BYTES).for_each(|_| _ = put(0));
     }
-    let mut puts = 0;
-    let (status, tail) = loop {
-        put(if file == NoRoomFor::Segment { 0 } else { puts });
-        puts += 1;
-        assert!(puts < 3_000, "the small disk was never full");
-        if let Some(end) = ended(&mut cluster) {
-            break end;
-        }
-    };
-    println!("node {SMALL} ended with {status} after {puts} puts:\n{tail}");
+    let writer = Writer::start(&client, if file == NoRoomFor::Segment { 1 } else { 100 });
+    let await_exit =
+        |cluster: &mut Nodes| wait::until_ok("the node exits", || ended(cluster).ok_or("it runs"));
+    let (status, tail) = await_exit(&mut cluster);
+    println!("node {SMALL} ended with {status}:\n{tail}");
     assert_eq!(status.code(), Some(EXIT_DISK_FULL));
     let last = tail.lines().last().expect("it said why");
     assert!(last.starts_with("tercetd: E202 the disk is full: "), "{last}");
@@ -157,24 +179,25 @@ fn fill(file: NoRoomFor) {
 
     // Without free space, the node exits again with the same code.
     cluster.spawn(SMALL, &[]).expect("a process starts");
-    let (status, tail) = wait::until_ok("the node exits", || ended(&mut cluster).ok_or("it runs"));
+    let (status, tail) = await_exit(&mut cluster);
     assert_eq!(status.code(), Some(EXIT_DISK_FULL), "{tail}");
 
-    // The other two nodes keep serving writes.
-    let last = puts + 100;
-    let versions: Vec<u64> = (puts..last).map(put).collect();
-    disk.grow(352);
+    // The other two nodes serve writes.
+    cluster.restart(1, &[]).expect("the stopped node starts again");
+    writer.stop();
+    let versions: Vec<u64> = (0..100).map(put).collect();
+    disk.resize(ROOMY_MIB);
     let took = cluster.restart(SMALL, &[]).expect("with room the node starts again");
     println!("ready again after {took:?}");
     // With node 1 stopped, every read and write needs the node whose disk was full.
     cluster.stop_node(1).expect("a node stops");
     cluster.wait_leaders().expect("two of three are a majority");
-    for (key, version) in (puts..last).zip(versions) {
-        let entry = client.cache().get(format!("key/{}", key % 100)).wait();
+    for (key, version) in (0..).zip(versions) {
+        let entry = client.cache().get(format!("key/{key}")).wait();
         let line = entry.expect("a get is answered").expect("an acknowledged line is there");
         assert_eq!((line.version, &line.value[..]), (version, &vec![key as u8; VALUE_BYTES][..]));
     }
-    put(last);
+    put(0);
     cluster.check(SMALL).expect("it still runs");
 }
 

@@ -131,7 +131,7 @@ fn status_and_plan_show_zones_idle_nodes_and_non_voting_replicas() {
     assert_eq!(succeed(&cluster, "status")["critical_zones"], json!({ "b": [0, 1] }));
     let text = run(&cluster, "status").1;
     assert!(
-        text.contains("without zone b there is no majority for the meta shard, shards 0"),
+        text.contains("without zone b there is no majority for the meta shard, shard 0"),
         "{text}"
     );
 
