@@ -1,5 +1,7 @@
 //! `tercet cluster backup --encrypt-to` and `--verify --identity`.
 
+#![expect(deprecated, reason = "`age-keygen` makes X25519 keys by default")]
+
 use crate::fake::{Fake, refuse};
 use crate::init::{mode, printed};
 use crate::rotation::{Dir, OURS};
@@ -37,6 +39,22 @@ fn an_encrypted_backup_is_verified_with_any_of_its_keys_and_with_no_other() {
     let bytes = fs::read(&file).unwrap();
     fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
     assert_eq!(code(&verify(&["--identity", &dir.path("a")])), 1);
+}
+
+#[test]
+fn a_post_quantum_key_works_but_not_beside_another_kind() {
+    let (fake, dir) = (Fake::new(1, 1), Dir::new("age-pq"));
+    let identity = age::pq::Identity::generate();
+    fs::write(dir.path("pq"), identity.to_string().expose_secret()).unwrap();
+    let (public, file) = (identity.to_public().to_string(), dir.path("out"));
+    let take = ["cluster", "backup", &file, "--encrypt-to", &public];
+
+    let mixed = run(&fake, &[&take[..], &["--encrypt-to", &key(&dir, "x25519")]].concat());
+    assert!(code(&mixed) == 2 && printed(&mixed).contains("cannot mix"), "{mixed:?}");
+
+    assert_eq!(code(&run(&fake, &take)), 0);
+    let verify = ["cluster", "backup", "--verify", &file, "--identity", &dir.path("pq")];
+    assert_eq!(code(&run(&fake, &verify)), 0);
 }
 
 #[test]

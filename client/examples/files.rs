@@ -7,7 +7,6 @@
 //! killed.
 
 use client::Client;
-use rustix::fs::{FlockOperation, flock};
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -58,7 +57,7 @@ fn enter(path: &Path, fence: u64) -> io::Result<(File, u64)> {
     let mut fence_file = File::options();
     fence_file.read(true).write(true).create(true).truncate(false);
     let fence_file = fence_file.open(beside(path, ".fence"))?;
-    flock(&fence_file, FlockOperation::LockExclusive)?;
+    fence_file.lock()?;
     let mut highest = [0; 8];
     if fence_file.metadata()?.len() > 0 {
         fence_file.read_exact_at(&mut highest, 0)?;

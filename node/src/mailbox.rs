@@ -41,7 +41,7 @@ impl AcrossAllowance {
         let add = |used: usize| {
             Some(used + bytes.max(ACROSS_CHARGE_MIN)).filter(|used| *used <= ACROSS_BYTES_MAX)
         };
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     /// Releases the reservation of a frame that has left the mailbox.

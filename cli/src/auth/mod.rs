@@ -53,7 +53,7 @@ fn can(common: &Common, principal: &str, verb: Verb, name: Option<&[u8]>, output
     };
 
     let (allowed, shown) = explain::explain(&policy, principal, verb, name.unwrap_or_default())?;
-    print(shown, output)?;
+    let _success = print(shown, output)?;
     Ok(ExitCode::from(if allowed { 0 } else { exit::FAILED }))
 }
 

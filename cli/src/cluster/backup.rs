@@ -5,7 +5,7 @@ use super::encryption::{self, Encrypted};
 use crate::Done;
 use crate::args::Common;
 use crate::output::{Failure, Output, exit, hex};
-use age::x25519::Recipient;
+use age::Recipient;
 use client::backup::{self, Progress, Summary};
 use serde_json::json;
 use std::fs::File;
@@ -32,7 +32,7 @@ impl From<backup::Failure> for Failure {
 pub struct Job<'a> {
     pub common: &'a Common,
     /// The recipients' keys for encrypting the backup; empty for an unencrypted backup.
-    pub recipients: Vec<Recipient>,
+    pub recipients: Vec<Box<dyn Recipient>>,
     pub timeout: Duration,
 }
 

@@ -7,8 +7,7 @@
 use crate::args::Common;
 use crate::files::{self, PRIVATE, Staged, failed};
 use crate::output::{Failure, exit};
-use age::x25519::Recipient;
-use age::{Decryptor, Encryptor, Identity, IdentityFile};
+use age::{Decryptor, EncryptError, Encryptor, Identity, IdentityFile, Recipient};
 use client::backup::{self, Head, Summary};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
@@ -26,15 +25,35 @@ const TRIES_MAX: u32 = 3;
 
 /// Parses the values of `--encrypt-to`. Errors do not quote the value, because the user may have
 /// passed a secret key by mistake.
-pub fn recipients(texts: &[String]) -> Result<Vec<Recipient>, Failure> {
+pub fn recipients(texts: &[String]) -> Result<Vec<Box<dyn Recipient>>, Failure> {
+    let recipients: Option<Vec<_>> = texts.iter().map(|text| recipient(text.trim())).collect();
     let why = "--encrypt-to needs an age public key, which starts with age1. `age-keygen -y FILE` prints it";
-    texts.iter().map(|text| text.trim().parse().map_err(|_| Failure::Usage(why.into()))).collect()
+    let recipients = recipients.ok_or_else(|| Failure::Usage(why.into()))?;
+
+    if let Err(EncryptError::IncompatibleRecipients { .. }) = encryptor(&recipients) {
+        let why = "--encrypt-to cannot mix post-quantum keys (age1pq1...) with others. Pass keys of one kind";
+        return Err(Failure::Usage(why.into()));
+    }
+    Ok(recipients)
+}
+
+/// Parses a post-quantum or an X25519 public key.
+#[expect(deprecated, reason = "`age-keygen` makes X25519 keys by default")]
+fn recipient(text: &str) -> Option<Box<dyn Recipient>> {
+    match text.parse::<age::pq::Recipient>() {
+        Ok(key) => Some(Box::new(key)),
+        Err(_) => Some(Box::new(text.parse::<age::x25519::Recipient>().ok()?)),
+    }
+}
+
+fn encryptor(recipients: &[Box<dyn Recipient>]) -> Result<Encryptor, EncryptError> {
+    Encryptor::with_recipients(recipients.iter().map(Box::as_ref))
 }
 
 /// An encrypted backup that is about to be taken.
 pub struct Encrypted<'a> {
     pub common: &'a Common,
-    pub recipients: &'a [Recipient],
+    pub recipients: &'a [Box<dyn Recipient>],
     pub timeout: Duration,
 }
 
@@ -91,9 +110,7 @@ impl Encrypted<'_> {
         out: &mut dyn Write,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Summary, backup::Failure> {
-        let recipients = self.recipients.iter().map(|it| it as &dyn age::Recipient);
-        let encryptor =
-            Encryptor::with_recipients(recipients).expect("there is an X25519 recipient");
+        let encryptor = encryptor(self.recipients).expect("there are recipients, of one kind");
         let mut cipher = encryptor.wrap_output(out).map_err(backup::Failure::Stream)?;
 
         let mut checker = Checker::default();

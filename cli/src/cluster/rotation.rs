@@ -98,7 +98,7 @@ impl<'a> Rotation<'a> {
                     period.saturating_sub(begun.elapsed())
                 }
                 Err(failure) => {
-                    output.failure(&failure);
+                    let _status = output.failure(&failure);
                     period.min(RETRY_AFTER)
                 }
             };

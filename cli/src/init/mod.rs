@@ -11,7 +11,6 @@ use crate::args::{Common, Source};
 use crate::files::{self, PRIVATE, PUBLIC, failed};
 use crate::output::{Failure, Output, exit};
 use client::ConnectionString;
-use rustix::fs::{FlockOperation, flock};
 use serde_json::json;
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
@@ -200,7 +199,7 @@ impl Directory {
 
         // Continue if locking fails, because some network file systems cannot lock a directory.
         // Each file is still written atomically.
-        let _unsupported = flock(&lock, FlockOperation::LockExclusive);
+        let _unsupported = lock.lock();
 
         let file = |name: &str| path.strip_prefix(".").unwrap_or(path).join(name);
         Ok(Directory {

@@ -109,7 +109,7 @@ extract_integers!(u8, u32, u64, usize, i64);
 impl<'py, T: AsRef<[u8]>> IntoPyObject<'py> for Binary<T> {
     type Target = PyBytes;
     type Output = Bound<'py, PyBytes>;
-    type Error = std::convert::Infallible;
+    type Error = !;
 
     fn into_pyobject(self, py: Python<'py>) -> Result<Self::Output, Self::Error> {
         Ok(PyBytes::new(py, self.0.as_ref()))

@@ -38,7 +38,7 @@ struct Loss(Error);
 impl<'py> IntoPyObject<'py> for Loss {
     type Target = PyBaseException;
     type Output = Bound<'py, PyBaseException>;
-    type Error = std::convert::Infallible;
+    type Error = !;
 
     fn into_pyobject(self, py: Python<'py>) -> Result<Self::Output, Self::Error> {
         Ok(lock_failure(self.0).into_value(py).into_bound(py))

@@ -169,8 +169,7 @@ impl Subscription {
 
     /// Records the client's acknowledgement of all changes up to `change`.
     fn on_read(&mut self, change: u32) {
-        while self.unread.front().is_some_and(|first| *first <= change) {
-            self.unread.pop_front();
+        while self.unread.pop_front_if(|first| *first <= change).is_some() {
             self.stuck_since = None;
         }
     }

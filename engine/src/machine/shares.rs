@@ -6,7 +6,6 @@ use super::tenancy::{Holder, SharedTable, Tally};
 use crate::ids::SessionId;
 use crate::share::Fill;
 use SharedTable::*;
-use core::convert::Infallible;
 use wire::Call;
 use wire::auth::PrincipalId;
 use wire::command::{CacheOp, Command, Configure, LockOp, Op, QueueOp, SessionOp};
@@ -93,7 +92,7 @@ impl Machine {
     fn growth_of_each_op(&self, command: &Command<'_>, add: Add<'_>) {
         let Ok(()) = command.try_each_op(|op| {
             self.op_growth(command, op, add);
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         });
     }
 

@@ -136,7 +136,7 @@ impl Configuration {
         let count = usize::try_from(prefix & !STICKINESS_FOLLOWS).ok()?;
 
         let members = bytes.take(count.checked_mul(MEMBER_BYTES)?).ok()?;
-        let members = members.chunks_exact(MEMBER_BYTES).map(read_member);
+        let members = members.as_chunks().0.iter().map(read_member);
         let mut read = Configuration::unchecked(members.collect::<Option<_>>()?);
 
         if prefix & STICKINESS_FOLLOWS > 0 {
@@ -218,7 +218,7 @@ impl Configuration {
     }
 }
 
-fn read_member(bytes: &[u8]) -> Option<Member> {
+fn read_member(bytes: &[u8; MEMBER_BYTES]) -> Option<Member> {
     let mut bytes = Reader::new(bytes);
     let node = NodeId(bytes.u32().ok()?);
     let suffrage = match bytes.u32().ok()? {

@@ -377,9 +377,9 @@ fn prepend_checkpoint(wal: &mut Wal) {
     let (head, rows) = checkpoint.split_at_mut(RECORD_HEADER_BYTES);
     head.copy_from_slice(&header.to_bytes());
 
-    for (at, row_bytes) in rows.chunks_exact_mut(record::ROW_BYTES).enumerate() {
+    for (at, row_bytes) in rows.as_chunks_mut().0.iter_mut().enumerate() {
         let row = wal.rows_before_batch[at];
-        row_bytes.copy_from_slice(&record::row_to_bytes(wal.groups.ids[at], &row));
+        *row_bytes = record::row_to_bytes(wal.groups.ids[at], &row);
     }
     wal.pending_records += 1;
 }

@@ -238,7 +238,7 @@ pub fn row_to_bytes(group: GroupId, row: &GroupRow) -> [u8; ROW_BYTES] {
 
 /// Decodes the rows of a checkpoint's body. Bytes after the last whole row are ignored.
 pub fn rows(body: &[u8]) -> impl Iterator<Item = (GroupId, GroupRow)> {
-    body.chunks_exact(ROW_BYTES).map(|b| {
+    body.as_chunks::<ROW_BYTES>().0.iter().map(|b| {
         let row = GroupRow {
             replica: replica_from_bytes(array_at(b, ROW_REPLICA)),
             vote: node_from_number(u32_at(b, ROW_VOTE)),

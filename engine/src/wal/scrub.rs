@@ -44,7 +44,7 @@ impl SegmentVerifier {
 
     /// Takes the next bytes of the segment. Only whole pages count.
     pub fn feed(&mut self, pages: &[u8]) {
-        for page in pages.chunks_exact(PAGE_BYTES) {
+        for page in pages.as_chunks::<PAGE_BYTES>().0 {
             if !self.is_damaged {
                 let is_accepted = self.accepts(page);
                 self.is_damaged = !is_accepted;

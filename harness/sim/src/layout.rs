@@ -41,7 +41,7 @@ pub(crate) struct EngineId {
 
 /// Returns the id of engine number `engine` on the node with this address.
 pub(crate) fn engine_at(address: &str, engine: u32) -> EngineId {
-    let node = address.strip_prefix("node").and_then(|rest| rest.strip_suffix(":7400"));
+    let node = address.strip_circumfix("node", ":7400");
     let node: u32 = node.and_then(|id| id.parse().ok()).expect("a node's address");
     EngineId { node: node - 1, engine }
 }

@@ -109,7 +109,7 @@ impl Pipe {
 }
 
 fn write_under(client: &Client, name: usize, pipe: &Pipe, mut random: Random) {
-    for grant in 1u64.. {
+    for grant in 1..u64::MAX {
         let lock = client.lock(format!("chaos/fenced/{name}")).wait(WAIT);
         let Ok(guard) = lock.acquire().wait() else {
             sleep(RETRY_EVERY);

@@ -84,7 +84,7 @@ pub(super) fn after_commands() -> String {
 /// Returns the list of scenarios, with their interfaces and defaults.
 pub(super) fn scenarios() -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).force_no_tty();
+    table.load_style(presets::NOTHING).force_no_tty();
     table.set_content_arrangement(ContentArrangement::Dynamic).set_width(WIDTH);
     table.add_row([" NAME", "VIA", "CONNECTIONS", "EACH REQUEST IS ONE OPERATION"]);
 

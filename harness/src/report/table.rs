@@ -123,9 +123,7 @@ pub(super) fn violations(report: &Report) -> Vec<String> {
 impl Grid {
     pub fn render(&self) -> String {
         let mut table = Table::new();
-        table
-            .load_preset(UTF8_FULL_CONDENSED)
-            .set_content_arrangement(ContentArrangement::Disabled);
+        table.load_style(UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Disabled);
         table.set_header(
             self.head.iter().map(|name| Cell::new(name).add_attribute(Attribute::Bold)),
         );

@@ -80,6 +80,7 @@ fn an_encrypted_backup_is_restored_with_its_policy() {
     let mut secure = Secure::start(Setup::one_node());
     let tenant = secure.tenant("app");
     secure.is(200, &tenant, "PUT /v1/cache/app/key", VALUE);
+    #[expect(deprecated, reason = "`age-keygen` makes X25519 keys by default")]
     let [identity, other] = [(); 2].map(|()| age::x25519::Identity::generate());
     for (file, identity) in [("right.key", &identity), ("wrong.key", &other)] {
         fs::write(secure.dir.join(file), identity.to_string().expose_secret())

@@ -135,7 +135,7 @@ fn raw_end(bytes: &[u8], at: usize) -> Option<usize> {
     if bytes.get(i) != Some(&b'"') {
         return None;
     }
-    let close: Vec<u8> = [b'"'].into_iter().chain(std::iter::repeat_n(b'#', hashes)).collect();
+    let close: Vec<u8> = std::iter::once(b'"').chain(std::iter::repeat_n(b'#', hashes)).collect();
     let body = &bytes[i + 1..];
     let end = body.windows(close.len()).position(|w| w == close);
     Some(end.map_or(bytes.len(), |e| i + 1 + e + close.len()))

@@ -62,7 +62,7 @@ pub struct Histogram {
 impl Histogram {
     /// Records a sample.
     pub fn record(&self, number: u64) {
-        let bucket = (u64::BITS - number.leading_zeros()) as usize;
+        let bucket = number.bit_width() as usize;
         self.buckets[bucket.min(BUCKETS - 1)].add(1);
         self.sum.add(number);
     }

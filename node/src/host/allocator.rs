@@ -6,9 +6,9 @@
 //! stall a data thread for 90 ms. Automatic purging is therefore disabled, and the dedicated thread
 //! purges every 10 seconds, or sooner if memory is short.
 
-use mimalloc::MiMalloc;
+use mimalloc::{MiMalloc, option_get, option_set, sys};
 use std::alloc::{GlobalAlloc, Layout};
-use std::ffi::{c_int, c_long};
+use std::ffi::c_long;
 use std::io;
 use std::ptr::null_mut;
 use std::sync::OnceLock;
@@ -27,21 +27,14 @@ const SMALL_BUDGET_BYTES: u64 = 512 << 20;
 /// The interval between purges. It is long because, under load, much of the purged memory is needed
 /// again at once, and each reused page then costs a page fault.
 const PERIOD: Duration = Duration::from_secs(10);
-/// `mi_option_purge_delay` of mimalloc 3: the milliseconds until freed memory is purged
-/// automatically.
-const PURGE_DELAY: c_int = 15;
-/// The default of [`PURGE_DELAY`] in mimalloc 3.
+/// mimalloc's default for the milliseconds until freed memory is purged automatically.
 const DEFAULT_PURGE_DELAY_MS: c_long = 1000;
 /// A purge delay of 24 days, so that mimalloc in practice never purges by itself. Turning purging
 /// off would not work, because mimalloc would then stop tracking the memory that the purging thread
 /// must release.
 const NEVER_MS: c_long = i32::MAX as c_long;
-
-unsafe extern "C" {
-    fn mi_option_get(option: c_int) -> c_long;
-    fn mi_option_set(option: c_int, value: c_long);
-    fn mi_collect(force: bool);
-}
+/// A size of 2 TiB, which no block reaches.
+const NO_BLOCK_KIB: c_long = i32::MAX as c_long;
 
 /// The global allocator. It uses mimalloc, except that it maps glommio's I/O buffer separately,
 /// without huge pages.
@@ -184,25 +177,24 @@ fn disable_huge_pages() {
 /// # Errors
 /// Any error from the operating system.
 pub fn start(budget: u64) -> io::Result<()> {
-    // SAFETY: the call takes no pointers, and mimalloc's options may be read at any time.
-    let purge_delay_ms = unsafe { mi_option_get(PURGE_DELAY) };
-    if purge_delay_ms != DEFAULT_PURGE_DELAY_MS {
-        // Either the user has set the delay, or `PURGE_DELAY` is the number of a different option
-        // in this version of mimalloc. Leave purging to mimalloc.
+    // A user who has set the delay wants mimalloc's own purging.
+    if option_get(sys::mi_option_purge_delay) != DEFAULT_PURGE_DELAY_MS {
         return Ok(());
     }
+
+    // By default, freed memory stays resident unless it covers a whole huge page.
+    option_set(sys::mi_option_arena_purge_min_size, (PAGE_BYTES >> 10) as c_long);
 
     // With little memory, purge at once instead of periodically.
     if budget < SMALL_BUDGET_BYTES {
         IS_EAGER.store(true, Relaxed);
         disable_huge_pages();
-        // SAFETY: the call takes no pointers, and mimalloc's options may be set at any time.
-        unsafe { mi_option_set(PURGE_DELAY, 0) };
+        option_set(sys::mi_option_purge_delay, 0);
         return Ok(());
     }
 
     let purge_periodically = || {
-        // Allocate once before calling `mi_collect`, because mimalloc initializes a thread only on
+        // Allocate once before calling `collect`, because mimalloc initializes a thread only on
         // its first allocation. The loop keeps using `dummy`, without allocating again: an unused
         // allocation may be optimized away.
         let mut dummy = Vec::with_capacity(1);
@@ -210,8 +202,7 @@ pub fn start(budget: u64) -> io::Result<()> {
             dummy.push(0_u8);
             dummy.clear();
             std::thread::park_timeout(PERIOD);
-            // SAFETY: the call touches only free memory and this thread's own heap.
-            unsafe { mi_collect(true) }
+            mimalloc::collect(true);
         }
     };
     let thread =
@@ -219,8 +210,12 @@ pub fn start(budget: u64) -> io::Result<()> {
     PURGER.get_or_init(|| thread.thread().clone());
 
     // Disable automatic purging only now, so that it stays on if the thread could not be started.
-    // SAFETY: the call takes no pointers, and mimalloc's options may be set at any time.
-    unsafe { mi_option_set(PURGE_DELAY, NEVER_MS) };
+    option_set(sys::mi_option_purge_delay, NEVER_MS);
+
+    // Whatever the delay, the thread that frees a block of 32 MiB would purge it. It would also
+    // unmap a block that has grown to that size, because such a block gets a mapping of its own.
+    option_set(sys::mi_option_arena_purge_immediate_size, NO_BLOCK_KIB);
+    option_set(sys::mi_option_remap_threshold, 0);
     Ok(())
 }
 
@@ -239,6 +234,36 @@ mod tests {
         let is_other = |line: &&str| !range(line).is_some_and(|it| it.contains(&memory.addr()));
         let mut mapping = maps.lines().skip_while(is_other);
         mapping.find(|line| line.starts_with("VmFlags:")).unwrap().contains(" nh")
+    }
+
+    /// Counts the resident pages among the `bytes` from `memory`. An unmapped range has none.
+    fn resident_pages(memory: *mut u8, bytes: usize) -> usize {
+        let mut pages = vec![0; bytes / PAGE_BYTES];
+        // SAFETY: the call writes at most one byte for each page, and does not access the range.
+        unsafe { libc::mincore(memory.cast(), bytes, pages.as_mut_ptr()) };
+        pages.iter().filter(|page| *page & 1 == 1).count()
+    }
+
+    #[test]
+    fn only_the_purging_thread_returns_a_large_block() {
+        const BYTES: usize = 64 << 20;
+        start(8 << 30).unwrap();
+
+        let layout = |size| Layout::from_size_align(size, PAGE_BYTES).unwrap();
+        // SAFETY: each call is passed the block's current layout, and the block is used within it.
+        let memory = unsafe {
+            let memory = Allocator.alloc(layout(1 << 20));
+            let memory = Allocator.realloc(memory, layout(1 << 20), BYTES);
+            memory.write_bytes(7, BYTES);
+            Allocator.dealloc(memory, layout(BYTES));
+            memory
+        };
+        assert!(resident_pages(memory, BYTES) > 0);
+
+        wait::until("the block is purged", || {
+            PURGER.get().unwrap().unpark();
+            resident_pages(memory, BYTES) == 0
+        });
     }
 
     #[test]

@@ -88,7 +88,7 @@ pub fn prepare(engine_dir: &Path) -> io::Result<Vec<PageFile>> {
 }
 
 fn parse_name(name: &str) -> Option<(GroupId, u64)> {
-    let (group, page) = name.strip_prefix('g')?.strip_suffix(".page")?.split_once('-')?;
+    let (group, page) = name.strip_circumfix('g', ".page")?.split_once('-')?;
     Some((GroupId(group.parse().ok()?), page.parse().ok()?))
 }
 

@@ -223,7 +223,7 @@ pub fn find_intact(engine_dir: &Path) -> Result<BTreeMap<GroupId, (Index, Term)>
 }
 
 fn parse_name(name: &str, suffix: &str) -> Option<(GroupId, Index)> {
-    let (group, index) = name.strip_prefix('g')?.strip_suffix(suffix)?.split_once('-')?;
+    let (group, index) = name.strip_circumfix('g', suffix)?.split_once('-')?;
     Some((GroupId(group.parse().ok()?), Index(index.parse().ok()?)))
 }
 

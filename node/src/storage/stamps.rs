@@ -43,7 +43,7 @@ pub fn boot_id() -> Option<BootId> {
     let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let digits: Vec<u32> = text.chars().filter_map(|it| it.to_digit(16)).collect();
     let bytes: Vec<u8> =
-        digits.chunks_exact(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect();
+        digits.as_chunks().0.iter().map(|[high, low]| (high << 4 | low) as u8).collect();
     BootId::try_from(bytes).ok().filter(|id| *id != BootId::default())
 }
 

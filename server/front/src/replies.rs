@@ -94,8 +94,8 @@ impl<T> Front<T> {
         }
         // Each later batch can be applied only after this one. If the next has succeeded, this one
         // was applied after all.
-        while self.lanes[lane].sent.front().is_some_and(|it| !matches!(it.early, Some(Ok(_))))
-            && let Some(next) = self.lanes[lane].sent.pop_front()
+        while let Some(next) =
+            self.lanes[lane].sent.pop_front_if(|it| !matches!(it.early, Some(Ok(_))))
         {
             failure = match (&next.early, next.call) {
                 (Some(Err(own)), _) if failure.may_be_applied => own.clone(),

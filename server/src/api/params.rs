@@ -30,7 +30,7 @@ impl Place {
 
 /// Returns the field name if a path segment is a `{field}` placeholder.
 pub fn placeholder(part: &str) -> Option<&str> {
-    part.strip_prefix('{')?.strip_suffix('}')
+    part.strip_circumfix('{', '}')
 }
 
 /// The path suffixes that select an operation on a cache key. Adding one would break existing URLs,
@@ -58,7 +58,7 @@ impl AroundKey {
     /// - The key would start with `-/`, which is reserved for routes such as `/v1/cache/-/watch`.
     /// - This route ends with the key, but the path ends in one of `KEY_OPERATIONS`.
     pub fn key(self, path: &str) -> Option<&str> {
-        let key = path.strip_prefix(self.before)?.strip_suffix(self.after)?;
+        let key = path.strip_circumfix(self.before, self.after)?;
         let is_operation =
             self.after.is_empty() && KEY_OPERATIONS.iter().any(|it| key.ends_with(it));
         (!is_operation && !key.starts_with("-/")).then_some(key)

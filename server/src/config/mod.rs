@@ -260,11 +260,15 @@ pub struct RestoreArguments {
     pub settings: Settings,
 }
 
+fn from_str<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, String> {
+    text.parse::<T>().map_err(|why| why.to_string())
+}
+
 /// Parses a setting as clap does: with the setting's custom parser if it has one, and otherwise
 /// with `FromStr`.
 macro_rules! parse {
     ($text:expr, $ty:ty) => {
-        $text.parse::<$ty>().map_err(|why| why.to_string())
+        from_str::<$ty>($text)
     };
     ($text:expr, $ty:ty, $parser:expr) => {
         $parser($text)

@@ -14,7 +14,6 @@ use hyper::header::{ACCEPT, CONNECTION, HeaderValue};
 use hyper::service::service_fn;
 use hyper::{Method, Request, StatusCode};
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -67,7 +66,7 @@ pub async fn serve_connection(
             at_eof.set(at_eof_while_sending(&response));
             let whole_body = response.body().bytes();
             slot.set_answer_bytes(whole_body.map_or(0, Bytes::len));
-            Ok::<_, Infallible>(response.map(|body| Tracked { body, slot: Arc::clone(slot) }))
+            Ok::<_, !>(response.map(|body| Tracked { body, slot: Arc::clone(slot) }))
         })
     });
 

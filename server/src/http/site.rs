@@ -16,7 +16,6 @@ use hyper::http::request::Parts;
 use node::mailbox::RelayRequest;
 use node::net::Socket;
 use node::startup::Startup;
-use std::convert::Infallible;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
@@ -48,8 +47,8 @@ pub struct Site {
     others_busy: AtomicUsize,
     control: Forwarder,
     /// A channel that carries nothing, and is closed when the node stops.
-    stop_sender: Sender<Infallible>,
-    stop_receiver: Receiver<Infallible>,
+    stop_sender: Sender<!>,
+    stop_receiver: Receiver<!>,
 }
 
 type ToRelay = (Socket, RelayRequest);

@@ -238,7 +238,7 @@ impl Slot {
         if state.idle_since.is_some() {
             let most = self.usage.most - SLOTS_RESERVED;
             let one_more = |busy: usize| (busy < most).then_some(busy + 1);
-            let is_counted = self.usage.busy.fetch_update(SeqCst, SeqCst, one_more).is_ok();
+            let is_counted = self.usage.busy.try_update(SeqCst, SeqCst, one_more).is_ok();
             if is_counted {
                 state.idle_since = None;
             }

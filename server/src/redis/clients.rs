@@ -8,7 +8,6 @@ use bytes::Bytes;
 use engine::share::Fill;
 use resp::{Protocol, Reply, errors};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -47,7 +46,7 @@ struct Client {
     since: Instant,
     commands: AtomicU64,
     /// A channel that `CLIENT KILL` closes to end the connection. Nothing is sent on it.
-    kill: Sender<Infallible>,
+    kill: Sender<!>,
     details: Mutex<Details>,
 }
 
@@ -65,7 +64,7 @@ struct Details {
 pub struct Registration {
     clients: Arc<Clients>,
     client: Arc<Client>,
-    killed: Receiver<Infallible>,
+    killed: Receiver<!>,
 }
 
 /// The count of a connection's commands, for the data thread that it visits.

@@ -258,7 +258,7 @@ fn damage_to_a_wal_that_was_just_begun_is_noticed() {
 /// age identity file.
 fn encrypted_backup(dir: &Path) -> (PathBuf, PathBuf) {
     use age::secrecy::ExposeSecret;
-    let (file, key) = (whole_backup(dir), age::x25519::Identity::generate());
+    let (file, key) = (whole_backup(dir), age::pq::Identity::generate());
     fs::write(&file, age::encrypt(&key.to_public(), &fs::read(&file).unwrap()).unwrap()).unwrap();
     let identity = dir.join("key.txt");
     fs::write(&identity, format!("# a comment\n{}\n", key.to_string().expose_secret())).unwrap();

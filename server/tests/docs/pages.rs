@@ -68,7 +68,7 @@ pub fn lines(text: &str) -> impl Iterator<Item = &str> {
 /// Splits a Markdown table row into cells. Returns `None` for the separator below the header, and
 /// for a line that is not a table row.
 pub fn cells(line: &str) -> Option<Vec<String>> {
-    let inside = line.trim().strip_prefix('|')?.strip_suffix('|')?;
+    let inside = line.trim().strip_circumfix('|', '|')?;
     let row: Vec<String> = inside.split('|').map(|cell| cell.trim().to_string()).collect();
     let rule = row.iter().all(|cell| cell.starts_with("--") || cell.starts_with(":-"));
     (!rule).then_some(row)

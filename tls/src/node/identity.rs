@@ -16,7 +16,7 @@ fn node_id(certificate: &X509Certificate<'_>) -> Option<u32> {
     let names = certificate.subject_alternative_name().ok()??;
     names.value.general_names.iter().find_map(|name| {
         let GeneralName::DNSName(name) = name else { return None };
-        name.strip_prefix("node-")?.strip_suffix(".tercet.internal")?.parse().ok()
+        name.strip_circumfix("node-", ".tercet.internal")?.parse().ok()
     })
 }
 

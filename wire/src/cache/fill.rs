@@ -35,7 +35,7 @@ pub fn lock_of(key: &[u8]) -> Option<Vec<u8>> {
 /// Returns a key without enclosing braces. Keys with the same stem, such as `a` and `{a}`, share a
 /// fill lock.
 pub fn stem(key: &[u8]) -> &[u8] {
-    key.strip_prefix(b"{").and_then(|rest| rest.strip_suffix(b"}")).unwrap_or(key)
+    key.strip_circumfix(b"{", b"}").unwrap_or(key)
 }
 
 /// Returns the [`stem`] of the keys that `lock` is the fill lock of, if it is one.

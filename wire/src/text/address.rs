@@ -118,7 +118,7 @@ fn split_port(text: &str) -> (&str, Option<&str>) {
 }
 
 fn unbracketed(host: &str) -> &str {
-    host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
+    host.strip_circumfix('[', ']').unwrap_or(host)
 }
 
 /// True for an IPv6 address, with or without brackets and a zone: `[fe80::1%eth0]`.

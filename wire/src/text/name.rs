@@ -2,6 +2,10 @@
 
 use alloc::format;
 use alloc::string::String;
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
+
+/// The Hangul fillers, which Unicode classes as letters although they are invisible.
+const FILLERS: [char; 4] = ['\u{115f}', '\u{1160}', '\u{3164}', '\u{ffa0}'];
 
 /// Formats names and values as text that is safe to print.
 pub trait Readable {
@@ -40,11 +44,11 @@ pub fn is_printable(c: char) -> bool {
     if c.is_ascii() {
         return !c.is_ascii_control();
     }
-    // Treat a character as printable if `escape_debug`, which has the Unicode tables, leaves it
-    // unescaped. Put a letter in front, because `escape_debug` also escapes a combining mark at the
-    // start of a string.
-    let pair = String::from_iter(['a', c]);
-    pair.escape_debug().count() == 2
+
+    match c.general_category_group() {
+        GeneralCategoryGroup::Other | GeneralCategoryGroup::Separator => false,
+        _ => !FILLERS.contains(&c),
+    }
 }
 
 /// Quotes the bytes as one word of a shell command. The `$'...'` form of bash and zsh is used only
@@ -75,6 +79,7 @@ mod tests {
     fn whatever_a_terminal_acts_on_is_escaped() {
         assert_eq!("a\x1b[2J\r\n\x7f".readable(), r"a\x1b[2J\r\n\x7f");
         assert_eq!("\u{9b}\u{202e}\u{200b}".readable(), r"\u{9b}\u{202e}\u{200b}");
+        assert_eq!("\u{a0}\u{2028}\u{3164}\u{e000}".readable(), r"\u{a0}\u{2028}\u{3164}\u{e000}");
         assert_eq!(b"\x9b\xff\\n".readable(), r"\x9b\xff\\n");
     }
 

@@ -395,9 +395,7 @@ fn lease_error(lease: Option<Duration>) -> Option<String> {
 /// Joins the requester's identity and its note, truncated to the limit for notes.
 pub(crate) fn full_note(whoami: &str, what_for: &str) -> String {
     let mut note = format!("{whoami} {what_for}");
-    let len_max = note.len().min(NOTE_BYTES_MAX);
-    let end = (0..=len_max).rev().find(|end| note.is_char_boundary(*end)).unwrap_or(0);
-    note.truncate(end);
+    note.truncate(note.floor_char_boundary(NOTE_BYTES_MAX));
     note.truncate(note.trim_end().len());
     note
 }

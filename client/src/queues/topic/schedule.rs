@@ -205,7 +205,7 @@ fn rule_of(zone: &str) -> Option<String> {
 
     let zones = std::env::var_os("TZDIR").map_or(PathBuf::from(ZONES), PathBuf::from);
     let file = std::fs::read(zones.join(zone)).ok()?;
-    let lines = file.strip_prefix(b"TZif")?.strip_suffix(b"\n")?;
+    let lines = file.strip_circumfix(b"TZif", b"\n")?;
     let rule = lines.rsplit(|byte| *byte == b'\n').next()?;
     String::from_utf8(rule.to_vec()).ok().filter(|rule| !rule.is_empty())
 }

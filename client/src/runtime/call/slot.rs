@@ -112,7 +112,7 @@ impl Slots {
     pub fn open(&self) -> SlotId {
         let next = |head| self.slot(SlotId(head)).next_free.load(Ordering::Relaxed);
         let pop = |head| (head != NO_SLOT).then(|| next(head));
-        match self.free.fetch_update(Ordering::Acquire, Ordering::Acquire, pop) {
+        match self.free.try_update(Ordering::Acquire, Ordering::Acquire, pop) {
             Ok(head) => SlotId(head),
             Err(_) => SlotId::new(self.last_index.fetch_add(1, Ordering::Relaxed) + 1, 0),
         }
@@ -179,9 +179,9 @@ impl Slots {
         state.generation = next_use.generation();
         drop(state);
 
-        let _always_pushed = self.free.fetch_update(Ordering::Release, Ordering::Relaxed, |head| {
+        self.free.update(Ordering::Release, Ordering::Relaxed, |head| {
             slot.next_free.store(head, Ordering::Relaxed);
-            Some(next_use.0)
+            next_use.0
         });
     }
 

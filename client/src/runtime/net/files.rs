@@ -38,6 +38,6 @@ pub(crate) fn check_no_pipe(path: &Path) -> Result<(), String> {
 /// and a pair of quotes.
 pub(crate) fn unwrapped(text: &str) -> &str {
     let text = text.trim_start_matches('\u{feff}').trim();
-    let inside = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
+    let inside = |quote: char| text.strip_circumfix(quote, quote);
     inside('"').or_else(|| inside('\'')).map_or(text, str::trim)
 }

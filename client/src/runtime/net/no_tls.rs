@@ -1,7 +1,6 @@
 //! A stub that replaces the `secure` module in a build without the feature `tls`. No TLS session
 //! can be created.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 
 /// The PEM files that a connection string names.
@@ -12,10 +11,10 @@ pub(crate) struct Files {
     pub key: Option<PathBuf>,
 }
 
-pub(crate) struct Dialer(Infallible);
+pub(crate) struct Dialer(!);
 
 pub(crate) struct Session {
-    never: Infallible,
+    never: !,
     pub has_answered: bool,
 }
 

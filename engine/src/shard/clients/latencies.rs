@@ -34,7 +34,7 @@ impl Latencies {
 
         // The bucket's number is the bit length of the latency in microseconds.
         let took_us = self.now.0.saturating_sub(caller.since.0) / 1_000;
-        let bits = (u64::BITS - took_us.leading_zeros()) as usize;
+        let bits = took_us.bit_width() as usize;
         buckets[bits.min(buckets.len() - 1)] += 1;
         *sum = sum.wrapping_add(took_us);
     }

@@ -264,9 +264,8 @@ impl<'a> Responder<'a> {
 impl Responder<'_> {
     /// Refuses a request with a custom error message, which is truncated to fit.
     pub fn explain(&mut self, to: Caller, code: Code, text: &str) {
-        let fits =
-            (0..=ERROR_TEXT_BYTES_MAX.min(text.len())).rfind(|at| text.is_char_boundary(*at));
-        self.error_with(to, code, Hint::NONE, &text[..fits.unwrap_or(0)]);
+        let end = text.floor_char_boundary(ERROR_TEXT_BYTES_MAX);
+        self.error_with(to, code, Hint::NONE, &text[..end]);
     }
 
     fn error_with(&mut self, to: Caller, code: Code, hint: Hint, text: &str) {

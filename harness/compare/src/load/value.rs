@@ -16,8 +16,8 @@ impl Value {
     pub fn new(serial: u64) -> Value {
         let mut bytes = [0; VALUE_BYTES];
         let mut word = serial;
-        for chunk in bytes.chunks_exact_mut(8) {
-            chunk.copy_from_slice(&word.to_le_bytes());
+        for chunk in bytes.as_chunks_mut().0 {
+            *chunk = word.to_le_bytes();
             word = (word ^ (word >> 29)).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         }
         Value(bytes)

@@ -108,11 +108,11 @@ pub fn usable_cpus() -> Vec<usize> {
     }
 }
 
-/// Finds a program in this executable's directory or in its parent. The parent is searched because
-/// Cargo puts test binaries in the `deps` subdirectory.
+/// Finds a program in this executable's directory. A test, which Cargo puts below
+/// `target/PROFILE/build`, finds it in `target/PROFILE`.
 pub fn sibling_program(name: &str) -> Option<PathBuf> {
     let me = std::env::current_exe().ok()?;
-    let near = me.parent()?;
-    let places = [near.join(name), near.parent()?.join(name)];
-    places.into_iter().find(|place| place.is_file())
+    let build = me.ancestors().find(|it| it.ends_with("build"));
+    let places = [Some(me.as_path()), build].into_iter().flatten();
+    places.map(|it| it.with_file_name(name)).find(|place| place.is_file())
 }

@@ -94,8 +94,8 @@ fn mark(payload: &mut [u8], what: u64, stamp: u64) {
 /// Fills `payload` with a pattern that starts with `number` and is derived from it.
 pub fn fill_pattern(number: u64, payload: &mut [u8]) {
     let (mut word, step) = (number, number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-    for eight in payload.chunks_exact_mut(8) {
-        eight.copy_from_slice(&word.to_le_bytes());
+    for eight in payload.as_chunks_mut().0 {
+        *eight = word.to_le_bytes();
         word = word.wrapping_add(step);
     }
 }

@@ -455,5 +455,5 @@ impl Core {
 
 /// Returns true if `shards`, a list of little-endian `u32` shard numbers, contains `shard`.
 fn named(shards: &[u8], shard: u32) -> bool {
-    shards.chunks_exact(4).any(|four| four == shard.to_le_bytes())
+    shards.as_chunks().0.contains(&shard.to_le_bytes())
 }

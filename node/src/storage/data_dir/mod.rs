@@ -42,8 +42,7 @@ use engine::cluster::NodeRecord;
 use engine::engine::InitialMember;
 use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::machine::meta::Meta;
-use rustix::fs::{FlockOperation, flock};
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -558,9 +557,9 @@ impl DataDir {
 
 /// Locks the file `LOCK` of the directory at `path`.
 fn lock_exclusively(path: &Path, lock: &mut File) -> Result<(), DirError> {
-    match flock(&*lock, FlockOperation::NonBlockingLockExclusive) {
+    match lock.try_lock() {
         Ok(()) => Ok(()),
-        Err(rustix::io::Errno::WOULDBLOCK) => {
+        Err(TryLockError::WouldBlock) => {
             // The holder's process id only improves the error message, so a failure to read it is
             // ignored.
             let mut text = String::new();
@@ -568,7 +567,7 @@ fn lock_exclusively(path: &Path, lock: &mut File) -> Result<(), DirError> {
             let pid = read.ok().and_then(|_| text.trim().parse().ok());
             Err(DirError::InUse { path: path.to_owned(), pid })
         }
-        Err(e) => Err(io_error(path, &e.into(), "locking LOCK")),
+        Err(TryLockError::Error(e)) => Err(io_error(path, &e, "locking LOCK")),
     }
 }
 

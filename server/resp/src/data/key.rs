@@ -52,7 +52,6 @@ impl Key {
         if key.len() > KEY_BYTES_MAX {
             return Err(Reply::error(format!("ERR a key has at most {KEY_BYTES_MAX} bytes")));
         }
-        let digest = |text| format!("{MARK}{:x}", Sha256::digest(text)).into_bytes();
         let tag = wire::name::tag(key);
         let start = match memchr::memchr(b'{', key).filter(|_| tag.len() < key.len()) {
             Some(open) if open + tag.len() + "{}".len() > KEPT_BYTES => {
@@ -130,6 +129,12 @@ pub fn of_entry<'a>(prefix: &[u8], name: &'a [u8], entry: &'a [u8]) -> &'a [u8] 
         .and_then(|(length, rest)| rest.get(..u16::from_le_bytes(*length).into()));
     key.filter(|key| Key::new(prefix, key).is_ok_and(|it| it.name == name))
         .unwrap_or(&name[prefix.len()..])
+}
+
+/// Returns [`MARK`] and the SHA-256 of `text`, in hexadecimal.
+fn digest(text: &[u8]) -> Vec<u8> {
+    let digits = base16ct::lower::encode_string(&Sha256::digest(text));
+    [MARK, &digits].concat().into_bytes()
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ impl Exposition {
 
         let counters: BTreeSet<&str> = open_metrics
             .lines()
-            .filter_map(|it| it.strip_prefix("# TYPE ")?.strip_suffix(" counter"))
+            .filter_map(|it| it.strip_circumfix("# TYPE ", " counter"))
             .collect();
 
         let mut out = String::with_capacity(open_metrics.len());

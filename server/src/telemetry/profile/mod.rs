@@ -13,7 +13,6 @@ mod svg;
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use node::profiler::{DRAIN_EVERY, Function, Sample, Sampler, Symbols};
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::fmt::Write;
 use std::io;
 use std::time::{Duration, Instant, SystemTime};
@@ -60,7 +59,7 @@ impl Profile {
     pub fn record(
         duration: Duration,
         bytes_max: usize,
-        cancel: &Receiver<Infallible>,
+        cancel: &Receiver<!>,
     ) -> io::Result<Profile> {
         let mut resolver = Resolver { symbols: Symbols::load()?, names: HashMap::new() };
         let mut profile = Profile::new(bytes_max);

@@ -266,8 +266,7 @@ impl Cluster {
     /// Advances the simulated cluster by 1 ms.
     pub fn step(&mut self) {
         self.now = self.now + STEP;
-        while self.across.front().is_some_and(|it| it.0 <= self.now) {
-            let (_, place, frame) = self.across.pop_front().unwrap();
+        while let Some((_, place, frame)) = self.across.pop_front_if(|it| it.0 <= self.now) {
             self.running.get_mut(&place).unwrap().inbox.push((None, frame));
         }
         let places: Vec<Place> = self.running.keys().copied().collect();

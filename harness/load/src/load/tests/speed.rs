@@ -2,7 +2,7 @@
 //!
 //! ```console
 //! $ SCENARIO=cache-get ROUNDS=24 valgrind --tool=callgrind --toggle-collect='*generator_*' \
-//!       target/release/deps/load-... load::tests::speed::speed --ignored --nocapture
+//!       target/release/build/load/*/out/load-... load::tests::speed::speed --ignored --nocapture
 //! ```
 
 use super::super::core::{Core, Phase};

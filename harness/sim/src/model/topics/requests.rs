@@ -423,7 +423,7 @@ impl Partition {
             priority: it.priority,
             payload: it.payload.into(),
         };
-        self.schedule = Some(schedule).filter(|_| !it.when.is_empty());
+        self.schedule = (!it.when.is_empty()).then_some(schedule);
         DONE
     }
 
