@@ -1,4 +1,4 @@
-//! The engine's part in [`health`](crate::health): it assesses itself, exchanges the reports with
+//! The engine's part in [`health`]: it assesses itself, exchanges the reports with
 //! its peers, and lets its shards act on them.
 
 use crate::budget::node::Shortage;
