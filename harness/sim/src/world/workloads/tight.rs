@@ -163,11 +163,12 @@ impl Tight {
     /// Checks the stage that the workers have completed, and begins the next.
     fn advance(&mut self, world: &mut World) -> Result<(), String> {
         let all = 0..SERVICES.len();
-        let mut groups = (0..world.invariants.splits.layout.count()).map(GroupId::of_shard);
+        let shards = (0..world.invariants.splits.layout.count()).map(GroupId::of_shard);
+        let mut groups = shards.chain([GroupId::META]);
         let (stage, workers, aim) = match self.stage {
             Stage::Cycling | Stage::Yielding | Stage::Finished => return Ok(()),
-            // A full disk moves leaders. One that returns while room is borrowed forgets the loans
-            // that were asked for, and may refuse early.
+            // A full disk moves leaders, also the meta shard's. One that returns while room is
+            // borrowed does not know which loans were asked for, so a write may be refused early.
             Stage::Returning(0) if !groups.all(|group| world.is_balanced(group)) => return Ok(()),
             Stage::Stocking => {
                 world.filled = Vec::from_iter(world.voting_nodes().map(|node| node.0 - 1));
