@@ -325,7 +325,9 @@ impl World {
             }
             match note {
                 Note::WalFull { .. } => self.wal_full += 1,
-                Note::ChangeAnswered { answer: Ok(_), .. } => self.changes += 1,
+                Note::ChangeAnswered { group, answer: Ok(index), .. } => {
+                    self.on_change_proposed(at.node, group, index);
+                }
                 Note::ReplicaRemoved { .. } => self.removed += 1,
                 Note::FollowerReverted { group, node, .. } => {
                     let is_true = self.damage.reverted.contains(&node);

@@ -8,7 +8,7 @@ use crate::world::World;
 use crate::world::disk::Disk;
 use crate::world::events::{Event, Incoming};
 use engine::engine::{Engine, OpenError};
-use engine::ids::{GroupId, Incarnation, NodeId};
+use engine::ids::{GroupId, Incarnation, Index, NodeId};
 use engine::raft::{Configuration, Member};
 use engine::time::Duration;
 use std::collections::BTreeSet;
@@ -25,6 +25,8 @@ pub(in crate::world) struct Damage {
     pub dead: BTreeSet<(GroupId, Incarnation)>,
     /// The nodes that were reverted.
     pub reverted: BTreeSet<NodeId>,
+    /// Every configuration that a leader has appended, with its index.
+    proposed: Vec<(GroupId, Index, Configuration)>,
     /// The image to which a node is about to be reverted.
     pub(super) image: Option<Image>,
     /// The random stream that chooses among the kinds of damage.
@@ -34,7 +36,13 @@ pub(in crate::world) struct Damage {
 impl Damage {
     pub fn new(seed: u64) -> Damage {
         let rng = Random::new(seed ^ 0x6461_6d61_6765_0000);
-        Damage { dead: BTreeSet::new(), reverted: BTreeSet::new(), image: None, rng }
+        Damage {
+            dead: BTreeSet::new(),
+            reverted: BTreeSet::new(),
+            proposed: Vec::new(),
+            image: None,
+            rng,
+        }
     }
 }
 
@@ -138,16 +146,33 @@ impl World {
         }
     }
 
+    /// Records the configuration that the leader on node `id` has just appended at `index`.
+    pub(in crate::world) fn on_change_proposed(&mut self, id: u32, group: GroupId, index: Index) {
+        self.changes += 1;
+
+        let leader = self.replicas(group).find(|(node, _)| *node == id);
+        let members = leader.map(|(_, shard)| shard.raft().configuration().clone());
+        self.damage.proposed.extend(members.map(|members| (group, index, members)));
+    }
+
     /// True if a group tolerates the loss of node `id`'s replica. Including that replica, at most
     /// one voter may be lost, and a majority must remain. This is checked in the committed
-    /// configuration and in each replica's newest one.
+    /// configuration, in each replica's newest one, and in those proposed beyond the commit index.
+    /// A replica that has overwritten such a proposal gets it back if it crashes before its sync.
     ///
     /// The limit is one voter even in a large group, because a leader may remove a healthy voter
     /// before it learns of the loss.
     fn tolerates_loss(&self, group: GroupId, id: u32) -> bool {
         let Some(committed) = self.invariants.members(group) else { return false };
         let appended = self.replicas(group).map(|(_, shard)| shard.raft().configuration());
-        appended.chain([committed]).filter(|all| **all != Configuration::UNKNOWN).all(|members| {
+
+        let commit = self.replicas(group).map(|(_, shard)| shard.raft().commit()).max();
+        let proposed = self.damage.proposed.iter();
+        let proposed = proposed.filter(|(of, index, _)| *of == group && Some(*index) > commit);
+        let proposed = proposed.map(|(_, _, members)| members);
+
+        let possible = appended.chain(proposed).chain([committed]);
+        possible.filter(|all| **all != Configuration::UNKNOWN).all(|members| {
             let is_lost = |m: &&Member| {
                 self.damage.dead.contains(&(group, m.incarnation)) || m.node.0 == id + 1
             };
