@@ -22,7 +22,7 @@ fn one_reachable_address_serves_every_shard_and_the_tool_under_tls() {
     WrittenKeys::put_many(&client, 30).assert_present(&client);
 
     let mut tool = Command::new(fixture::program("tercet"));
-    tool.args(["--servers", &third.connection_string(), "cluster", "can-stop", "1"]);
+    tool.env("TERCET_SERVERS", third.connection_string()).args(["cluster", "can-stop", "1"]);
     wait::until_ok("the tool reaches every node", || {
         let output = tool.output().expect("the tool runs");
         if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
