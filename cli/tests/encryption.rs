@@ -42,6 +42,17 @@ fn an_encrypted_backup_is_verified_with_any_of_its_keys_and_with_no_other() {
 }
 
 #[test]
+fn keys_are_read_in_either_case() {
+    let (fake, dir, identity) = (Fake::new(1, 1), Dir::new("age-case"), Identity::generate());
+    fs::write(dir.path("key"), identity.to_string().expose_secret().to_lowercase()).unwrap();
+    let (public, file) = (identity.to_public().to_string().to_uppercase(), dir.path("out"));
+
+    assert_eq!(code(&run(&fake, &["cluster", "backup", &file, "--encrypt-to", &public])), 0);
+    let verify = ["cluster", "backup", "--verify", &file, "--identity", &dir.path("key")];
+    assert_eq!(code(&run(&fake, &verify)), 0);
+}
+
+#[test]
 fn a_post_quantum_key_works_but_not_beside_another_kind() {
     let (fake, dir) = (Fake::new(1, 1), Dir::new("age-pq"));
     let identity = age::pq::Identity::generate();

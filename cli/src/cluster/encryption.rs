@@ -22,6 +22,8 @@ const MAGIC: &[u8] = b"age-encryption.org/";
 /// must be read again. The encrypted stream cannot be rewound to the start of the shard, so the
 /// whole backup restarts.
 const TRIES_MAX: u32 = 3;
+/// The size above which the library refuses an identity file.
+const IDENTITY_BYTES_MAX: u64 = 16 << 20;
 
 /// Parses the values of `--encrypt-to`. Errors do not quote the value, because the user may have
 /// passed a secret key by mistake.
@@ -40,6 +42,9 @@ pub fn recipients(texts: &[String]) -> Result<Vec<Box<dyn Recipient>>, Failure> 
 /// Parses a post-quantum or an X25519 public key.
 #[expect(deprecated, reason = "`age-keygen` makes X25519 keys by default")]
 fn recipient(text: &str) -> Option<Box<dyn Recipient>> {
+    // A key may be written in either case, but the library reads only lower case.
+    let text = text.to_ascii_lowercase();
+
     match text.parse::<age::pq::Recipient>() {
         Ok(key) => Some(Box::new(key)),
         Err(_) => Some(Box::new(text.parse::<age::x25519::Recipient>().ok()?)),
@@ -185,7 +190,15 @@ pub fn verify(path: &Path, identity_files: &[PathBuf]) -> Result<Summary, Failur
 fn identities(files: &[PathBuf]) -> Result<Vec<Box<dyn Identity>>, Failure> {
     let mut identities: Vec<Box<dyn Identity>> = Vec::new();
     for path in files {
-        let file = File::open(path).and_then(|it| IdentityFile::from_buffer(BufReader::new(it)));
+        let mut text = Vec::new();
+        let read =
+            File::open(path).and_then(|it| it.take(IDENTITY_BYTES_MAX + 1).read_to_end(&mut text));
+        read.map_err(|why| failed(path, &why))?;
+
+        // A key may be written in either case, but the library reads only upper case.
+        text.make_ascii_uppercase();
+
+        let file = IdentityFile::from_buffer(&text[..]);
         let read = file.map_err(|why| failed(path, &why))?.into_identities();
         for identity in read.map_err(|why| failed(path, &io::Error::other(why.to_string())))? {
             identities.push(identity);

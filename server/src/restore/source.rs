@@ -78,6 +78,9 @@ fn read_identities(path: &Path) -> Result<Vec<Box<dyn Identity>>, String> {
         format!("the identity file {path:?} cannot be read: {why}. Check its path and permissions")
     })?;
 
+    // A key may be written in either case, but the library reads only upper case.
+    let text = text.to_ascii_uppercase();
+
     let keys = IdentityFile::from_buffer(&text[..]).ok().and_then(|it| it.into_identities().ok());
     let keys = keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
         format!("{path:?} is not an identity file. Pass the file that `age-keygen` wrote, whose key begins with AGE-SECRET-KEY-")

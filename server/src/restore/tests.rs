@@ -261,7 +261,8 @@ fn encrypted_backup(dir: &Path) -> (PathBuf, PathBuf) {
     let (file, key) = (whole_backup(dir), age::pq::Identity::generate());
     fs::write(&file, age::encrypt(&key.to_public(), &fs::read(&file).unwrap()).unwrap()).unwrap();
     let identity = dir.join("key.txt");
-    fs::write(&identity, format!("# a comment\n{}\n", key.to_string().expose_secret())).unwrap();
+    let in_lower_case = key.to_string().expose_secret().to_lowercase();
+    fs::write(&identity, format!("# a comment\n{in_lower_case}\n")).unwrap();
     (file, identity)
 }
 
