@@ -78,7 +78,7 @@ impl Connector {
     /// available from `Session::take_output` at once.
     ///
     /// # Errors
-    /// When the host name is checked, and is not valid.
+    /// When the host name is checked and is not valid, or the process is exiting.
     pub fn connect(&self, host: &str) -> Result<Session, Error> {
         let bare = host.trim_start_matches('[').trim_end_matches(']');
         let name = match ServerName::try_from(bare.to_owned()) {
@@ -91,6 +91,7 @@ impl Connector {
             Err(_) => ServerName::try_from(ANY_NAME).expect("the constant is a DNS name"),
         };
 
+        crate::exit::prepare_thread()?;
         let connection =
             ClientConnection::new((self.config)(), name).map_err(Error::from_rustls)?;
         Ok(Session::client(connection, self.identify))

@@ -18,6 +18,7 @@
 mod connector;
 mod digest;
 mod error;
+mod exit;
 #[cfg(feature = "issue")]
 mod issue;
 #[cfg(feature = "node")]

@@ -179,6 +179,10 @@ impl Session {
     #[inline]
     fn process_records(&mut self, plaintext: &mut Vec<u8>) -> Result<(), Error> {
         let State::Running(connection) = &mut self.state else { return Ok(()) };
+        if !self.is_established {
+            crate::exit::prepare_thread()?;
+        }
+
         let state = connection.process_new_packets().map_err(Error::from_rustls)?;
         self.received_close = state.peer_has_closed();
 
@@ -210,6 +214,7 @@ impl Session {
 
         let Some(accepted) = acceptor.accept().map_err(&mut refuse)? else { return Ok(()) };
         let (config, identify) = chooser.choose(&accepted.client_hello());
+        crate::exit::prepare_thread()?;
         let connection = accepted.into_connection(config).map_err(&mut refuse)?;
 
         let unsent = std::mem::take(unsent);
