@@ -7,7 +7,6 @@ mod checks;
 mod copies;
 mod deadlocks;
 mod evictions;
-mod full_peers;
 mod levels;
 mod lingering;
 mod notices;
@@ -22,6 +21,7 @@ mod settings;
 mod siblings;
 mod splits;
 mod time;
+mod transfers;
 mod trio;
 
 use super::*;

@@ -114,7 +114,10 @@ impl Engine {
 
     fn handicaps(&self, node: NodeId) -> Handicaps {
         let verdict = if node == self.config.node {
-            self.monitor.report.verdict
+            // A node that is still isolated can neither win an election nor hand over. One that has
+            // just won is isolated no longer, although its last assessment says so.
+            let verdict = self.monitor.report.verdict;
+            Verdict { ailment: verdict.ailment.filter(|it| *it != Ailment::Isolated), ..verdict }
         } else {
             self.shared.peers.report(node).map_or(Verdict::default(), |report| report.verdict)
         };

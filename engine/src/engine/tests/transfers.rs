@@ -1,5 +1,5 @@
-//! Tests that leadership is not transferred to a node that has reached its limit on client
-//! connections.
+//! Tests of when leadership is not transferred: to a node that has reached its limit on client
+//! connections, and away from one that was cut off a moment ago.
 
 use super::trio::Trio;
 use super::*;
@@ -93,4 +93,32 @@ fn clients_that_fill_every_leader_cause_ever_fewer_transfers() {
     };
     assert!(transfers_within(40) > 3);
     assert!(transfers_within(15) <= 3);
+}
+
+#[test]
+fn a_node_that_was_cut_off_until_its_election_keeps_leading() {
+    // The links return at different points between the node's assessments of its health.
+    for cut_ms in (1_000..2_000).step_by(35) {
+        let mut trio = Trio::started(|config| config);
+        let first = trio.shard(0).preferred().0 as usize - 1;
+        let others = trio.others(first);
+        let tell = |trio: &mut Trio, input: fn(NodeId) -> Input<'static>| {
+            for peer in others.map(|at| NodeId(at as u32 + 1)) {
+                trio.engines[first].on(trio.now, input(peer), &mut trio.effects[first]);
+            }
+        };
+
+        // The other nodes start later, so they never find themselves cut off.
+        trio.without_ticks.extend(others);
+        trio.isolate(first);
+        tell(&mut trio, |peer| Input::PeerDown { peer });
+        trio.pass(cut_ms);
+
+        trio.cut.clear();
+        tell(&mut trio, |peer| Input::PeerUp { peer });
+        trio.until(5_000, |trio| (0..3).any(|at| trio.leads(at)));
+        trio.without_ticks.clear();
+        trio.pass(1_000);
+        assert!(trio.leads(first), "after a cut of {cut_ms} ms");
+    }
 }
