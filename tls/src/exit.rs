@@ -24,6 +24,7 @@ thread_local! {
     static HAS_GENERATOR: Cell<bool> = const { Cell::new(false) };
 }
 
+// SAFETY: this is the C library's signature, and any function may be a handler.
 unsafe extern "C" {
     safe fn atexit(handler: extern "C" fn()) -> c_int;
 }

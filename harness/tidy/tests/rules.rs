@@ -25,7 +25,13 @@ const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
 const CODEC_MAY: &[&str] = &["wire/src/bytes.rs", "wire/src/schema/layout.rs"];
 
 /// The paths that may use `unsafe`: the `node` crate, the checksum, and the one test that forks.
-const UNSAFE_MAY: &[&str] = &["node/src/", "wire/src/crc.rs", "harness/tests/common/fork.rs"];
+const UNSAFE_MAY: &[&str] = &[
+    "tls/src/exit.rs",
+    "tls/src/tests/exit.rs",
+    "node/src/",
+    "wire/src/crc.rs",
+    "harness/tests/common/fork.rs",
+];
 
 /// The only files that may use glommio. Keeping the list short makes the runtime easy to replace.
 const GLOMMIO_MAY: &[&str] = &[

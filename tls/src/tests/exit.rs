@@ -13,6 +13,7 @@ static CONNECTOR: OnceLock<Connector> = OnceLock::new();
 
 /// A destructor with a priority runs after those that have none, such as AWS-LC's.
 #[used]
+// SAFETY: the section is an array of such functions.
 #[unsafe(link_section = ".fini_array.00101")]
 static LAST_DESTRUCTOR: extern "C" fn() = connect_on_a_new_thread;
 
