@@ -1,5 +1,6 @@
 //! The host's resources: limits, CPUs, memory, disk space and randomness.
 
+use super::cgroup::Limit;
 use engine::secret::Secret;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::net::{SocketAddr, TcpListener};
@@ -51,10 +52,25 @@ fn raise(resource: Resource) {
 /// The memory that this process may use, in bytes: the lowest of the host's RAM and the limits of
 /// its cgroups.
 pub fn memory_max() -> u64 {
+    container_limit().map_or_else(ram_bytes, |limit| limit.bytes)
+}
+
+/// The part of [`memory_max`] that is set aside for the files in `dir`, in bytes. It is 0 unless
+/// they count against a container's limit. The directory need not exist yet.
+pub fn memory_for_files(dir: &Path) -> u64 {
+    let dir = Path::new(".").join(dir);
+    let existing = dir.ancestors().find(|it| it.exists());
+    existing.and_then(Space::of).filter(|space| space.is_charged).map_or(0, |space| space.bytes)
+}
+
+fn ram_bytes() -> u64 {
     let machine = rustix::system::sysinfo();
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    memory_limit(Path::new("/sys/fs/cgroup"), &groups)
-        .min(machine.totalram * u64::from(machine.mem_unit))
+    machine.totalram * u64::from(machine.mem_unit)
+}
+
+/// The limit of this process's cgroups, if it is below the host's RAM.
+fn container_limit() -> Option<Limit> {
+    Limit::of_process().filter(|limit| limit.bytes < ram_bytes())
 }
 
 /// The memory that this process could still allocate, in bytes: the lower of the host's available
@@ -81,36 +97,43 @@ fn kib_field(text: &str, key: &str) -> Option<u64> {
     value.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The size of a directory's file system in bytes, or `u64::MAX` if it reports none.
+/// The space that a directory's file system offers this process, in bytes, or `u64::MAX` if it
+/// reports none.
 pub fn disk_bytes(dir: &Path) -> u64 {
-    let size = rustix::fs::statvfs(dir).map(|it| it.f_blocks.saturating_mul(it.f_frsize));
-    size.ok().filter(|size| *size > 0).unwrap_or(u64::MAX)
+    Space::of(dir).map_or(u64::MAX, |space| space.bytes)
 }
 
-/// The free bytes of a directory's file system, if it reports them.
+/// The free part of [`disk_bytes`], if the file system reports it.
 pub fn disk_free_bytes(dir: &Path) -> Option<u64> {
-    let disk = rustix::fs::statvfs(dir).ok().filter(|it| it.f_blocks > 0)?;
-    Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+    Space::of(dir).map(|space| space.free_bytes)
 }
 
-/// The lowest memory limit of the given cgroups (v1 or v2) and their ancestors.
-fn memory_limit(root: &Path, groups: &str) -> u64 {
-    let groups = groups
-        .lines()
-        .filter_map(|line| line.split_once(":/"))
-        .flat_map(|(_, path)| Path::new(path).ancestors());
-    let files = groups.flat_map(|group| {
-        [
-            root.join(group).join("memory.max"),
-            root.join(group).join("memory.high"),
-            root.join("memory").join(group).join("memory.limit_in_bytes"),
-        ]
-    });
+/// The space that a file system offers this process.
+struct Space {
+    bytes: u64,
+    free_bytes: u64,
+    /// True if the files count against the memory limit of a container.
+    is_charged: bool,
+}
 
-    files
-        .filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok())
-        .min()
-        .unwrap_or(u64::MAX)
+impl Space {
+    /// Measures a directory's file system. A tmpfs offers at most half of a container's memory,
+    /// whatever its size, because the kernel kills a container whose files take too much.
+    fn of(dir: &Path) -> Option<Space> {
+        let disk = rustix::fs::statfs(dir).ok().filter(|it| it.f_blocks > 0)?;
+        let block_bytes = disk.f_frsize.unsigned_abs();
+        let bytes = disk.f_blocks.saturating_mul(block_bytes);
+        let free_bytes = disk.f_bavail.saturating_mul(block_bytes);
+
+        let is_tmpfs = disk.f_type == libc::TMPFS_MAGIC;
+        let Some(limit) = is_tmpfs.then(container_limit).flatten() else {
+            return Some(Space { bytes, free_bytes, is_charged: false });
+        };
+
+        let share = limit.bytes / 2;
+        let free_bytes = free_bytes.min(share.saturating_sub(limit.file_bytes()));
+        Some(Space { bytes: bytes.min(share), free_bytes, is_charged: true })
+    }
 }
 
 #[cfg(test)]
@@ -122,23 +145,5 @@ mod tests {
         assert_eq!(kib_field("MemFree: 1 kB\nMemAvailable:   2 kB\n", "MemAvailable:"), Some(2048));
         assert_eq!(memory_free_bytes(4096), 0);
         assert!((1..memory_max()).contains(&memory_free_bytes(memory_max())));
-    }
-
-    #[test]
-    fn the_lowest_limit_of_a_control_group_and_of_those_above_it_counts() {
-        let root = crate::testing::TempDir::new();
-        for (file, limit) in [
-            ("pod/memory.max", "512\n"),
-            ("pod/unit/memory.high", "128\n"),
-            ("pod/box/memory.max", "max\n"),
-            ("memory/old/memory.limit_in_bytes", "256\n"),
-        ] {
-            let file = root.path().join(file);
-            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-            std::fs::write(file, limit).unwrap();
-        }
-        let limits = ["0::/pod/box", "0::/pod/unit", "4:memory:/old", "0::/"]
-            .map(|groups| memory_limit(root.path(), groups));
-        assert_eq!(limits, [512, 128, 256, u64::MAX]);
     }
 }

@@ -30,6 +30,8 @@ pub struct Host {
     /// the number in the affinity mask.
     parallelism: u32,
     pub(super) memory_bytes: u64,
+    /// The memory that is left out of `memory_bytes`, because the data directory is in memory.
+    pub(super) file_memory_bytes: u64,
     /// The disk space that is available to the WALs, or `u64::MAX` if that is unknown.
     pub(super) disk_bytes: u64,
     /// The hard open-file limit, to which the node raises its soft limit.
@@ -44,14 +46,30 @@ impl Host {
             cpus: environment::usable_cpus(),
             parallelism: u32::try_from(parallelism).unwrap_or(u32::MAX),
             memory_bytes: environment::memory_max(),
+            file_memory_bytes: 0,
             disk_bytes: u64::MAX,
             files: getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
         }
     }
 
-    /// Reads the space that is available to the WALs of a data directory.
+    /// Reads the space that is available to the WALs of a data directory, and the memory that the
+    /// directory may take.
     pub(super) fn with_disk_of(self, data_dir: &Path) -> Host {
-        Host { disk_bytes: segments::available_bytes(data_dir), ..self }
+        let file_memory_bytes = environment::memory_for_files(data_dir);
+        Host {
+            memory_bytes: self.memory_bytes.saturating_sub(file_memory_bytes),
+            file_memory_bytes,
+            disk_bytes: segments::available_bytes(data_dir),
+            ..self
+        }
+    }
+
+    /// A warning for a data directory that takes the container's memory.
+    pub(super) fn files_in_memory(&self) -> Option<String> {
+        let (files_mib, rest_mib) = (self.file_memory_bytes >> 20, self.memory_bytes >> 20);
+        (self.file_memory_bytes > 0).then(|| format!(
+            "the data directory is on a tmpfs, whose files count against the container's memory and do not survive a reboot. They get {files_mib} MiB, and the node gets the other {rest_mib} MiB. Put --data-dir on a disk to keep the data"
+        ))
     }
 
     /// Returns a copy whose memory is limited to `memory_bytes`.
@@ -106,6 +124,7 @@ mod tests {
             cpus: (0..cpus as usize).collect(),
             parallelism: cpus,
             memory_bytes: 1 << 40,
+            file_memory_bytes: 0,
             disk_bytes: 1 << 40,
             files: 1 << 19,
         }

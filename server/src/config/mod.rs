@@ -123,12 +123,13 @@ EXIT CODES:
    0  success, or graceful shutdown
    1  --check-ready: the node is not ready; --check-config, man, completions: writing failed
    2  a flag is unknown, or the value of a flag or environment variable is malformed
-  28  the disk is full (E202; also E127, E153 and E306 when a full disk causes them)
+  28  the disk is full (E157, E202; also E127, E153 and E306 when a full disk causes them)
   65  restore, recover: a backup is damaged or from another version or cluster (E125, E126, E154)
   66  restore, recover: a backup cannot be read or decrypted (E124, E129)
   69  the node cannot listen on an address (E130, E131)
   71  the host lacks a requirement: kernel version, io_uring, locked memory, threads or open files
       (E132, E30x except E306)
+      restore: the backup does not fit in memory (E156)
   73  the data directory cannot be used (E10x, E11x, E12x, E133, E134, E136-E139, E306)
       recover: no data was found, a majority is reachable, or --accept-loss is missing (E150-E152)
   74  a running node had an I/O error or met an unsupported feature level (E20x except E202)
@@ -628,6 +629,7 @@ impl Config {
         let mut warnings = Vec::from_iter(security.ignored());
 
         // The defaults below are sized for the node's memory budget, not for the host's memory.
+        warnings.extend(host.files_in_memory());
         let memory = MemoryBudget::resolve(settings.memory, host.memory_bytes, &mut warnings)?;
         let budgeted_host = host.with_memory(memory.0);
 

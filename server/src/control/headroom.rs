@@ -23,12 +23,20 @@ const DISK_ATTEMPTS_MAX: usize = 3;
 
 /// Sends measurements to all data threads. Returns once the data plane has been dropped.
 pub(super) async fn measure(data_plane: WeakDataPlane, data_dir: PathBuf, budget: MemoryBudget) {
-    let memory_limit = environment::memory_max().min(budget.0);
+    let mut memory_limit = read_memory_limit(&data_dir, budget);
+    let mut limit_due = Instant::now() + MEASURE_EVERY;
 
     // The first measurement is due at once, and replaces this placeholder.
     let mut last = Measurement::UNLIMITED;
     let mut due = Instant::now();
     while let Some(threads) = data_thread_count(&data_plane) {
+        // A container can be resized while it runs.
+        if Instant::now() >= limit_due {
+            let before = std::mem::replace(&mut memory_limit, read_memory_limit(&data_dir, budget));
+            log_memory_limit(before, memory_limit);
+            limit_due = Instant::now() + MEASURE_EVERY;
+        }
+
         let resident = environment::resident_bytes();
         if has_changed_much(&last, resident, &data_dir) || Instant::now() >= due {
             // Above half of the limit, this makes the allocator trade speed for memory.
@@ -45,6 +53,23 @@ pub(super) async fn measure(data_plane: WeakDataPlane, data_dir: PathBuf, budget
         }
 
         executor::sleep(POLL_EVERY).await;
+    }
+}
+
+/// Returns the memory that the node may use now: its budget, or less if the kernel allows less.
+fn read_memory_limit(data_dir: &Path, budget: MemoryBudget) -> u64 {
+    let allowed = environment::memory_max().saturating_sub(environment::memory_for_files(data_dir));
+    allowed.min(budget.0)
+}
+
+fn log_memory_limit(before: u64, limit: u64) {
+    let (before_mib, mib) = (before >> 20, limit >> 20);
+    if mib < before_mib {
+        tracing::warn!(
+            "the memory limit has fallen from {before_mib} to {mib} MiB, and the node's data now stays within that. Restart the node, so that its buffers shrink too"
+        );
+    } else if mib > before_mib {
+        tracing::info!("the memory limit has risen from {before_mib} to {mib} MiB");
     }
 }
 

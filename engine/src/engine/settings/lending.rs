@@ -99,7 +99,11 @@ impl Engine {
         // Each node adds a bound on every resource, for the shards that it hosts.
         for (node, shards) in shards_by_node(meta) {
             let room = self.room_of(node);
-            let memory_bytes = announced_memory(meta, node).unwrap_or(room.memory_bytes);
+
+            // A node reports less than it has announced if its container has shrunk since.
+            let reported = self.shared.rooms.reports.get(&node).map(|it| it.memory_bytes);
+            let known = announced_memory(meta, node).into_iter().chain(reported);
+            let memory_bytes = known.min().unwrap_or(room.memory_bytes);
             let cache_bytes = node_cache_max(&room, memory_bytes, cache_share(meta, &shards));
 
             let limits = [cache_bytes, room.queue_memory_bytes, room.queue_disk_bytes];

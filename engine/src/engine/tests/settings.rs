@@ -374,3 +374,24 @@ fn a_pinned_leader_stays_while_it_is_healthy_and_until_it_is_handed_back() {
     trio.until(10_000, |trio| trio.leads(preferred));
     assert_refused(&set(&mut trio, pin(9)), Code::NodeUnknown, "node 9");
 }
+
+#[test]
+fn the_cache_shrinks_with_the_memory_of_a_running_node() {
+    use crate::budget::node::Measurement;
+
+    let profile = wire::cluster::Profile { memory_bytes: 1 << 30, ..config().profile };
+    let mut node = Node::with(EngineConfig { profile, ..config() });
+    let mut limit_with = |memory| {
+        let (host, used) =
+            (&Measurement { memory, ..Measurement::UNLIMITED }, &node.engine.footprint());
+        node.engine.on(node.now, Input::Measured { host, used }, &mut node.effects);
+        node.pass(Duration::from_secs(5));
+
+        let groups = node.engine.status(node.now).groups;
+        groups.iter().map(|it| it.machine.limits[crate::budget::CACHE]).max().unwrap()
+    };
+
+    assert_eq!(limit_with(1 << 30), 64 << 20);
+    assert!(limit_with(16 << 20) < 16 << 20);
+    assert_eq!(limit_with(1 << 30), 64 << 20);
+}
