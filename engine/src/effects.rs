@@ -113,13 +113,13 @@ pub enum SnapshotRead {
     Piece(PieceRead),
 }
 
-/// A piece of a snapshot file that is read for a follower.
+/// A piece of a snapshot file that is read for a follower or a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PieceRead {
     /// The snapshot's group.
     pub group: GroupId,
-    /// The follower.
-    pub to: NodeId,
+    /// The follower, or `None` for a backup.
+    pub to: Option<NodeId>,
     /// The snapshot's index, and the range to read.
     pub piece: crate::raft::SnapshotPiece,
 }

@@ -220,6 +220,29 @@ fn a_disk_without_room_for_a_snapshot_stops_its_node_alone_until_there_is_room()
     fill(NoRoomFor::Snapshot);
 }
 
+#[test]
+fn a_restore_that_cannot_fit_says_so_before_it_writes() {
+    let cluster = Setup::one_node().start();
+    let cache = cluster.client().cache();
+    (0..30).for_each(|key| _ = cache.put(key.to_string(), vec![1; VALUE_BYTES]).wait().unwrap());
+    let file = cluster.data_dir().join("backup");
+    crate::backup::done(&cluster, &["backup", file.to_str().unwrap()]);
+
+    let disk = SmallDisk::mount(&cluster.data_dir().join("small"), 4);
+    let restore = || {
+        let mut command = Command::new(&disk.enter[0]);
+        command.args(&disk.enter[1..]).arg(program("tercetd")).arg("restore").arg(&file);
+        command.arg("--data-dir").arg(&disk.at).output().unwrap()
+    };
+    let refused = restore();
+    assert_eq!(refused.status.code(), Some(EXIT_DISK_FULL), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("E157 the restore needs 6 MiB"));
+
+    disk.resize(ROOMY_MIB);
+    let repeated = restore();
+    assert!(repeated.status.success(), "{repeated:?}");
+}
+
 /// Starts nodes, of which node [`SMALL`] has a disk of this size.
 fn start(mut setup: Setup, mebibytes: u32) -> (SmallDisk, Nodes) {
     let disk = SmallDisk::mount(&setup.dir().join(format!("node-{SMALL}")), mebibytes);

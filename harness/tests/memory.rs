@@ -24,9 +24,13 @@ fn value(number: usize) -> Vec<u8> {
 /// A process's resident anonymous memory, in MiB. Mapped WAL segments do not count, because the
 /// kernel can evict them.
 fn anonymous_mib(pid: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the node runs");
-    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("it has memory");
-    kib.trim_end_matches("kB").trim().parse::<u64>().expect("it is a number") >> 10
+    anonymous_mib_if_running(pid).expect("the node runs")
+}
+
+fn anonymous_mib_if_running(pid: u32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+    Some(kib.trim_end_matches("kB").trim().parse::<u64>().expect("it is a number") >> 10)
 }
 
 /// A process's highest memory use while `work` runs, in MiB.
@@ -82,6 +86,30 @@ fn a_split_does_not_hold_a_whole_snapshot_beside_the_new_shard() {
         let entry = cache.get(number.to_string()).wait().unwrap().expect("no key is lost");
         assert!(entry.value == value(number), "key {number} is intact");
     }
+}
+
+#[test]
+fn a_backup_and_its_restore_hold_the_state_only_once() {
+    let (cluster, client) = one_node(&["--cache-size", "1GiB"]);
+    let (cache, pid) = (client.cache(), cluster.pid(1).unwrap());
+    (0..VALUES).for_each(|number| _ = cache.put(number.to_string(), value(number)).wait().unwrap());
+
+    let (before, file) = (anonymous_mib(pid), cluster.data_dir().join("backup"));
+    let mut backup = cluster.tool();
+    backup.args(["cluster", "backup"]).arg(&file);
+    let peak = peak_mib(pid, || assert!(backup.status().unwrap().success()));
+    assert!(peak < before + 64, "the backup took {peak} MiB, from {before} MiB");
+
+    let mut restore = Command::new(program("tercetd"));
+    restore.arg("restore").arg(&file).arg("--data-dir").arg(cluster.data_dir().join("restored"));
+    let mut restore = restore.spawn().unwrap();
+    let mut peak = 0;
+    while restore.try_wait().unwrap().is_none() {
+        peak = peak.max(anonymous_mib_if_running(restore.id()).unwrap_or(0));
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    assert!(restore.wait().unwrap().success());
+    assert!((200..200 + 64).contains(&peak), "the restore of 200 MiB took {peak} MiB");
 }
 
 #[test]

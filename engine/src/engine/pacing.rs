@@ -109,7 +109,7 @@ impl Engine {
     /// snapshot, or copies the entries that no snapshot can cover to the end of the WAL. At most
     /// one snapshot starts per loop iteration, and at most [`SNAPSHOTS_MAX`] run at a time.
     pub(super) fn reclaim(&mut self, now: Time, effects: &mut Effects) {
-        // Snapshots that followers wait for start here too, whether or not they free a segment.
+        // Snapshots for followers and backups start here too, whether or not they free a segment.
         if self.shared.is_snapshot_awaited {
             self.start_awaited_snapshots();
         }
@@ -188,15 +188,15 @@ impl Engine {
         }
     }
 
-    /// Starts the snapshots that followers wait for, unless the disk is needed to free the WAL.
-    /// Raft repeats its request for the others.
+    /// Starts the snapshots that followers or backups wait for, unless the disk is needed to free
+    /// the WAL. The requests for the others are repeated.
     #[cold]
     fn start_awaited_snapshots(&mut self) {
         self.shared.is_snapshot_awaited = false;
 
         for at in 0..self.shards.len() {
             let replica = &self.shards[at].replica;
-            if !replica.is_snapshot_awaited() {
+            if !replica.is_snapshot_awaited() && !replica.is_backup_file_due() {
                 continue;
             }
 

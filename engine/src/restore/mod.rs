@@ -5,19 +5,25 @@
 //! them. Its log continues at that snapshot's index and term, with the new node as its only voter.
 //! [`crate::machine`] and [`crate::machine::meta`] convert the state itself.
 
+mod decoder;
 pub mod merge;
+
+pub use decoder::{Decoder, RestoredGroup};
 
 use crate::engine::machine_config;
 use crate::ids::{ClusterId, GroupId};
 use crate::level::Level;
 use crate::machine::meta::{Meta, Node};
-use crate::machine::{self, BodyAt, BodyPage, Corrupt, LostMessages, Machine, PageUse, Times};
+use crate::machine::{self, BodyPage, Corrupt, PageUse, Times};
 use crate::raft::Configuration;
 use crate::secret::Secret;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::backup::Head;
-use wire::layout::{Layout, Range, SHARDS_MAX};
+use wire::layout::{Layout, SHARDS_MAX};
+
+/// A page file's magic and length lie within this many bytes.
+const PAGE_HEADER_BYTES_MAX: usize = 64;
 
 /// The parameters for restoring a backup as a new cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -100,20 +106,6 @@ impl Source {
     }
 }
 
-/// A group of the new cluster.
-#[derive(Default)]
-pub struct RestoredGroup {
-    /// The encoded snapshot: the Raft configuration, followed by the state machine.
-    pub snapshot: Vec<u8>,
-    /// The feature level of a shard's state.
-    pub level: Level,
-    /// The sealed pages of message bodies that the group uses, by page number.
-    pub pages: BTreeMap<u64, PageUse>,
-    /// The messages whose bodies are missing from the backup. Only a backup written by
-    /// `tercetd recover` can have any.
-    pub lost: Vec<LostMessages>,
-}
-
 /// The page files that precede a group's snapshot in a backup.
 #[derive(Default)]
 pub struct BackupPages(BTreeMap<u64, PageUse>);
@@ -133,6 +125,12 @@ impl BackupPages {
         Ok(Some((page, file.len())))
     }
 
+    /// True if `bytes`, which follow the pages that were taken, are certainly the start of the
+    /// snapshot and not of another page.
+    pub fn end_at(bytes: &[u8]) -> bool {
+        bytes.len() >= PAGE_HEADER_BYTES_MAX && BodyPage::file_bytes(bytes).is_none()
+    }
+
     /// The numbers of the pages that `take` has recorded.
     pub fn pages(&self) -> Vec<u64> {
         self.0.keys().copied().collect()
@@ -146,65 +144,6 @@ impl Restoration {
         let Some(shard) = source.shard() else { return alloc::vec![source] };
         let range = self.source.layout.range(shard);
         (0..self.shards).rev().filter(|it| range.leads_to(*it)).map(GroupId::of_shard).collect()
-    }
-
-    /// Builds the new `group` from `bytes`, the snapshot of an old group. `group` must be one of
-    /// that old group's [successors](Restoration::successors). `backup_pages` lists the message
-    /// bodies that the backup has for the old group.
-    ///
-    /// # Errors
-    /// [`Corrupt`], which says what is wrong with the bytes.
-    pub fn group(
-        &self,
-        group: GroupId,
-        bytes: &[u8],
-        backup_pages: &BackupPages,
-    ) -> Result<RestoredGroup, Corrupt> {
-        assert!(self.source.can_become(self.shards), "each new shard has one source");
-        let (members, state) = Configuration::split(bytes).ok_or(Corrupt::NoSnapshot)?;
-        if members == Configuration::UNKNOWN {
-            return Err(Corrupt::Malformed);
-        }
-
-        // The new snapshot begins with a Raft configuration whose only voter is the new node.
-        let mut snapshot = Vec::new();
-        let voter = (self.node.node, self.node.incarnation);
-        Configuration::of_voters([voter].into_iter()).encode(&mut snapshot);
-
-        // The meta group has no shard number.
-        let Some(shard) = group.shard() else {
-            let meta = Meta::restore(state)?;
-            meta.for_restore(self.to, self.shards, self.node.clone()).snapshot(&mut snapshot);
-            return Ok(RestoredGroup { snapshot, ..RestoredGroup::default() });
-        };
-
-        let mut machine = self.machine_of_shard(shard, state)?;
-
-        // A message whose body is not in the backup is removed, and reported as lost.
-        let is_in_backup =
-            |at: BodyAt| backup_pages.0.get(&at.page()).is_some_and(|usage| usage.has(at.slot()));
-        let lost = machine.remove_bodiless(is_in_backup);
-        machine.snapshot_whole(&mut snapshot);
-
-        // List the pages of message bodies that the new shard still uses.
-        let with_usage = |page| Some((page, machine.bodies().usage(page)?.clone()));
-        let pages = machine.pages().filter_map(with_usage).collect();
-        Ok(RestoredGroup { snapshot, level: machine.level(), pages, lost })
-    }
-
-    /// Loads `state`, the snapshot of an old shard's state machine, and narrows it to the names of
-    /// the new `shard`.
-    fn machine_of_shard(&self, shard: u32, state: &[u8]) -> Result<Machine, Corrupt> {
-        let Source { bootstrap_shards, bootstrap_cache_bytes, .. } = self.source;
-        let old_config = machine_config(self.from, bootstrap_cache_bytes, self.secret);
-        let mut machine = Machine::from_backup(old_config, self.machine(), self.times, state)?;
-        check_level(machine.level())?;
-
-        // If the state records no range, the old shard still had its range from the bootstrap.
-        let initial_range = Range { shard: shard % bootstrap_shards, modulus: bootstrap_shards };
-        let new_range = Range { shard, modulus: self.shards };
-        machine.become_shard(initial_range, new_range)?;
-        Ok(machine)
     }
 
     /// The configuration of the new cluster's state machines.

@@ -634,7 +634,7 @@ impl Shard {
             at = self.split_wake_at().min(moves_at);
         }
 
-        let at = at.min(replica.backup_ends_at()).min(replica.pages.wake_at());
+        let at = at.min(replica.backup_wake_at()).min(replica.pages.wake_at());
         self.leader.as_ref().map_or(at, |leader| at.min(leader.wake_at(replica)))
     }
 }

@@ -83,6 +83,8 @@ impl Failure {
             Failure::Restore(RestoreError::Unreadable { .. } | RestoreError::Encrypted { .. }) => {
                 EXIT_NO_INPUT
             }
+            Failure::Restore(RestoreError::NoMemory { .. }) => EXIT_SYSTEM,
+            Failure::Restore(RestoreError::NoDisk { .. }) => EXIT_DISK_FULL,
             Failure::Restore(RestoreError::Dir(_)) => EXIT_CANNOT_CREATE,
             Failure::Restore(RestoreError::Write { why, .. }) if is_disk_full(why) => {
                 EXIT_DISK_FULL

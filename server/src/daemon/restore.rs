@@ -35,6 +35,8 @@ pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(
         ))));
     }
 
+    backup.check_memory(config.memory.0)?;
+
     let dir = DataDir::take(&config.data_dir, CODEC)?;
     dir.begin_restore()?;
     // The origin lets this node recognize roll calls from the cluster that the backup came from.

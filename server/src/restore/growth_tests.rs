@@ -5,7 +5,6 @@ use super::*;
 use crate::manifest::CODEC;
 use engine::engine::machine_config;
 use engine::entry::kind;
-use engine::ids::NodeId;
 use engine::level::Level;
 use engine::machine::meta::Meta;
 use engine::machine::{BodyPage, Cut, Machine, PageEvent, QueueRoom, range_payload};
@@ -13,6 +12,7 @@ use engine::raft::Configuration;
 use engine::time::Elapsed;
 use node::testing::TempDir;
 use std::collections::BTreeSet;
+use wire::backup::Section;
 use wire::layout::Range;
 use wire::message::{QueuePush, SessionOpen};
 use wire::{Call, Request};
@@ -181,4 +181,16 @@ fn a_backup_that_lacks_a_child_is_refused() {
         let why = check_restore(&file, shards).unwrap_err().to_string();
         assert!(why.starts_with("E125 ") && why.contains("group 1: the shard was split"), "{why}");
     }
+}
+
+#[test]
+fn the_shards_must_fit_in_memory_together() {
+    let temp = TempDir::new();
+    let shards = vec![filled(0, CACHE), filled(1, CACHE)];
+    let [first, second] = [0, 1].map(|at| shards[at].footprint().queues);
+    let backup = Backup::open(&backup_of(temp.path(), shards), &[]).unwrap();
+
+    let refused = backup.check_memory(first + second).unwrap_err();
+    assert!(refused.to_string().starts_with("E156 "), "{refused}");
+    backup.check_memory(MIB).unwrap();
 }

@@ -4,18 +4,17 @@
 //! # How it works
 //!
 //! 1. [`Backup::open`] reads and validates the whole file before anything is written.
-//! 2. [`DataDir::begin_restore`] marks an empty directory as being restored.
-//! 3. [`Backup::restore`] reads the file again, one group at a time. Each snapshot is converted for
-//!    the new cluster ([`Restoration`]) and saved. Each engine's WAL is then created with its
-//!    replicas and snapshots. An empty batch follows them as proof of their sync, so that a damaged
-//!    WAL cannot be mistaken for one that was never written.
-//! 4. The manifest is written. This is the commit point: before it the directory is refused, and
+//! 2. [`Backup::check_memory`] decodes each state, and checks that the node can hold them all.
+//! 3. [`DataDir::begin_restore`] marks an empty directory as being restored.
+//! 4. [`Backup::restore`] checks the free disk space, and reads the file again. Each snapshot is
+//!    converted for the new cluster ([`Restoration`]) and saved. Each engine's WAL is then created
+//!    with its replicas and snapshots. An empty batch follows them as proof of their sync, so that
+//!    a damaged WAL cannot be mistaken for one that was never written.
+//! 5. The manifest is written. This is the commit point: before it the directory is refused, and
 //!    after it the node starts normally.
 //!
-//! One group's snapshot, its decoded state and its converted form are in memory at the same time.
-//! Pages of message bodies are copied one by one. If the new cluster has more shards, an old
-//! group's snapshot is decoded once for each new group that it is divided into. Each new group
-//! keeps only the message bodies of its own queues.
+//! Only one group's decoded state is in memory at a time. Snapshots are streamed, and pages of
+//! message bodies are copied one by one.
 //!
 //! # Invariants
 //!
@@ -24,33 +23,37 @@
 //! - The new cluster's id is random, so no client or node mistakes it for the old cluster.
 
 pub mod recover;
+mod sections;
 mod shards;
 mod source;
 
 use engine::engine::InitialMember;
-use engine::ids::{ClusterId, GroupId, Incarnation, Index, Term};
+use engine::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
 use engine::machine::meta::{Node, Standing};
 use engine::machine::{Corrupt, Times};
-use engine::restore::{BackupPages, Restoration, RestoredGroup, Source};
+use engine::restore::{Restoration, Source};
 use engine::wal::high_water_mark::HighWaterMark;
 use engine::wal::{Closing, Record, SEGMENTS_MIN, Wal, WalConfig, WalError, Write};
-use node::host::environment::{random_secret, random_seed};
-use node::storage::data_dir::{DataDir, DirError, Manifest, new_cluster};
+use node::host::environment::{disk_free_bytes, random_secret, random_seed};
+use node::storage::data_dir::{DataDir, DirError, Manifest, new_cluster, new_incarnation};
 use node::storage::files::sync_dir;
 use node::storage::wal::{high_water, segments};
 use node::storage::{pages, snapshots};
-use shards::EngineDirs;
+use sections::Piece;
+use shards::{EngineDirs, GroupSaver};
 use std::fs::OpenOptions;
 use std::io::{self, Read};
+use std::mem::take;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use tracing::{info, warn};
-use wire::backup::{BackupError, Head, Parser, Part, Section};
+use wire::backup::{BackupError, Head, Parser, Part};
 use wire::topology::engine_of_group;
 
 /// The size of each read from a backup file, in bytes.
 const READ_BYTES: usize = 1 << 20;
+const MIB: u64 = 1 << 20;
 
 /// An error of `tercetd restore`.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +92,30 @@ pub enum RestoreError {
         /// The part of the backup that this version does not support.
         what: String,
     },
+    /// The node could not load the state.
+    #[error(
+        "E156 the backup {file:?} does not fit in {memory_mib} MiB of memory: its state needs over {state_mib} MiB, and may take 7/8 of a node's memory. Restore it on a larger machine, and pass the --memory that the node will run with"
+    )]
+    NoMemory {
+        /// The path of the backup.
+        file: PathBuf,
+        /// The node's memory.
+        memory_mib: u64,
+        /// The memory of the state that was decoded until it no longer fitted.
+        state_mib: u64,
+    },
+    /// The data directory's file system is too small.
+    #[error(
+        "E157 the restore needs {needed_mib} MiB in {path:?}, which has {free_mib} MiB free. Free space on its volume, then run the restore again"
+    )]
+    NoDisk {
+        /// The data directory.
+        path: PathBuf,
+        /// The space that the restore would take.
+        needed_mib: u64,
+        /// The free space.
+        free_mib: u64,
+    },
     /// The data directory cannot be used for a restore.
     #[error(transparent)]
     Dir(#[from] DirError),
@@ -111,7 +138,9 @@ pub struct Backup {
     identities: Vec<PathBuf>,
     head: Head,
     source: Source,
+    /// The size of all sections, and of the largest one.
     bytes: u64,
+    largest_bytes: u64,
 }
 
 /// A restored group, with the log position of its snapshot.
@@ -119,29 +148,6 @@ struct SavedGroup {
     group: GroupId,
     index: Index,
     term: Term,
-}
-
-/// A section of the backup that is being read. It contains one group's pages, followed by that
-/// group's snapshot.
-struct OpenSection {
-    header: Section,
-    /// The bytes that are not saved yet. At the section's end, they are the snapshot.
-    unsaved: Vec<u8>,
-    saved_pages: BackupPages,
-}
-
-/// Saves the groups of a backup in the engines' directories, as the parts of the file are read.
-struct GroupSaver<'a> {
-    backup: &'a Backup,
-    conversion: &'a Restoration,
-    dirs: &'a EngineDirs,
-    write_failed: &'a dyn Fn(io::Error) -> RestoreError,
-    /// The current section, or `None` between sections.
-    section: Option<OpenSection>,
-    /// The new groups that are saved so far.
-    groups: Vec<SavedGroup>,
-    /// The state of the new meta shard, once that group is saved.
-    meta_state: Vec<u8>,
 }
 
 impl Backup {
@@ -154,7 +160,7 @@ impl Backup {
     pub fn open(file: &Path, identities: &[PathBuf]) -> Result<Backup, RestoreError> {
         // Keep only the file's head and the meta shard's section, which describe the old cluster.
         let mut head = None;
-        let mut bytes = 0;
+        let (mut bytes, mut section_bytes, mut largest_bytes) = (0, 0, 0);
         let mut current_group = 0;
         let mut meta = Vec::new();
         read(file, identities, &mut |part| {
@@ -163,11 +169,12 @@ impl Backup {
                 Part::Section(it) => current_group = it.group,
                 Part::Bytes(piece) => {
                     bytes += piece.len() as u64;
+                    section_bytes += piece.len() as u64;
                     if current_group == GroupId::META.0 {
                         meta.extend_from_slice(piece);
                     }
                 }
-                Part::SectionEnd => {}
+                Part::SectionEnd => largest_bytes = largest_bytes.max(take(&mut section_bytes)),
             }
             Ok(())
         })?;
@@ -175,7 +182,8 @@ impl Backup {
         let head = head.expect("a whole backup has a head");
         let source =
             Source::of(&head, &meta).map_err(|why| undecodable(file, GroupId::META, why))?;
-        Ok(Backup { file: file.to_owned(), identities: identities.to_vec(), head, source, bytes })
+        let identities = identities.to_vec();
+        Ok(Backup { file: file.to_owned(), identities, head, source, bytes, largest_bytes })
     }
 
     /// The backup's header.
@@ -186,6 +194,84 @@ impl Backup {
     /// The shard layout of the cluster that was backed up.
     pub fn source(&self) -> &Source {
         &self.source
+    }
+
+    /// Decodes every shard's state, and checks that a node with `memory` bytes can load them all.
+    /// It stops as soon as they no longer fit.
+    ///
+    /// # Errors
+    /// [`RestoreError::NoMemory`], or the error of a state that cannot be decoded.
+    pub fn check_memory(&self, memory: u64) -> Result<(), RestoreError> {
+        let check = |state: u64| match state <= memory - memory / 8 {
+            true => Ok(()),
+            false => Err(RestoreError::NoMemory {
+                file: self.file.clone(),
+                memory_mib: memory / MIB,
+                state_mib: state / MIB,
+            }),
+        };
+
+        // The size of a state depends on neither the node nor the cache's budget.
+        let node = Node {
+            node: NodeId(1),
+            incarnation: new_incarnation(),
+            engines: 1,
+            standing: Standing::In,
+            address: String::new(),
+        };
+        let conversion = self.conversion(node, self.source.shards_min(), self.head.cache_bytes_max);
+
+        let mut decoder = None;
+        let mut earlier_bytes = 0;
+        sections::read(self, &mut |section, piece| {
+            let group = GroupId(section.group);
+            let undecodable = |why| undecodable(&self.file, group, why);
+            match piece {
+                Piece::Page(..) => Ok(()),
+                Piece::Snapshot(bytes) => {
+                    let decoder = decoder.get_or_insert_with(|| conversion.decoder(group));
+                    decoder.feed(bytes).map_err(undecodable)?;
+                    check(earlier_bytes + decoder.state_bytes())
+                }
+                Piece::End(pages) => {
+                    let decoder = decoder.take().expect("a snapshot precedes the end");
+                    earlier_bytes += decoder.finish(pages).map_err(undecodable)?.state_bytes();
+                    check(earlier_bytes)
+                }
+            }
+        })
+    }
+
+    /// Checks that the directory has room for the files of a cluster with this many shards.
+    fn check_disk(&self, dir: &DataDir, shards: u32) -> Result<(), RestoreError> {
+        // A group that is divided stays on the disk until its last part is written.
+        let is_divided = shards > self.source.layout.count();
+        let needed = self.bytes + if is_divided { self.largest_bytes } else { 0 };
+
+        match disk_free_bytes(dir.path()) {
+            Some(free) if free < needed => Err(RestoreError::NoDisk {
+                path: dir.path().to_owned(),
+                needed_mib: needed.div_ceil(MIB),
+                free_mib: free / MIB,
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the parameters of a restore, made now, into a new cluster of `node` alone.
+    fn conversion(&self, node: Node, shards: u32, cache_bytes_max: u64) -> Restoration {
+        let now_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+        let now_us = u64::try_from(now_us).unwrap_or(u64::MAX);
+        Restoration {
+            from: ClusterId(self.head.cluster),
+            to: new_cluster(),
+            source: self.source,
+            shards,
+            cache_bytes_max,
+            times: Times { taken_us: self.head.taken_us, now_us },
+            node,
+            secret: random_secret(),
+        }
     }
 
     /// Restores the backup into a directory that [`DataDir::begin_restore`] has prepared, and
@@ -201,35 +287,25 @@ impl Backup {
         template: Manifest,
         address: String,
     ) -> Result<Manifest, RestoreError> {
-        let now_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
-        let now_us = u64::try_from(now_us).unwrap_or(u64::MAX);
+        self.check_disk(dir, template.shards)?;
+
+        let Manifest { node, incarnation, engines, shards, cache_bytes_max, .. } = template;
+        let member =
+            Node { node, incarnation, engines, standing: Standing::In, address: address.clone() };
+        let conversion = self.conversion(member, shards, cache_bytes_max);
+        let now_us = conversion.times.now_us;
         if now_us < self.head.taken_us {
             warn!(
                 "the backup's timestamp is ahead of this host's clock; fencing tokens continue from the backup's timestamp"
             );
         }
 
-        let Manifest { node, incarnation, .. } = template;
-        let conversion = Restoration {
-            from: ClusterId(self.head.cluster),
-            to: new_cluster(),
-            source: self.source,
-            shards: template.shards,
-            cache_bytes_max: template.cache_bytes_max,
-            times: Times { taken_us: self.head.taken_us, now_us },
-            node: Node {
-                node,
-                incarnation,
-                engines: template.engines,
-                standing: Standing::In,
-                address: address.clone(),
-            },
-            secret: random_secret(),
-        };
-
         let failed = |why| RestoreError::Write { path: dir.path().to_owned(), why };
-        let engine_dirs = prepare_engine_dirs(dir, template.engines).map_err(failed)?;
-        let (groups, meta_state) = self.restore_groups(&conversion, &engine_dirs, &failed)?;
+        let engine_dirs = prepare_engine_dirs(dir, engines).map_err(failed)?;
+        let mut saver = GroupSaver::new(self, &conversion, &engine_dirs, &failed);
+        sections::read(self, &mut |section, piece| saver.on_piece(section, piece))?;
+
+        let GroupSaver { groups, meta_state, .. } = saver;
         create_wals(dir, &engine_dirs, &template, &groups).map_err(failed)?;
         sync_dir(dir.path()).map_err(failed)?;
 
@@ -257,122 +333,8 @@ impl Backup {
         Ok(manifest)
     }
 
-    /// Reads the backup again, and saves every group's pages and snapshot. Returns the new groups,
-    /// and the new meta shard's state.
-    fn restore_groups(
-        &self,
-        conversion: &Restoration,
-        dirs: &EngineDirs,
-        failed: &dyn Fn(io::Error) -> RestoreError,
-    ) -> Result<(Vec<SavedGroup>, Vec<u8>), RestoreError> {
-        let mut saver = GroupSaver {
-            backup: self,
-            conversion,
-            dirs,
-            write_failed: failed,
-            section: None,
-            groups: Vec::new(),
-            meta_state: Vec::new(),
-        };
-        read(&self.file, &self.identities, &mut |part| saver.on_part(part))?;
-        Ok((saver.groups, saver.meta_state))
-    }
-
-    /// Builds the new `group` from the snapshot and the pages of the backup's group `source`, and
-    /// logs the messages that are lost.
-    fn convert(
-        &self,
-        conversion: &Restoration,
-        source: GroupId,
-        group: GroupId,
-        snapshot: &[u8],
-        carried: &BackupPages,
-    ) -> Result<RestoredGroup, RestoreError> {
-        let restored = conversion.group(group, snapshot, carried);
-        let restored = restored.map_err(|why| undecodable(&self.file, source, why))?;
-        for messages in &restored.lost {
-            warn!(%group, shard = %group.label(), "{messages} are left out: no survivor had their bodies");
-        }
-        Ok(restored)
-    }
-
     fn damaged(&self, what: &str) -> RestoreError {
         RestoreError::Damaged { file: self.file.clone(), what: what.to_owned() }
-    }
-}
-
-impl GroupSaver<'_> {
-    /// Handles the next part of the backup file.
-    fn on_part(&mut self, part: Part<'_>) -> Result<(), RestoreError> {
-        match part {
-            Part::Head(head) if head != self.backup.head => {
-                Err(self.backup.damaged("it changed while it was being read"))
-            }
-            Part::Head(_) => Ok(()),
-            Part::Section(header) => {
-                let saved_pages = BackupPages::default();
-                self.section = Some(OpenSection { header, unsaved: Vec::new(), saved_pages });
-                Ok(())
-            }
-            Part::Bytes(piece) => self.save_complete_pages(piece),
-            Part::SectionEnd => self.save_snapshots(),
-        }
-    }
-
-    /// Appends `piece` to the current section, and saves each page that is now complete.
-    fn save_complete_pages(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        let OpenSection { header, unsaved, saved_pages } =
-            self.section.as_mut().expect("bytes are a section's");
-        let group = GroupId(header.group);
-        unsaved.extend_from_slice(piece);
-
-        let undecodable = |why| undecodable(&self.backup.file, group, why);
-        loop {
-            let complete_page = saved_pages.take(unsaved).map_err(undecodable)?;
-            let Some((page, length)) = complete_page else { return Ok(()) };
-            pages::save(self.dirs.of(group), group, page, &unsaved[..length])
-                .map_err(self.write_failed)?;
-            unsaved.drain(..length);
-        }
-    }
-
-    /// Ends the current section, and saves a snapshot for each new group that the section's group
-    /// becomes. There can be several if the new cluster has more shards than the backup.
-    fn save_snapshots(&mut self) -> Result<(), RestoreError> {
-        let GroupSaver { backup, conversion, dirs, write_failed, .. } = *self;
-        // A section has pages and then a snapshot. Only the snapshot is still unsaved.
-        let OpenSection { header, unsaved: snapshot, saved_pages } =
-            self.section.take().expect("a section begins before it ends");
-        let old_group = GroupId(header.group);
-        let index = Index(header.index);
-        let term = Term(header.term);
-        if index == Index::ZERO {
-            return Err(backup.damaged("a group's snapshot has log index 0"));
-        }
-
-        // Shards may have been split in the old cluster, or by this restore.
-        let has_split_shards = conversion.shards > backup.source.bootstrap_shards;
-
-        for new_group in conversion.successors(old_group) {
-            let restored =
-                backup.convert(conversion, old_group, new_group, &snapshot, &saved_pages)?;
-
-            // Keep the meta shard's state for the manifest, which stores it as the member list.
-            if new_group == GroupId::META {
-                self.meta_state =
-                    Restoration::state(&restored.snapshot).unwrap_or_default().to_vec();
-            }
-
-            // The pages were saved under `old_group`. After a split, each new group keeps only the
-            // message bodies of its own queues.
-            if has_split_shards {
-                dirs.divide_pages(old_group, &saved_pages.pages(), new_group, &restored)
-                    .map_err(write_failed)?;
-            }
-            dirs.save(new_group, index, term, restored.snapshot).map_err(write_failed)?;
-            self.groups.push(SavedGroup { group: new_group, index, term });
-        }
-        Ok(())
     }
 }
 

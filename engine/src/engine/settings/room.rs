@@ -27,6 +27,7 @@ impl Engine {
         for shard in self.shards.iter() {
             let used = shard.replica.footprint();
             sum = sum + used;
+            sum.disk += shard.replica.kept_backup_bytes();
             largest = largest.max(used.disk);
         }
 

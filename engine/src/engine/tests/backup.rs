@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::budget::node::Measurement;
+use crate::effects::SnapshotRead;
+use crate::ids::Index;
 use crate::limits::{BACKUP_IDLE_MS_MAX, SNAPSHOT_PIECE_BYTES_MAX};
+use alloc::collections::BTreeMap;
 use wire::message::{BackupBegin, BackupPiece, BackupRead, BackupReady};
 
 const BACKUP: [u8; 16] = [9; 16];
@@ -190,14 +193,120 @@ fn a_removed_replica_answers_its_pending_backup_request() {
     assert_eq!(node.read(0).code, Some(Code::BackupGone));
 }
 
-#[test]
-fn a_backup_is_busy_until_the_node_has_memory_for_it() {
-    let mut node = with_entries();
-    let used = &node.engine.footprint();
-    for (memory_free, code) in [(used.state() / 2, Some(Code::Busy)), (used.state(), None)] {
-        let host = &Measurement { memory_free, ..Measurement::UNLIMITED };
-        node.engine.on(node.now, Input::Measured { host, used }, &mut node.effects);
-        node.begin(BACKUP, GROUP);
-        assert_eq!(node.work_on()[0].code, code);
+/// A node without the memory for a copy of its shard, and its snapshot files.
+struct Full {
+    node: Node,
+    files: BTreeMap<Index, Vec<u8>>,
+    sequence: u64,
+}
+
+impl Full {
+    fn new(disk_free: u64) -> Full {
+        let mut full = Full { node: with_entries(), files: BTreeMap::new(), sequence: 601 };
+        full.measure(disk_free);
+        full
     }
+
+    fn measure(&mut self, disk_free: u64) {
+        let Node { engine, now, effects, .. } = &mut self.node;
+        let used = &engine.footprint();
+        let unlimited = Measurement::UNLIMITED;
+        let host =
+            &Measurement { memory_free: 0, disk: 0, disk_free, disk_own: used.disk, ..unlimited };
+        engine.on(*now, Input::Measured { host, used }, effects);
+    }
+
+    /// Does the node's background work and disk operations, and returns the replies.
+    fn run(&mut self) -> Vec<Answer> {
+        let mut answers = Vec::new();
+        for _ in 0..4 {
+            answers.append(&mut self.node.work_on());
+
+            let Node { engine, now, effects, .. } = &mut self.node;
+            for part in core::mem::take(&mut effects.saves) {
+                let file = self.files.entry(part.index).or_default();
+                file.truncate(part.offset as usize);
+                file.extend_from_slice(&part.bytes);
+                if part.last {
+                    engine.on(
+                        *now,
+                        Input::SnapshotSaved { group: GROUP, index: part.index },
+                        effects,
+                    );
+                }
+            }
+            for (_, index) in effects.drops.drain(..) {
+                self.files.remove(&index).expect("a file is deleted once");
+            }
+            for read in core::mem::take(&mut effects.reads) {
+                let SnapshotRead::Piece(read) = read else { panic!("{read:?}") };
+                let bytes = Some(&self.files[&read.piece.index][read.piece.range()]);
+                engine.on(*now, Input::PieceRead { read: &read, bytes }, effects);
+            }
+        }
+        answers
+    }
+
+    fn begin(&mut self) -> BackupReady {
+        self.node.begin(BACKUP, GROUP);
+        BackupReady::decode(&self.run()[0].body).unwrap()
+    }
+
+    /// Reads the backup's `total` bytes, and returns them or the code of the first refusal.
+    fn read_all(&mut self, total: u64) -> Result<Vec<u8>, Code> {
+        let mut bytes = Vec::new();
+        while (bytes.len() as u64) < total {
+            let read = BackupRead { backup: BACKUP, group: GROUP.0, offset: bytes.len() as u64 };
+            self.node.send(BackupRead::KIND, 0, |b| read.encode(b));
+            let answer = self.run().remove(0);
+            answer.code.map_or(Ok(()), Err)?;
+            bytes.extend_from_slice(BackupPiece::decode(&answer.body).unwrap().bytes);
+        }
+        Ok(bytes)
+    }
+
+    /// Writes a key and a newer snapshot.
+    fn move_on(&mut self) {
+        self.sequence += 1;
+        put_key(&mut self.node, self.sequence);
+        self.node.engine.make_snapshot(GROUP);
+        self.run();
+    }
+}
+
+const ROOMY_DISK: u64 = 1 << 30;
+
+#[test]
+fn a_full_node_is_backed_up_from_a_file_that_outlives_newer_snapshots() {
+    let mut full = Full::new(ROOMY_DISK);
+    let (whole, reserved) = (full.node.whole(), full.node.engine.footprint().disk);
+    let ready = full.begin();
+
+    full.move_on();
+    full.move_on();
+    assert_eq!(full.files.len(), 2, "the backup's file and the newest");
+    assert!(full.node.engine.footprint().disk >= reserved + ready.total);
+
+    assert!(sorted(&full.read_all(ready.total).unwrap()) == whole);
+    assert_eq!(full.files.len(), 1);
+}
+
+#[test]
+fn a_replaced_file_is_not_kept_in_the_reserve_of_the_disk() {
+    let mut tight = Full::new(1_000);
+    let total = tight.begin().total;
+    tight.move_on();
+    assert_eq!((tight.files.len(), tight.read_all(total)), (1, Err(Code::BackupGone)));
+}
+
+#[test]
+fn a_damaged_file_ends_its_backup_and_is_written_again() {
+    let mut full = Full::new(ROOMY_DISK);
+    let whole = full.node.whole();
+    let first = full.begin();
+    full.files.values_mut().for_each(|file| file[100] ^= 1);
+    assert_eq!(full.read_all(first.total), Err(Code::BackupGone));
+
+    assert_eq!(full.begin(), first, "the shard has not changed");
+    assert!(sorted(&full.read_all(first.total).unwrap()) == whole);
 }

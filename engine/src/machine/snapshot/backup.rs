@@ -67,7 +67,12 @@ impl Machine {
         times: Times,
         bytes: &[u8],
     ) -> Result<Machine, Corrupt> {
-        let mut machine = Machine::restore_from(origin, config, bytes)?;
+        Machine::restore_from(origin, config, bytes)?.into_new_cluster(times)
+    }
+
+    /// Does the work of [`Machine::from_backup`] on a state that is already loaded.
+    pub(crate) fn into_new_cluster(self, times: Times) -> Result<Machine, Corrupt> {
+        let mut machine = self;
 
         // The shards were backed up at different moments, so their cross-shard messages are void.
         machine.outbox.clear();

@@ -123,7 +123,7 @@ impl Machine {
         config: MachineConfig,
         bytes: &[u8],
     ) -> Result<Machine, Corrupt> {
-        let mut restore = Restore { origin, ..Restore::new(config) };
+        let mut restore = Restore::with_origin(origin, config);
 
         // Check the magic and the version before the checksum, because their errors say more.
         let length = bytes.len().checked_sub(TAIL_BYTES).ok_or(Corrupt::NoSnapshot)?;
@@ -235,6 +235,16 @@ impl Restore {
             version: VERSION,
             rows_left: [0; SECTIONS.len()],
         }
+    }
+
+    /// Begins the restore of a snapshot that was written with the configuration `origin`.
+    pub fn with_origin(origin: MachineConfig, config: MachineConfig) -> Restore {
+        Restore { origin, ..Restore::new(config) }
+    }
+
+    /// The estimated memory of the state that is loaded so far, in bytes.
+    pub fn state_bytes(&self) -> u64 {
+        self.machine.footprint().state()
     }
 
     /// Buffers the next piece of the snapshot.

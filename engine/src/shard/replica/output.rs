@@ -147,7 +147,7 @@ impl Replica {
             self.send_for_catching_up(step, to, frame);
         } else {
             // The piece is sent once it has been read from the snapshot's file.
-            let read = PieceRead { group: self.group, to, piece };
+            let read = PieceRead { group: self.group, to: Some(to), piece };
             step.effects.reads.push(SnapshotRead::Piece(read));
         }
     }

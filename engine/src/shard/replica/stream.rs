@@ -114,6 +114,7 @@ impl Replica {
     /// Sends a piece that was read from the snapshot file.
     pub fn on_piece_read(&mut self, step: &mut Step<'_>, read: &PieceRead, bytes: Option<&[u8]>) {
         let PieceRead { group, to, piece } = *read;
+        let Some(to) = to else { return self.on_backup_piece_read(step, &piece, bytes) };
         if self.raft.offered() != Some(piece.index) || self.snapshots.is_in_memory() {
             return;
         }

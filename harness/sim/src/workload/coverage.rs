@@ -195,7 +195,15 @@ const GATEWAYS: &[(&str, &[&str])] = &[
 const TIGHT: &[(&str, &[&str])] = &[
     ("tight", &["a shortage of disk", "a shortage of memory", "locks that stop growing"]),
     ("tight", &["a loan across a split", "a loan across a change of leader", "a paused split"]),
-    ("tight", &["an unloaded state", "a reloaded state", "a snapshot sent from its file"]),
+    (
+        "tight",
+        &[
+            "an unloaded state",
+            "a reloaded state",
+            "a snapshot sent from its file",
+            "a backup read from its file",
+        ],
+    ),
 ];
 
 /// The cells that runs with subscriptions must reach.

@@ -163,13 +163,18 @@ impl World {
                 self.cells.add("tight", "a reloaded state");
             }
             SnapshotRead::Piece(read) => {
-                // Every fifth file is unreadable.
+                // Every fifth file is unreadable, and so is a range that a rewritten file lacks.
                 let file = disk
                     .snapshot(read.group, read.piece.index)
                     .filter(|_| !read.piece.index.0.is_multiple_of(5));
-                let bytes = file.map(|file| file[read.piece.range()].to_vec());
-                if bytes.is_some() {
-                    self.cells.add("tight", "a snapshot sent from its file");
+                let mut bytes =
+                    file.and_then(|file| file.get(read.piece.range())).map(<[u8]>::to_vec);
+                match (&mut bytes, read.to) {
+                    (None, _) => {}
+                    (Some(_), Some(_)) => self.cells.add("tight", "a snapshot sent from its file"),
+                    // The disk also returns wrong bytes of every seventh file to a backup.
+                    (Some(bytes), None) if read.piece.index.0.is_multiple_of(7) => bytes[0] ^= 1,
+                    (Some(_), None) => self.cells.add("tight", "a backup read from its file"),
                 }
                 self.deliver(at, Incoming::PieceRead(Box::new(read), bytes));
             }

@@ -1,5 +1,5 @@
-//! A shard's snapshot for a backup. The leader starts it, it is made like a snapshot for a
-//! follower, and it stays in memory while the client reads it.
+//! A shard's snapshot for a backup. The leader starts it, and keeps it while the client reads it: a
+//! small one in memory, and a large one as the shard's [snapshot file](file).
 //!
 //! # How it works
 //!
@@ -18,13 +18,15 @@
 //!
 //! # Cost
 //!
-//! The shard's whole snapshot is in memory. [`Engine`](crate::engine::Engine) therefore allows one
-//! backup at a time, and none while the node lacks the memory.
+//! The snapshot takes memory or disk space, so [`Engine`](crate::engine::Engine) allows one backup
+//! at a time.
+
+mod file;
 
 use super::Replica;
 use super::pages::FileWork;
 use super::reads::ReadBarrier;
-use super::snapshots::{OutgoingSnapshot, Point};
+use super::snapshots::{OutgoingSnapshot, Point, SentFrom};
 use crate::effects::Note;
 use crate::ids::{Index, Term};
 use crate::limits::{BACKUP_IDLE_MS_MAX, SNAPSHOT_PIECE_BYTES_MAX};
@@ -32,7 +34,9 @@ use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::step::Step;
 use crate::time::{Duration, Time};
+use alloc::string::String;
 use alloc::vec::Vec;
+use file::{Saving, SnapshotFile};
 use wire::Code;
 use wire::message::{BackupPiece, BackupReady};
 
@@ -42,12 +46,13 @@ const IDLE_MAX: Duration = Duration::from_millis(BACKUP_IDLE_MS_MAX);
 /// The retry delay, in milliseconds, sent to a client that requests a backup while another is in
 /// progress.
 const BUSY_RETRY_MS: u32 = 500;
-/// The retry delay, in milliseconds, for a pending read of a page file that a newer read replaces.
+/// The retry delay, in milliseconds, for a pending read of a file that a newer read replaces.
 const REPLACED_READ_RETRY_MS: u32 = 5;
 
 /// A snapshot for a backup.
 pub(in crate::shard) struct Backup {
     id: [u8; 16],
+    source: SentFrom,
     state: BackupState,
     files: BackupFiles,
 }
@@ -60,7 +65,7 @@ struct BackupFiles {
     ends: Vec<(u64, u64)>,
     /// The number and file contents of the queue page that the client is reading.
     open: Option<(u64, Vec<u8>)>,
-    /// The caller that waits for a file to be loaded, and the offset that it asked for. Only a
+    /// The caller that waits for a read from the disk, and the offset that it asked for. Only a
     /// backup that is `Ready` has one.
     pending_read: Option<(Caller, u64)>,
 }
@@ -78,16 +83,40 @@ impl BackupFiles {
     }
 }
 
+/// A backup's complete snapshot.
+enum Snapshot {
+    Memory(OutgoingSnapshot),
+    File(SnapshotFile),
+}
+
+impl Snapshot {
+    fn point(&self) -> Point {
+        match self {
+            Snapshot::Memory(snapshot) => snapshot.point(),
+            Snapshot::File(file) => file.point,
+        }
+    }
+
+    fn total(&self) -> u64 {
+        match self {
+            Snapshot::Memory(snapshot) => snapshot.total(),
+            Snapshot::File(file) => file.total,
+        }
+    }
+}
+
 enum BackupState {
     /// The backup waits for its read barrier.
     Asked { caller: Caller, barrier: ReadBarrier },
-    /// The backup's snapshot is being made, or will start once another snapshot has finished. It
+    /// The backup's snapshot is being made in memory, or will start once another has finished. It
     /// must cover at least log index `from`.
     Making { caller: Caller, from: Index },
+    /// Like `Making`, for a snapshot file.
+    Saving { caller: Caller, saving: Saving },
     /// The snapshot is complete, and the backup waits until these pages have been written to files.
-    AwaitingFiles { caller: Caller, snapshot: OutgoingSnapshot, pages: Vec<u64> },
+    AwaitingFiles { caller: Caller, snapshot: Snapshot, pages: Vec<u64> },
     /// The backup can be read.
-    Ready { snapshot: OutgoingSnapshot, last_used_at: Time },
+    Ready { snapshot: Snapshot, last_used_at: Time },
 }
 
 impl Backup {
@@ -96,6 +125,7 @@ impl Backup {
         match &mut self.state {
             BackupState::Asked { caller: waiting, .. }
             | BackupState::Making { caller: waiting, .. }
+            | BackupState::Saving { caller: waiting, .. }
             | BackupState::AwaitingFiles { caller: waiting, .. } => {
                 // A retry replaces the earlier request, which gets no reply.
                 step.shared.conns.abandon(core::mem::replace(waiting, caller));
@@ -124,12 +154,11 @@ impl Replica {
         matches!(&self.backup, Some(Backup { state: BackupState::Asked { .. }, .. }))
     }
 
-    /// The time at which an idle backup is dropped.
-    pub(in crate::shard) fn backup_ends_at(&self) -> Time {
-        match &self.backup {
-            Some(Backup { state: BackupState::Ready { last_used_at, .. }, .. }) => {
-                *last_used_at + IDLE_MAX
-            }
+    /// The time at which a backup asks for its file again, or is dropped as idle.
+    pub(in crate::shard) fn backup_wake_at(&self) -> Time {
+        match self.backup.as_ref().map(|backup| &backup.state) {
+            Some(BackupState::Ready { last_used_at, .. }) => *last_used_at + IDLE_MAX,
+            Some(BackupState::Saving { saving, .. }) => saving.review_at,
             _ => Time::MAX,
         }
     }
@@ -151,25 +180,42 @@ impl Replica {
             return self.redirect_to_leader(step, caller);
         }
 
-        // The whole snapshot will be in memory.
-        let needed = self.footprint().state();
-        let free = step.shared.rooms.own.host.memory_free;
-        if needed > free {
-            let text = alloc::format!(
-                "a backup of {} needs {} MiB of memory, and its leader has {} MiB free. Retry, lower the cache size, or raise --memory",
-                self.group.shard_name(),
-                needed.div_ceil(MIB),
-                free / MIB
-            );
-            return step.responder().busy(caller, &text);
-        }
+        let source = match self.backup_source(step) {
+            Ok(source) => source,
+            Err(why) => return step.responder().busy(caller, &why),
+        };
 
         assert!(self.backup.is_none(), "a group has one backup at a time");
         self.backup = Some(Backup {
             id,
+            source,
             state: BackupState::Asked { caller, barrier },
             files: BackupFiles::default(),
         });
+    }
+
+    /// Chooses where a backup's snapshot is kept, or explains why there is no room for it.
+    fn backup_source(&self, step: &Step<'_>) -> Result<SentFrom, String> {
+        let room = &step.shared.rooms.own;
+        let bytes = self.footprint().state();
+        let free = room.host.memory_free;
+
+        // On a tight disk, the shard's next snapshot would end a backup that reads the file.
+        let is_small = !room.is_large(bytes) && bytes <= free;
+        let has_only_memory = room.disk_spare() <= bytes && 2 * bytes <= free;
+
+        if !step.shared.wal.has_lost_files() {
+            Ok(if is_small || has_only_memory { SentFrom::Memory } else { SentFrom::File })
+        } else if bytes <= free {
+            Ok(SentFrom::Memory)
+        } else {
+            Err(alloc::format!(
+                "a backup of {} needs {} MiB of memory, because its leader's files were deleted, and {} MiB are free. Delete data that you do not need",
+                self.group.shard_name(),
+                bytes.div_ceil(MIB),
+                free / MIB
+            ))
+        }
     }
 
     /// Answers a client's request for the piece of the backup at `offset`.
@@ -188,8 +234,14 @@ impl Replica {
         *last_used_at = step.now;
 
         // A backup consists of the page files followed by the snapshot.
-        let Some(snapshot_offset) = offset.checked_sub(files.total_bytes()) else {
-            // The offset lies in a page file, which may have to be read from disk, so the request
+        let snapshot_offset = offset.checked_sub(files.total_bytes());
+        if snapshot_offset.is_some_and(|it| it >= snapshot.total()) {
+            return step.responder().error(caller, Code::BadMessage, Hint::NONE);
+        }
+
+        let (Snapshot::Memory(snapshot), Some(snapshot_offset)) = (snapshot, snapshot_offset)
+        else {
+            // The offset lies in a file, which may have to be read from disk, so the request
             // becomes pending. Only one can be pending, so an earlier one must retry.
             let earlier_read = files.pending_read.replace((caller, offset));
             if let Some((earlier_caller, _)) = earlier_read {
@@ -199,9 +251,7 @@ impl Replica {
             return self.advance_backup_pages(step);
         };
 
-        let Some(bytes) = snapshot.piece_at(snapshot_offset) else {
-            return step.responder().error(caller, Code::BadMessage, Hint::NONE);
-        };
+        let bytes = snapshot.piece_at(snapshot_offset).expect("a backup frees no piece");
         let piece_end = snapshot_offset + bytes.len() as u64;
         assert!(piece_end <= snapshot.total(), "a piece lies in its snapshot");
         let is_last = piece_end == snapshot.total();
@@ -224,16 +274,25 @@ impl Replica {
     #[cold]
     fn review_backup(&mut self, step: &mut Step<'_>) {
         let passed = self.barrier_test();
-        let Some(Backup { state, .. }) = &mut self.backup else { return };
-        match state {
-            BackupState::Asked { caller, barrier } => {
-                if passed(*barrier) {
-                    *state = BackupState::Making { caller: *caller, from: self.applied };
+        let Some(Backup { state, source, .. }) = &mut self.backup else { return };
+        if let BackupState::Asked { caller, barrier } = *state
+            && passed(barrier)
+        {
+            let from = self.applied;
+            *state = match source {
+                SentFrom::Memory => BackupState::Making { caller, from },
+                SentFrom::File => {
+                    BackupState::Saving { caller, saving: Saving::new(step.now, from) }
                 }
+            };
+        }
+
+        match state {
+            BackupState::Saving { .. } => self.request_backup_file(step),
+            BackupState::Ready { last_used_at, .. } if step.now >= *last_used_at + IDLE_MAX => {
+                self.drop_backup(step)
             }
-            BackupState::Making { .. } | BackupState::AwaitingFiles { .. } => {}
-            BackupState::Ready { last_used_at, .. } if step.now < *last_used_at + IDLE_MAX => {}
-            BackupState::Ready { .. } => self.drop_backup(step),
+            _ => self.give_up_kept_file_if_short(step),
         }
     }
 
@@ -245,7 +304,7 @@ impl Replica {
         snapshot: OutgoingSnapshot,
         pages: Vec<u64>,
     ) {
-        let Some(backup) = &mut self.backup else { return self.snapshots.discard(snapshot) };
+        let Some(backup) = &self.backup else { return self.snapshots.discard(snapshot) };
         let BackupState::Making { caller, from } = backup.state else {
             return self.snapshots.discard(snapshot);
         };
@@ -255,21 +314,34 @@ impl Replica {
             return self.snapshots.discard(snapshot);
         }
 
-        let index = snapshot.index();
-        let bytes = snapshot.total();
+        self.on_backup_snapshot(step, caller, Snapshot::Memory(snapshot), pages);
+    }
+
+    /// Goes on with the page files, now that the backup has its snapshot.
+    fn on_backup_snapshot(
+        &mut self,
+        step: &mut Step<'_>,
+        caller: Caller,
+        snapshot: Snapshot,
+        pages: Vec<u64>,
+    ) {
+        let (index, bytes) = (snapshot.point().index, snapshot.total());
         step.effects.notes.push(Note::BackupMade { group: self.group, index, bytes });
+
+        let backup = self.backup.as_mut().expect("it has waited for the snapshot");
         backup.state = BackupState::AwaitingFiles { caller, snapshot, pages };
         self.advance_backup_pages(step);
     }
 
-    /// Continues a backup that is waiting for page files: either for all of them to be written, or
-    /// for the one that the client has asked for to be read.
+    /// Continues a backup that is waiting for files: either for all pages to be written, or for the
+    /// file that the client has asked for to be read.
     pub(in crate::shard) fn advance_backup_pages(&mut self, step: &mut Step<'_>) {
         let Some(backup) = &self.backup else { return };
         match backup.state {
             BackupState::AwaitingFiles { .. } => self.lay_out_backup_files(step),
             BackupState::Ready { .. } => self.answer_from_backup_file(step),
-            BackupState::Asked { .. } | BackupState::Making { .. } => {}
+            BackupState::Asked { .. } | BackupState::Making { .. } | BackupState::Saving { .. } => {
+            }
         }
     }
 
@@ -299,12 +371,14 @@ impl Replica {
         }
     }
 
-    /// Answers the pending request for a piece of a page file, if there is one. If that file is not
-    /// in memory, starts to read it instead, and the request stays pending.
+    /// Answers the pending request for a piece of a file, if there is one. If that piece is not in
+    /// memory, starts to read it instead, and the request stays pending.
     fn answer_from_backup_file(&mut self, step: &mut Step<'_>) {
         let Some(Backup { files, .. }) = &mut self.backup else { return };
         let Some((caller, offset)) = files.pending_read else { return };
-        let (page, bytes_left) = files.at(offset).expect("it lies before the snapshot");
+        let Some((page, bytes_left)) = files.at(offset) else {
+            return self.read_backup_piece(step);
+        };
         let Some((_, file)) = files.open.as_ref().filter(|(open, _)| *open == page) else {
             return self.pages.read(step, self.group, page, FileWork::Lend);
         };
@@ -352,7 +426,10 @@ impl Replica {
     pub(in crate::shard) fn end_backup(&mut self, step: &mut Step<'_>) {
         self.refuse_backup(step);
         if let Some(Backup {
-            state: BackupState::Making { caller, .. } | BackupState::AwaitingFiles { caller, .. },
+            state:
+                BackupState::Making { caller, .. }
+                | BackupState::Saving { caller, .. }
+                | BackupState::AwaitingFiles { caller, .. },
             ..
         }) = self.backup
         {
@@ -366,10 +443,18 @@ impl Replica {
         if let Some((caller, _)) = files.pending_read {
             step.responder().error(caller, Code::BackupGone, Hint::NONE);
         }
-        if let BackupState::Ready { snapshot, .. } | BackupState::AwaitingFiles { snapshot, .. } =
+
+        let (BackupState::Ready { snapshot, .. } | BackupState::AwaitingFiles { snapshot, .. }) =
             state
-        {
-            self.snapshots.discard(snapshot);
+        else {
+            return;
+        };
+        match snapshot {
+            Snapshot::Memory(snapshot) => self.snapshots.discard(snapshot),
+            Snapshot::File(file) if file.is_replaced => {
+                step.effects.drops.push((self.group, file.point.index));
+            }
+            Snapshot::File(_) => {}
         }
     }
 }
@@ -378,7 +463,7 @@ impl Replica {
 fn reply_ready(
     step: &mut Step<'_>,
     caller: Caller,
-    snapshot: &OutgoingSnapshot,
+    snapshot: &Snapshot,
     files: &BackupFiles,
     cache_bytes_max: u64,
 ) {

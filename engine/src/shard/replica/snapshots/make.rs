@@ -35,8 +35,12 @@ pub(super) struct Making {
     piece: Vec<u8>,
     /// The total size of the snapshot pieces completed so far, in bytes.
     completed_bytes: u64,
+    /// True if a backup will read the snapshot, from memory or from the disk.
+    is_for_backup: bool,
     /// For a backup: the pages that the snapshot refers to.
     pages: Vec<u64>,
+    /// For a backup from the disk: the checksum of the pieces completed so far.
+    sum: u32,
 }
 
 impl Making {
@@ -71,16 +75,20 @@ impl Snapshots {
             pieces: Vec::new(),
             piece: Vec::new(),
             completed_bytes: 0,
+            is_for_backup: goal == Goal::Backup,
             pages: Vec::new(),
+            sum: 0,
         });
     }
 }
 
 impl Replica {
-    /// Starts a snapshot of the applied state, so that the WAL can free older entries. False if the
-    /// last snapshot has that state and is intact, or if one is in progress.
+    /// Starts a snapshot of the applied state, so that the WAL can free older entries. False if one
+    /// is in progress, or if the last one has that state, is intact, and no backup needs a new one.
     pub fn make_snapshot(&mut self) -> bool {
-        let is_needed = self.applied > self.snapshots.durable() || self.snapshots.is_damaged;
+        let is_needed = self.applied > self.snapshots.durable()
+            || self.snapshots.is_damaged
+            || self.is_backup_file_due();
         let is_busy = self.snapshots.is_busy() || self.snapshots.making.is_some();
         if !is_needed || self.is_unloaded || is_busy {
             return false;
@@ -102,6 +110,10 @@ impl Replica {
             match making.goal {
                 Goal::Followers | Goal::Backup | Goal::Seed => making.pieces.push(bytes),
                 Goal::Disk => {
+                    if making.is_for_backup {
+                        making.sum = wire::crc::append(making.sum, &bytes);
+                    }
+
                     // Once the snapshot is done, `completed_bytes` is its total size.
                     let piece_end = offset + bytes.len() as u64;
                     let is_last =
@@ -130,11 +142,16 @@ impl Replica {
 
     /// Passes a complete snapshot on to whatever it was made for.
     fn finish_making(&mut self, step: &mut Step<'_>, making: Making, point: Point) {
-        let Making { goal, pieces, completed_bytes: total, pages, .. } = making;
+        let Making { goal, pieces, completed_bytes: total, is_for_backup, pages, sum, .. } = making;
         let snapshot = OutgoingSnapshot { point, pieces, total };
 
         match goal {
-            Goal::Disk => self.on_all_pieces_queued(step, point, total),
+            Goal::Disk => {
+                self.on_all_pieces_queued(step, point, total);
+                if is_for_backup {
+                    self.on_backup_file_written(point, total, sum, pages);
+                }
+            }
             Goal::Backup => self.backup_made(step, snapshot, pages),
             Goal::Seed => self.seed_made(snapshot),
             Goal::Followers => {
@@ -188,6 +205,8 @@ impl Replica {
                 if serves_followers {
                     self.keep_later_entries_for_followers();
                 }
+
+                making.is_for_backup = self.is_backup_file_due();
                 self.request_page_files(making);
                 Plan { point: applied_point, is_for_other_replica: serves_followers }
             }
@@ -215,7 +234,7 @@ impl Replica {
     fn request_page_files(&mut self, making: &mut Making) {
         let Some(bodies) = self.state.bodies() else { return };
         self.pages.save_below(bodies.open_page());
-        if making.goal == Goal::Backup {
+        if making.is_for_backup {
             making.pages = bodies.pages_from(0).collect();
             self.pages.backup_below = bodies.open_page();
         }

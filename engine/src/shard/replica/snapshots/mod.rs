@@ -95,7 +95,7 @@ pub struct Snapshots {
     discarded_states: Vec<State>,
 }
 
-/// The source of a snapshot for followers.
+/// The source of a snapshot for followers, or for a backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SentFrom {
     File,

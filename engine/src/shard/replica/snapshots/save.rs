@@ -166,19 +166,24 @@ impl Replica {
         assert!(previous_index <= index, "a newer snapshot replaces an older one");
         self.snapshots.is_damaged = false;
 
-        self.delete_older_file(step, previous_index);
+        self.release_older_file(step, previous_index);
         self.raft.snapshot_made(index, term);
         self.end_wait_for_file(step);
+        self.on_backup_file_durable(step, point);
 
         // A complete snapshot from the leader may have waited for this one.
         self.install_if_complete();
     }
 
-    /// Deletes the file of the snapshot that was durable before the current one, if there is one.
-    /// If their indexes are equal, a damaged snapshot was written again under the same name, so
-    /// that file is the new one and stays.
-    fn delete_older_file(&self, step: &mut Step<'_>, previous_index: Index) {
-        if previous_index > Index::ZERO && previous_index < self.snapshots.durable() {
+    /// Deletes the file of the snapshot that was durable before the current one, unless a backup
+    /// still reads it.
+    fn release_older_file(&mut self, step: &mut Step<'_>, previous_index: Index) {
+        if previous_index == self.snapshots.durable() {
+            // The snapshot was written again under the same name, and its bytes may differ.
+            if !self.snapshots.is_in_memory() {
+                self.raft.withdraw_offer();
+            }
+        } else if previous_index > Index::ZERO && !self.hand_file_to_backup(step, previous_index) {
             step.effects.drops.push((self.group, previous_index));
         }
     }

@@ -27,6 +27,8 @@ use wire::{Call, Header, Kind};
 pub(in crate::world) const BACKUP_CLIENT: u32 = 901;
 /// One seed in this many takes backups.
 const BACKUPS_ONE_IN: u64 = 4;
+/// The size of the pieces in which a snapshot is restored. It splits configurations and rows.
+const RESTORED_PIECE: usize = 61;
 
 /// The state of the backup actor.
 pub(in crate::world) struct Backups {
@@ -226,12 +228,19 @@ impl World {
         while restore_plan.shards < modulus.max(group.0) {
             restore_plan.shards *= 2;
         }
-        let made = restore_plan.group(group, bytes, &carried).map_err(named)?;
+        let mut decoder = restore_plan.decoder(group);
+        bytes.chunks(RESTORED_PIECE).try_for_each(|piece| decoder.feed(piece)).map_err(named)?;
+        let made = decoder.finish(&carried).map_err(named)?;
         if let Some(messages) = made.lost.first() {
             return Err(format!("a backup of group {group} lacks the bodies of {messages}"));
         }
+        let mut snapshot = Vec::new();
+        let Ok(()) = made.write(|piece| {
+            snapshot.extend_from_slice(piece);
+            Ok::<_, !>(())
+        });
         let (Some(shard), Some(origin), Some(state)) =
-            (group.shard(), origin, Restoration::state(&made.snapshot))
+            (group.shard(), origin, Restoration::state(&snapshot))
         else {
             return Ok(());
         };
