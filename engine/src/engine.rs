@@ -31,7 +31,7 @@ use crate::budget::ledger::Ledger;
 use crate::effects::{Effects, PageJob};
 use crate::entry;
 use crate::health::{Ailment, Monitor};
-use crate::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Position};
+use crate::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Position, RestoreMark};
 use crate::level::{Kinds, Level};
 use crate::limits::PAUSE_MIN;
 use crate::machine::Slice;
@@ -157,10 +157,11 @@ pub struct InitialMember {
 impl EngineConfig {
     /// Returns this data directory's incarnation (its random id), if
     /// [`EngineConfig::initial_members`] lists it. Only then may the engine create its initial Raft
-    /// groups. Returns `None` for a node that joined later or lost its directory, and for an engine
-    /// that was rebuilt after damage.
+    /// groups. Returns `None` for a node that joined later or lost its directory, for an engine
+    /// that was rebuilt after damage, and for a node whose groups come from a backup.
     pub fn initial_member_incarnation(&self) -> Option<Incarnation> {
-        self.bootstrap_incarnation().filter(|founded| *founded == self.incarnation)
+        let is_restored = RestoreMark::of(self.incarnation).is_some();
+        self.bootstrap_incarnation().filter(|founded| *founded == self.incarnation && !is_restored)
     }
 
     /// Returns the incarnation that this node had when the cluster was founded, or `None` if it was

@@ -1,6 +1,7 @@
 //! Identifiers, as newtypes so that they cannot be mixed up.
 
 use core::fmt;
+use wire::bytes::{put_u32_at, u32_at};
 
 /// A node's id, starting at 1. It is stored in the node's configuration and its manifest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -89,6 +90,30 @@ pub struct Incarnation(pub [u8; 16]);
 impl Incarnation {
     /// A placeholder that is never the incarnation of a real data directory or replica.
     pub const NONE: Incarnation = Incarnation([0; 16]);
+}
+
+/// The checksum of the backup that a node restores, as [part of its
+/// incarnation](crate::cluster::restoring).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RestoreMark(pub u32);
+
+impl RestoreMark {
+    const MAGIC: &[u8; 4] = b"RSTR";
+
+    /// The mark of a data directory that was created for a restore.
+    pub fn of(incarnation: Incarnation) -> Option<RestoreMark> {
+        incarnation
+            .0
+            .starts_with(Self::MAGIC)
+            .then(|| RestoreMark(u32_at(&incarnation.0, Self::MAGIC.len())))
+    }
+
+    /// Puts the mark on a random incarnation.
+    pub fn put_on(self, Incarnation(mut bytes): Incarnation) -> Incarnation {
+        bytes[..Self::MAGIC.len()].copy_from_slice(Self::MAGIC);
+        put_u32_at(&mut bytes, Self::MAGIC.len(), self.0);
+        Incarnation(bytes)
+    }
 }
 
 /// A cluster's random id, generated at bootstrap. It is all zeros until then.

@@ -57,6 +57,102 @@ fn a_cluster_made_of_a_backup_has_what_was_acknowledged_and_gives_no_number_twic
     check_keys(&client, &acknowledged, issued);
 }
 
+/// Stops all nodes, and empties their data directories.
+fn lose_everything(cluster: &mut Nodes) {
+    cluster.kill_all();
+    (1..=cluster.nodes().len() as u32)
+        .for_each(|node| cluster.lose_disk(node).expect("it is lost"));
+}
+
+#[test]
+fn five_nodes_start_from_one_backup_and_each_restores_only_its_shards() {
+    let mut cluster = Setup::replicated(5).shards(SHARDS).cores(2).start();
+    let before = Before::make(&cluster, &cluster.client());
+    let load = Load::start(&cluster);
+    load.wait_for_keys(100);
+    let (file, acknowledged) = (cluster.data_dir().join("tercet.backup"), load.versions());
+    done(&cluster, &["backup", &text(&file)]);
+    let issued = load.end();
+
+    lose_everything(&mut cluster);
+    let flags = ["--restore-from", &text(&file), "--state-check-ms", "1000"];
+    (1..=5).for_each(|node| cluster.spawn(node, &flags).expect("a node starts"));
+    (1..=5).for_each(|node| _ = cluster.wait_ready(node).expect("it has restored its shards"));
+
+    let restored_groups = |node| {
+        let log = cluster.log(node);
+        let (_, rest) = log.rsplit_once(" replicas=").expect("the log reports the restore");
+        rest.split(' ').next().and_then(|it| it.parse::<u32>().ok()).expect("it is a number")
+    };
+    assert_eq!((1..=5).map(restored_groups).sum::<u32>(), 3 * (SHARDS + 1));
+
+    let client = cluster.client();
+    before.check(&cluster, &client, issued);
+    check_keys(&client, &acknowledged, issued);
+    let is_checked = |group: &serde_json::Value| group["checked_index"].as_u64() > Some(0);
+    cluster.await_groups("the replicas are compared", SHARDS + 1, is_checked);
+    assert_eq!(cluster.diverged(), [].into());
+
+    // The flag may stay, and a restart keeps what was written since.
+    let version = client.cache().put("later", "value").wait().expect("a put is acknowledged");
+    cluster.kill_all();
+    (1..=5).for_each(|node| cluster.spawn(node, &flags).expect("a node starts"));
+    let later = client.cache().get("later").wait().expect("a get is answered");
+    assert_eq!(later.map(|it| it.version), Some(version));
+}
+
+#[test]
+fn no_cluster_is_founded_until_all_initial_members_have_the_same_backup() {
+    let mut cluster = Setup::replicated(3).start();
+    let [older, newer] = ["older", "newer"].map(|name| {
+        cluster.client().cache().put("key", name).wait().expect("a put is acknowledged");
+        let file = text(&cluster.data_dir().join(name));
+        done(&cluster, &["backup", &file]);
+        file
+    });
+
+    lose_everything(&mut cluster);
+    (1..=2).for_each(|node| cluster.spawn(node, &["--restore-from", &newer]).expect("it starts"));
+    for (flags, says) in [
+        (&[][..], "node 3 (this node has --restore-from, and it has not)"),
+        (&["--restore-from", &older], "node 3 (it restores another backup"),
+    ] {
+        cluster.spawn(3, flags).expect("it starts");
+        cluster.await_log(1, says);
+        cluster.kill(3).expect("it is killed");
+    }
+
+    cluster.restart(3, &["--restore-from", &newer]).expect("the cluster is founded");
+    let entry = cluster.client().cache().get("key").wait().expect("a get is answered");
+    assert_eq!(entry.expect("the key is restored").value, &b"newer"[..]);
+}
+
+#[test]
+fn a_member_that_is_interrupted_after_the_bootstrap_serves_only_once_it_has_restored() {
+    let mut cluster = Setup::replicated(3).start();
+    cluster.client().cache().put("key", "value").wait().expect("a put is acknowledged");
+    let [file, copy] = ["tercet.backup", "copy"].map(|name| text(&cluster.data_dir().join(name)));
+    done(&cluster, &["backup", &file]);
+    std::fs::copy(&file, &copy).expect("the backup is copied");
+    lose_everything(&mut cluster);
+
+    // Node 3 verifies its copy, which is gone by the time that the cluster is founded.
+    cluster.spawn(3, &["--restore-from", &copy]).expect("it starts");
+    cluster.await_log(3, "waiting for node 1");
+    std::fs::remove_file(&copy).expect("the copy is removed");
+    (1..=2).for_each(|node| cluster.spawn(node, &["--restore-from", &file]).expect("it starts"));
+    cluster.await_log(3, "E124 ");
+    wait::until("node 3 exits", || cluster.check(3).is_err());
+
+    let refused = cluster.restart(3, &[]).expect_err("it must not start empty").to_string();
+    assert!(refused.contains("E158 "), "{refused}");
+
+    cluster.restart(3, &["--restore-from", &file]).expect("it finishes its restore");
+    cluster.kill(1).expect("a node dies, so that node 3 is needed");
+    let entry = cluster.client().cache().get("key").wait().expect("a get is answered");
+    assert_eq!(entry.expect("the key is restored").value, &b"value"[..]);
+}
+
 /// The state that the test creates in the cluster before it starts the write load.
 struct Before {
     /// The fencing token of a lock that is never released.

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`bootstrap`] | whether a starting node founds a cluster, joins one, waits or stops |
 //! | [`admission`] | which nodes a running member accepts as peers |
+//! | [`restoring`] | what initial members that start from a backup agree on |
 //! | [`roll_call`] | whom a running member calls, and what a called node does |
 //! | [`repair`] | whether a damaged engine is rebuilt from its peers, and in which steps |
 //! | [`regroup`] | how many engines a starting member has, and what their WALs contain after a change |
@@ -17,6 +18,7 @@ pub mod bootstrap;
 pub mod limits;
 pub mod regroup;
 pub mod repair;
+pub mod restoring;
 pub mod roll_call;
 #[cfg(test)]
 mod tests;

@@ -195,11 +195,11 @@ impl Meta {
 
     /// Builds the meta state of a new cluster that is restored from a backup of this state.
     ///
-    /// The new cluster has `node` as its only member. It keeps the access policy, the limits and
-    /// the replication factor. The cache size is cleared, so that the size in the new node's
-    /// manifest applies. The result counts as bootstrapped even if this state does not.
-    pub fn for_restore(&self, cluster: ClusterId, shards: u32, node: Node) -> Meta {
-        let nodes = BTreeMap::from([(node.node, node)]);
+    /// The new cluster has `members` as its nodes. It keeps the access policy, the limits and
+    /// the replication factor. The cache size is cleared, so that the size in the new nodes'
+    /// manifests applies. The result counts as bootstrapped even if this state does not.
+    pub fn for_restore(&self, cluster: ClusterId, shards: u32, members: &[Node]) -> Meta {
+        let nodes = members.iter().map(|node| (node.node, node.clone())).collect();
         let leader_zone = String::new();
         let settings = Settings { cache_total_bytes: 0, leader_zone, ..self.settings };
         let epoch = self.epoch + 1;
@@ -710,7 +710,7 @@ mod tests {
         let node = Node { node: id, incarnation, engines: 3, standing, address: "d:1".into() };
         for (meta, epoch) in [(bootstrapped(), 3), (Meta::new(), 0)] {
             assert_eq!(meta.epoch(), epoch);
-            let other = meta.for_restore(to, 12, node.clone());
+            let other = meta.for_restore(to, 12, core::slice::from_ref(&node));
             assert_eq!(
                 (other.cluster(), other.bootstrap_shards(), other.epoch()),
                 (to, 12, epoch + 1)
@@ -796,7 +796,7 @@ mod tests {
         assert_eq!((u32_at(&new, 4), Meta::restore(&new)), (4, Ok(meta.clone())));
         assert_eq!([Meta::epoch_of(&old), Meta::epoch_of(&new)], [Some(4), Some(6)]);
         let node = meta.node(NodeId(1)).unwrap().clone();
-        assert_eq!(meta.for_restore(ClusterId([9; 16]), 12, node).policy(), meta.policy());
+        assert_eq!(meta.for_restore(ClusterId([9; 16]), 12, &[node]).policy(), meta.policy());
     }
 
     #[test]

@@ -91,16 +91,17 @@ impl Decoder<'_> {
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
     pub fn finish(self, backup_pages: &BackupPages) -> Result<RestoredGroup, Corrupt> {
-        let Restoration { to, shards, times, ref node, source, .. } = *self.restoration;
+        let Restoration { to, shards, times, ref members, source, .. } = *self.restoration;
 
-        // The new snapshot begins with a Raft configuration whose only voter is the new node.
+        // The new snapshot begins with a Raft configuration of the new nodes.
         let mut start = Vec::new();
-        Configuration::of_voters([(node.node, node.incarnation)].into_iter()).encode(&mut start);
+        let voters = members.iter().filter(|it| self.restoration.is_placed_on(it.node, self.group));
+        Configuration::of_voters(voters.map(|it| (it.node, it.incarnation))).encode(&mut start);
 
         // The meta group has no shard number.
         let Some(shard) = self.group.shard() else {
             let meta = Meta::restore(state_of(&self.start)?)?;
-            meta.for_restore(to, shards, node.clone()).snapshot(&mut start);
+            meta.for_restore(to, shards, members).snapshot(&mut start);
             let (level, pages, lost) = Default::default();
             return Ok(RestoredGroup { start, machine: None, level, pages, lost });
         };
@@ -133,11 +134,6 @@ impl RestoredGroup {
     /// The meta group's state, which is also the member list of a manifest. `None` for a shard.
     pub fn meta_state(&self) -> Option<&[u8]> {
         Restoration::state(&self.start).filter(|_| self.machine.is_none())
-    }
-
-    /// The estimated memory of a shard's state, in bytes.
-    pub fn state_bytes(&self) -> u64 {
-        self.machine.as_ref().map_or(0, |machine| machine.footprint().state())
     }
 
     /// Passes the new snapshot to `write` in pieces.

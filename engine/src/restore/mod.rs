@@ -1,8 +1,8 @@
 //! Restores a backup as a new cluster, by converting each shard's snapshot.
 //!
-//! The new cluster has a new id, one node, and a multiple of the old number of shards. Each new
+//! The new cluster has a new id, new nodes, and a multiple of the old number of shards. Each new
 //! shard takes its locks, queues and cache keys from the snapshot of the one old shard that had
-//! them. Its log continues at that snapshot's index and term, with the new node as its only voter.
+//! them. Its log continues at that snapshot's index and term, with new nodes as its voters.
 //! [`crate::machine`] and [`crate::machine::meta`] convert the state itself.
 
 mod decoder;
@@ -11,10 +11,11 @@ pub mod merge;
 pub use decoder::{Decoder, RestoredGroup};
 
 use crate::engine::machine_config;
-use crate::ids::{ClusterId, GroupId};
+use crate::ids::{ClusterId, GroupId, NodeId};
 use crate::level::Level;
 use crate::machine::meta::{Meta, Node};
 use crate::machine::{self, BodyPage, Corrupt, PageUse, Times};
+use crate::placement::{Replicas, place};
 use crate::raft::Configuration;
 use crate::secret::Secret;
 use alloc::collections::BTreeMap;
@@ -40,8 +41,10 @@ pub struct Restoration {
     pub cache_bytes_max: u64,
     /// The times at which the backup was taken and is restored.
     pub times: Times,
-    /// The new cluster's only node.
-    pub node: Node,
+    /// The new cluster's nodes, in the order of their ids.
+    pub members: Vec<Node>,
+    /// The voters of each new group, from [`Source::place`].
+    pub placement: Vec<Replicas>,
     /// The secret key with which this process seeds its hash tables.
     pub secret: Secret,
 }
@@ -58,6 +61,8 @@ pub struct Source {
     pub layout: Layout,
     /// The cache budget of all shards together, in bytes.
     pub cache_total_bytes: u64,
+    /// The number of voters that a shard should have, or 0 if the settings have none yet.
+    pub replicas: u32,
 }
 
 impl Source {
@@ -90,7 +95,15 @@ impl Source {
             bootstrap_cache_bytes: head.cache_bytes_max,
             layout,
             cache_total_bytes,
+            replicas: meta.settings().replicas,
         })
+    }
+
+    /// Assigns the groups of a new cluster to its `nodes`. `replicas` applies if the backup has no
+    /// such setting.
+    pub fn place(&self, shards: u32, nodes: &[NodeId], replicas: usize) -> Vec<Replicas> {
+        let replicas = if self.replicas > 0 { self.replicas as usize } else { replicas };
+        place(shards + 1, nodes, replicas, Level::OLDEST)
     }
 
     /// Returns the minimum number of shards in a restored cluster. If the shard count was being
@@ -144,6 +157,18 @@ impl Restoration {
         let Some(shard) = source.shard() else { return alloc::vec![source] };
         let range = self.source.layout.range(shard);
         (0..self.shards).rev().filter(|it| range.leads_to(*it)).map(GroupId::of_shard).collect()
+    }
+
+    /// Returns the [successors](Restoration::successors) of which `node` has a replica.
+    pub fn own_successors(&self, node: NodeId, source: GroupId) -> Vec<GroupId> {
+        let mut groups = self.successors(source);
+        groups.retain(|group| self.is_placed_on(node, *group));
+        groups
+    }
+
+    /// True if `node` has a replica of the new `group`.
+    pub fn is_placed_on(&self, node: NodeId, group: GroupId) -> bool {
+        self.placement[group.0 as usize].nodes.contains(&node)
     }
 
     /// The configuration of the new cluster's state machines.

@@ -24,7 +24,8 @@ const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
 /// using `wire::bytes` would cost a function call per field.
 const CODEC_MAY: &[&str] = &["wire/src/bytes.rs", "wire/src/schema/layout.rs"];
 
-/// The paths that may use `unsafe`: the `node` crate, the checksum, and the one test that forks.
+/// The paths that may use `unsafe`: the `node` crate, the checksum, TLS's exit handler and its
+/// test, and the one test that forks.
 const UNSAFE_MAY: &[&str] = &[
     "tls/src/exit.rs",
     "tls/src/tests/exit.rs",

@@ -26,10 +26,11 @@ pub use roll_call::{RollCalls, is_member_at};
 
 use crate::host::clock;
 use crate::startup::Startup;
-use crate::storage::data_dir::{DataDir, DirError, Manifest, new_cluster};
+use crate::storage::data_dir::{DataDir, DirError, Manifest};
 use engine::cluster::bootstrap::{Bootstrap, BootstrapAction, BootstrapConfig, BootstrapError};
 use engine::cluster::{NodeDisk, PeerAddresses};
 use engine::effects::Outdated;
+use engine::ids::ClusterId;
 use engine::level::Level;
 use engine::time::{Duration, Time};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -83,6 +84,8 @@ pub struct JoinPlan<'a> {
     pub engines_asked: Option<u32>,
     /// The highest feature level that this node accepts.
     pub level_max: Level,
+    /// The id of the cluster, if this node founds one.
+    pub new_cluster: ClusterId,
     /// Set when the node is to stop.
     pub stop: &'a AtomicBool,
     /// The startup status, which reports the peers that the node is waiting for.
@@ -100,17 +103,15 @@ pub struct JoinPlan<'a> {
 /// level is too new, or the node is asked to stop.
 pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
     let JoinPlan { listener, dir, manifest, peers, advertised, level_max, stop, .. } = plan;
-    let JoinPlan { cache_bytes_asked, engines_asked, startup, security, .. } = plan;
+    let JoinPlan { cache_bytes_asked, engines_asked, new_cluster, startup, security, .. } = plan;
 
-    // This random id is used only if the node founds a cluster.
-    let new_cluster_id = new_cluster();
     let config = BootstrapConfig {
         peers,
         advertised,
         cache_bytes_asked,
         engines_asked,
         level_max,
-        new_cluster: new_cluster_id,
+        new_cluster,
     };
 
     let record = manifest.record();

@@ -130,7 +130,7 @@ EXIT CODES:
   71  the host lacks a requirement: kernel version, io_uring, locked memory, threads or open files
       (E132, E30x except E306)
       restore: the backup does not fit in memory (E156)
-  73  the data directory cannot be used (E10x, E11x, E12x, E133, E134, E136-E139, E306)
+  73  the data directory cannot be used (E10x, E11x, E12x, E133, E134, E136-E139, E158, E306)
       recover: no data was found, a majority is reachable, or --accept-loss is missing (E150-E152)
   74  a running node had an I/O error or met an unsupported feature level (E20x except E202)
       restore, recover: an I/O error (E127, E153)
@@ -455,6 +455,13 @@ settings! {
     /// with the lowest id, divided among the shards on a node]
     #[arg(long, env = "TERCET_CACHE_SIZE", value_name = "BYTES", help_heading = "Machine")]
     cache_size: Bytes,
+    /// A backup from which a new cluster starts. Every initial member needs the same file, and
+    /// restores its own shards. It is ignored once the node has data [default: none]
+    #[arg(long, env = "TERCET_RESTORE_FROM", value_name = "FILE", help_heading = "Machine")]
+    restore_from: PathBuf,
+    /// The age identity file whose key decrypts the backup in --restore-from [default: none]
+    #[arg(long, env = "TERCET_RESTORE_IDENTITY", value_name = "FILE", help_heading = "Machine")]
+    restore_identity: PathBuf,
 
     /// The node's memory budget for queues. 75% holds message metadata, at least 48 bytes per
     /// message; when that is full, pushes are refused. The other 25% holds message bodies; bodies
@@ -583,6 +590,10 @@ pub struct Config {
     pub has_segments_max: bool,
     /// The cache budget of one shard of a new cluster, in bytes; `None` derives it from `memory`.
     pub cache_bytes_max: Option<u64>,
+    /// The backup from which a new cluster starts.
+    pub restore_from: Option<PathBuf>,
+    /// The age identity file that decrypts it.
+    pub restore_identity: Option<PathBuf>,
     /// The memory budget for queues, in bytes; `None` derives it from `memory`.
     pub queue_memory: Option<u64>,
     /// The disk budget for queues, in bytes; `None` derives it from the size of the file system.
@@ -626,10 +637,9 @@ impl Config {
     /// Fills in the defaults, some of which depend on `host`, and validates the result.
     fn resolve_on(host: &Host, settings: Settings) -> Result<Config, ConfigError> {
         let security = SecurityConfig::resolve(&settings)?;
-        let mut warnings = Vec::from_iter(security.ignored());
+        let mut warnings = early_warnings(host, &settings, &security);
 
         // The defaults below are sized for the node's memory budget, not for the host's memory.
-        warnings.extend(host.files_in_memory());
         let memory = MemoryBudget::resolve(settings.memory, host.memory_bytes, &mut warnings)?;
         let budgeted_host = host.with_memory(memory.0);
 
@@ -680,6 +690,8 @@ impl Config {
             segments_max: settings.segments_max.unwrap_or(default_segments_max),
             has_segments_max: settings.segments_max.is_some(),
             cache_bytes_max: settings.cache_size.map(|b| b.0),
+            restore_from: settings.restore_from,
+            restore_identity: settings.restore_identity,
             queue_memory: settings.queue_memory.map(|b| b.0),
             queue_disk: settings.queue_disk.map(|b| b.0),
             election_timeout_min: millis_or(settings.election_timeout_min_ms, 150),
@@ -771,6 +783,8 @@ impl Config {
             segment_size: Some(Bytes(self.segment_bytes)),
             segments_max: Some(self.segments_max),
             cache_size: self.cache_bytes_max.map(Bytes),
+            restore_from: self.restore_from.clone(),
+            restore_identity: self.restore_identity.clone(),
             queue_memory: self.queue_memory.map(Bytes),
             queue_disk: self.queue_disk.map(Bytes),
             level_max: Some(self.level_max.0),
@@ -787,6 +801,16 @@ impl Config {
             ..self.security.settings()
         }
     }
+}
+
+/// The warnings that depend on no default: settings without an effect, and files in memory.
+fn early_warnings(host: &Host, settings: &Settings, security: &SecurityConfig) -> Vec<String> {
+    let mut warnings = Vec::from_iter(security.ignored());
+    if settings.restore_identity.is_some() && settings.restore_from.is_none() {
+        warnings.push("--restore-identity has no effect without --restore-from".into());
+    }
+    warnings.extend(host.files_in_memory());
+    warnings
 }
 
 /// The numbers of threads, engines and shards, as they are set or by default.

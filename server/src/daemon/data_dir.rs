@@ -7,7 +7,7 @@
 use super::LOG_TARGET;
 use super::failure::Failure;
 use crate::config::{Config, Wal};
-use engine::ids::ClusterId;
+use engine::ids::{ClusterId, Incarnation, RestoreMark};
 use node::storage::data_dir::{DataDir, DirError, Manifest, new_incarnation};
 use node::storage::wal::{Writer, trial};
 use std::path::Path;
@@ -18,8 +18,13 @@ use tracing::info;
 const CONFIGURED: &str = "configured";
 
 /// Creates the manifest of a new data directory, with a fresh incarnation and no cluster.
-pub(super) fn make(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
-    let manifest = blank_manifest(dir, config)?;
+pub(super) fn make(
+    dir: &DataDir,
+    config: &Config,
+    mark: Option<RestoreMark>,
+) -> Result<Manifest, Failure> {
+    let blank = blank_manifest(dir, config)?;
+    let manifest = Manifest { incarnation: with_mark(blank.incarnation, mark), ..blank };
     dir.write(&manifest)?;
 
     info!(
@@ -39,8 +44,10 @@ pub(super) fn adjust(
     dir: &DataDir,
     config: &Config,
     manifest: Manifest,
+    mark: Option<RestoreMark>,
 ) -> Result<Manifest, Failure> {
     let wanted = Manifest {
+        incarnation: with_mark(manifest.incarnation, mark),
         engines: config.engines,
         shards: config.shards,
         cache_bytes_max: config.cache_bytes(),
@@ -52,6 +59,15 @@ pub(super) fn adjust(
         dir.write(&wanted)?;
     }
     Ok(wanted)
+}
+
+/// Returns `incarnation` if it has this mark, and otherwise a new one that has.
+fn with_mark(mut incarnation: Incarnation, mark: Option<RestoreMark>) -> Incarnation {
+    while RestoreMark::of(incarnation) != mark {
+        let random = new_incarnation();
+        incarnation = mark.map_or(random, |mark| mark.put_on(random));
+    }
+    incarnation
 }
 
 /// Builds a manifest from the configuration, for a node that does not belong to a cluster yet.

@@ -85,7 +85,9 @@ impl Failure {
             }
             Failure::Restore(RestoreError::NoMemory { .. }) => EXIT_SYSTEM,
             Failure::Restore(RestoreError::NoDisk { .. }) => EXIT_DISK_FULL,
-            Failure::Restore(RestoreError::Dir(_)) => EXIT_CANNOT_CREATE,
+            Failure::Restore(RestoreError::Dir(_) | RestoreError::Unfinished { .. }) => {
+                EXIT_CANNOT_CREATE
+            }
             Failure::Restore(RestoreError::Write { why, .. }) if is_disk_full(why) => {
                 EXIT_DISK_FULL
             }

@@ -6,6 +6,7 @@
 use super::LOG_TARGET;
 use super::data_dir::{adjust, make};
 use super::failure::Failure;
+use super::restore::Pending;
 use crate::config::Config;
 use crate::control::{self, ControlPlane, Stop};
 use crate::http::Port;
@@ -16,7 +17,7 @@ use node::bootstrap::{self, JoinError, JoinPlan};
 use node::host::environment;
 use node::mailbox::{CONTROL_MAILBOX_MAX, Inbox, Post, ToControl, mailbox};
 use node::startup::Startup;
-use node::storage::data_dir::{DataDir, Manifest};
+use node::storage::data_dir::{DataDir, Manifest, new_cluster};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -55,20 +56,14 @@ pub(super) struct Node {
 /// Locks the data directory, binds the ports, and waits until the node belongs to a cluster.
 /// Returns `None` if a stop is requested first.
 pub(super) fn join(
-    config: Config,
+    mut config: Config,
     guard: Guard,
     started: Instant,
 ) -> Result<Option<Node>, Failure> {
-    let lock_dir = || -> Result<_, Failure> {
-        let dir = DataDir::take(&config.data_dir, CODEC)?;
-        let manifest = dir.read(config.node)?;
-        Ok((Arc::new(dir), manifest))
-    };
-
     // Lock an existing directory before binding the ports. If the node is started twice, the error
     // then names the running process instead of a busy port. Create a new directory only after
     // binding, so that a busy port leaves no directory behind.
-    let existing = if DataDir::exists(&config.data_dir) { Some(lock_dir()?) } else { None };
+    let existing = if DataDir::exists(&config.data_dir) { Some(lock(&config)?) } else { None };
 
     let listener = bind("the data plane", "listen", config.listen)?;
     let http_listener = bind("HTTP", "http", config.http)?;
@@ -76,16 +71,12 @@ pub(super) fn join(
         config.resp.map(|address| bind("Redis clients", "resp", address)).transpose()?;
     let redis_address = redis_listener.as_ref().and_then(|it| it.local_addr().ok());
 
-    let (dir, stored_manifest) = match existing {
-        Some(locked) => locked,
-        None => lock_dir()?,
-    };
-    let prepared_manifest = prepare(&config, &dir, stored_manifest)?;
+    let (dir, stored_manifest) = existing.map_or_else(|| lock(&config), Ok)?;
 
     // Serve HTTP from now on, so that probes can report what the node is waiting for.
     let http_address = http_listener.local_addr().unwrap_or(config.http);
     let startup = Startup::default();
-    startup.set("it is contacting its peers to find its cluster");
+    startup.set("it prepares its data directory");
     let security = guard.tls().cloned();
     let (control, redis) =
         start_control(&config, http_listener, redis_listener, startup.clone(), guard)?;
@@ -95,6 +86,10 @@ pub(super) fn join(
     let stop = Stop::new(to_control.clone());
     watch_signals(&stop)?;
 
+    let restore = Pending::open(&mut config, &dir, stored_manifest.as_ref(), &startup)?;
+    let prepared_manifest = prepare(&config, &dir, stored_manifest, restore.as_ref())?;
+
+    startup.set("it is contacting its peers to find its cluster");
     let data_address = listener.local_addr().map_err(|e| Failure::Join(JoinError::Listen(e)))?;
     let advertised = config.advertised(data_address);
     let plan = JoinPlan {
@@ -106,14 +101,19 @@ pub(super) fn join(
         cache_bytes_asked: config.cache_bytes_max,
         engines_asked: config.engines_asked,
         level_max: config.level_max,
+        new_cluster: restore.as_ref().map_or_else(new_cluster, Pending::new_cluster),
         stop: stop.flag(),
         startup: startup.clone(),
         security: security.clone(),
     };
-    let manifest = match bootstrap::join_cluster(plan) {
+    let mut manifest = match bootstrap::join_cluster(plan) {
         Err(JoinError::Stopped) => return Ok(None),
         joined => joined.map_err(Failure::Join)?,
     };
+
+    if let Some(restore) = restore {
+        manifest = restore.finish(&config, &dir, manifest, &startup)?;
+    }
 
     super::ignored::warn_of_flags(&config, &manifest);
     startup.set("it reads its write-ahead logs and snapshots");
@@ -136,16 +136,34 @@ pub(super) fn join(
     }))
 }
 
-/// Creates or adjusts the manifest, and checks that the directory may be served in the configured
-/// security mode.
-fn prepare(config: &Config, dir: &DataDir, found: Option<Manifest>) -> Result<Manifest, Failure> {
-    let manifest = match found {
-        Some(manifest) if manifest.has_cluster() => manifest,
-        Some(manifest) => adjust(dir, config, manifest)?,
-        None => make(dir, config)?,
-    };
-    super::security_mode::enforce(&config.security, dir, &manifest)?;
-    Ok(manifest)
+/// Locks the data directory and reads its manifest, if it has one. Checks that the directory may be
+/// served in the configured security mode.
+fn lock(config: &Config) -> Result<(Arc<DataDir>, Option<Manifest>), Failure> {
+    let dir = DataDir::take(&config.data_dir, CODEC)?;
+    let manifest = dir.read(config.node)?;
+    if let Some(manifest) = &manifest {
+        super::security_mode::enforce(&config.security, &dir, manifest)?;
+    }
+    Ok((Arc::new(dir), manifest))
+}
+
+/// Creates or adjusts the manifest.
+fn prepare(
+    config: &Config,
+    dir: &DataDir,
+    found: Option<Manifest>,
+    restore: Option<&Pending>,
+) -> Result<Manifest, Failure> {
+    let mark = restore.map(|it| it.mark);
+    match found {
+        Some(manifest) if manifest.has_cluster() => Ok(manifest),
+        Some(manifest) => adjust(dir, config, manifest, mark),
+        None => {
+            let manifest = make(dir, config, mark)?;
+            super::security_mode::enforce(&config.security, dir, &manifest)?;
+            Ok(manifest)
+        }
+    }
 }
 
 fn watch_signals(stop: &Stop) -> Result<(), Failure> {

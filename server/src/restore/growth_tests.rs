@@ -5,6 +5,7 @@ use super::*;
 use crate::manifest::CODEC;
 use engine::engine::machine_config;
 use engine::entry::kind;
+use engine::ids::NodeId;
 use engine::level::Level;
 use engine::machine::meta::Meta;
 use engine::machine::{BodyPage, Cut, Machine, PageEvent, QueueRoom, range_payload};
@@ -190,7 +191,8 @@ fn the_shards_must_fit_in_memory_together() {
     let [first, second] = [0, 1].map(|at| shards[at].footprint().queues);
     let backup = Backup::open(&backup_of(temp.path(), shards), &[]).unwrap();
 
-    let refused = backup.check_memory(first + second).unwrap_err();
+    let alone = Share { shards: 2, node: NodeId(1), nodes: &[NodeId(1)] };
+    let refused = backup.check_memory(first + second, &alone).unwrap_err();
     assert!(refused.to_string().starts_with("E156 "), "{refused}");
-    backup.check_memory(MIB).unwrap();
+    backup.check_memory(1 << 20, &alone).unwrap();
 }

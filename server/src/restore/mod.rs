@@ -1,49 +1,52 @@
-//! `tercetd restore`: creates the data directory of a new single-node cluster from a backup.
-//! [`recover`] makes such a backup from a surviving node.
+//! Writes a node's part of a new cluster from a backup. `tercetd restore` creates a cluster of one
+//! node, and with `--restore-from` all initial members start from the backup. [`recover`] makes
+//! such a backup from a surviving node.
 //!
 //! # How it works
 //!
 //! 1. [`Backup::open`] reads and validates the whole file before anything is written.
-//! 2. [`Backup::check_memory`] decodes each state, and checks that the node can hold them all.
-//! 3. [`DataDir::begin_restore`] marks an empty directory as being restored.
-//! 4. [`Backup::restore`] checks the free disk space, and reads the file again. Each snapshot is
-//!    converted for the new cluster ([`Restoration`]) and saved. Each engine's WAL is then created
-//!    with its replicas and snapshots. An empty batch follows them as proof of their sync, so that
-//!    a damaged WAL cannot be mistaken for one that was never written.
-//! 5. The manifest is written. This is the commit point: before it the directory is refused, and
-//!    after it the node starts normally.
+//! 2. [`Backup::check_memory`] decodes the node's shards, and checks that it can hold them all.
+//!    [`Backup::check_disk`] does the same for their files.
+//! 3. [`Backup::write`] reads the file again. Each snapshot is converted for the new cluster
+//!    ([`Restoration`]) and saved. Each engine's WAL is then created with its replicas and
+//!    snapshots. An empty batch follows them as proof of their sync, so that a damaged WAL cannot
+//!    be mistaken for one that was never written.
+//! 4. The manifest is written with the member list. Before that no engine starts from the
+//!    directory, and afterwards the node starts normally.
 //!
 //! Only one group's decoded state is in memory at a time. Snapshots are streamed, and pages of
 //! message bodies are copied one by one.
 //!
 //! # Invariants
 //!
-//! - A crash leaves either a complete directory, or one without a manifest, which no node starts
-//!   from and the next restore clears.
-//! - The new cluster's id is random, so no client or node mistakes it for the old cluster.
+//! - A crash leaves either a complete directory, or one that the next restore clears.
+//! - The new cluster has a new id, so no client or node mistakes it for the old cluster.
 
+mod fit;
 pub mod recover;
 mod sections;
 mod shards;
 mod source;
 
+pub use fit::Share;
+
+use crate::config::REPLICATION;
+use engine::cluster::PeerAddresses;
 use engine::engine::InitialMember;
-use engine::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
+use engine::ids::{ClusterId, GroupId, Incarnation, Index, RestoreMark, Term};
 use engine::machine::meta::{Node, Standing};
 use engine::machine::{Corrupt, Times};
 use engine::restore::{Restoration, Source};
 use engine::wal::high_water_mark::HighWaterMark;
 use engine::wal::{Closing, Record, SEGMENTS_MIN, Wal, WalConfig, WalError, Write};
-use node::host::environment::{disk_free_bytes, random_secret, random_seed};
-use node::storage::data_dir::{DataDir, DirError, Manifest, new_cluster, new_incarnation};
+use node::host::environment::{random_secret, random_seed};
+use node::storage::data_dir::{DataDir, DirError, Manifest, new_cluster};
 use node::storage::files::sync_dir;
 use node::storage::wal::{high_water, segments};
 use node::storage::{pages, snapshots};
-use sections::Piece;
 use shards::{EngineDirs, GroupSaver};
 use std::fs::OpenOptions;
 use std::io::{self, Read};
-use std::mem::take;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -53,7 +56,6 @@ use wire::topology::engine_of_group;
 
 /// The size of each read from a backup file, in bytes.
 const READ_BYTES: usize = 1 << 20;
-const MIB: u64 = 1 << 20;
 
 /// An error of `tercetd restore`.
 #[derive(Debug, thiserror::Error)]
@@ -94,7 +96,7 @@ pub enum RestoreError {
     },
     /// The node could not load the state.
     #[error(
-        "E156 the backup {file:?} does not fit in {memory_mib} MiB of memory: its state needs over {state_mib} MiB, and may take 7/8 of a node's memory. Restore it on a larger machine, and pass the --memory that the node will run with"
+        "E156 the backup {file:?} does not fit in {memory_mib} MiB of memory: this node's shards need over {state_mib} MiB, and may take 7/8 of it. Start more nodes with --restore-from, or give this one more --memory"
     )]
     NoMemory {
         /// The path of the backup.
@@ -115,6 +117,16 @@ pub enum RestoreError {
         needed_mib: u64,
         /// The free space.
         free_mib: u64,
+    },
+    /// The node has founded a cluster from a backup that it is no longer given.
+    #[error(
+        "E158 {path:?} belongs to a cluster that was to start from a backup, but {what}. Start all initial members with the same --restore-from, --peers and --shards. To begin anew, empty the data directories of all of them"
+    )]
+    Unfinished {
+        /// The data directory.
+        path: PathBuf,
+        /// The reason why the restore cannot go on.
+        what: &'static str,
     },
     /// The data directory cannot be used for a restore.
     #[error(transparent)]
@@ -138,9 +150,8 @@ pub struct Backup {
     identities: Vec<PathBuf>,
     head: Head,
     source: Source,
-    /// The size of all sections, and of the largest one.
-    bytes: u64,
-    largest_bytes: u64,
+    /// The size of each section, by group.
+    section_bytes: Vec<u64>,
 }
 
 /// A restored group, with the log position of its snapshot.
@@ -160,21 +171,20 @@ impl Backup {
     pub fn open(file: &Path, identities: &[PathBuf]) -> Result<Backup, RestoreError> {
         // Keep only the file's head and the meta shard's section, which describe the old cluster.
         let mut head = None;
-        let (mut bytes, mut section_bytes, mut largest_bytes) = (0, 0, 0);
+        let mut section_bytes = Vec::new();
         let mut current_group = 0;
         let mut meta = Vec::new();
         read(file, identities, &mut |part| {
             match part {
                 Part::Head(it) => head = Some(it),
-                Part::Section(it) => current_group = it.group,
-                Part::Bytes(piece) => {
-                    bytes += piece.len() as u64;
-                    section_bytes += piece.len() as u64;
-                    if current_group == GroupId::META.0 {
-                        meta.extend_from_slice(piece);
-                    }
+                Part::Section(it) => {
+                    current_group = it.group;
+                    section_bytes.push(it.length);
                 }
-                Part::SectionEnd => largest_bytes = largest_bytes.max(take(&mut section_bytes)),
+                Part::Bytes(piece) if current_group == GroupId::META.0 => {
+                    meta.extend_from_slice(piece)
+                }
+                Part::Bytes(_) | Part::SectionEnd => {}
             }
             Ok(())
         })?;
@@ -183,7 +193,7 @@ impl Backup {
         let source =
             Source::of(&head, &meta).map_err(|why| undecodable(file, GroupId::META, why))?;
         let identities = identities.to_vec();
-        Ok(Backup { file: file.to_owned(), identities, head, source, bytes, largest_bytes })
+        Ok(Backup { file: file.to_owned(), identities, head, source, section_bytes })
     }
 
     /// The backup's header.
@@ -196,88 +206,45 @@ impl Backup {
         &self.source
     }
 
-    /// Decodes every shard's state, and checks that a node with `memory` bytes can load them all.
-    /// It stops as soon as they no longer fit.
-    ///
-    /// # Errors
-    /// [`RestoreError::NoMemory`], or the error of a state that cannot be decoded.
-    pub fn check_memory(&self, memory: u64) -> Result<(), RestoreError> {
-        let check = |state: u64| match state <= memory - memory / 8 {
-            true => Ok(()),
-            false => Err(RestoreError::NoMemory {
-                file: self.file.clone(),
-                memory_mib: memory / MIB,
-                state_mib: state / MIB,
-            }),
-        };
+    /// The checksum that is the same on all initial members of a new cluster that restore this
+    /// backup with equal results.
+    pub fn mark(&self, shards: u32, peers: &PeerAddresses) -> RestoreMark {
+        let Head { cluster, taken_us, .. } = self.head;
+        let facts =
+            (cluster, taken_us, &self.section_bytes, shards, peers, env!("CARGO_PKG_VERSION"));
+        RestoreMark(wire::crc::sum(format!("{facts:?}").as_bytes()))
+    }
 
-        // The size of a state depends on neither the node nor the cache's budget.
-        let node = Node {
-            node: NodeId(1),
-            incarnation: new_incarnation(),
-            engines: 1,
+    /// Returns the parameters of a restore into the cluster that `manifest` describes. The new
+    /// fencing tokens follow `now_us`, a Unix time in microseconds.
+    fn conversion(&self, manifest: &Manifest, now_us: u64) -> Restoration {
+        let member = |it: &InitialMember| Node {
+            node: it.node,
+            incarnation: it.incarnation,
+            engines: manifest.engines,
             standing: Standing::In,
-            address: String::new(),
+            address: it.address.clone(),
         };
-        let conversion = self.conversion(node, self.source.shards_min(), self.head.cache_bytes_max);
+        let members = Vec::from_iter(manifest.initial_members.iter().map(member));
+        let nodes = Vec::from_iter(members.iter().map(|it| it.node));
 
-        let mut decoder = None;
-        let mut earlier_bytes = 0;
-        sections::read(self, &mut |section, piece| {
-            let group = GroupId(section.group);
-            let undecodable = |why| undecodable(&self.file, group, why);
-            match piece {
-                Piece::Page(..) => Ok(()),
-                Piece::Snapshot(bytes) => {
-                    let decoder = decoder.get_or_insert_with(|| conversion.decoder(group));
-                    decoder.feed(bytes).map_err(undecodable)?;
-                    check(earlier_bytes + decoder.state_bytes())
-                }
-                Piece::End(pages) => {
-                    let decoder = decoder.take().expect("a snapshot precedes the end");
-                    earlier_bytes += decoder.finish(pages).map_err(undecodable)?.state_bytes();
-                    check(earlier_bytes)
-                }
-            }
-        })
-    }
-
-    /// Checks that the directory has room for the files of a cluster with this many shards.
-    fn check_disk(&self, dir: &DataDir, shards: u32) -> Result<(), RestoreError> {
-        // A group that is divided stays on the disk until its last part is written.
-        let is_divided = shards > self.source.layout.count();
-        let needed = self.bytes + if is_divided { self.largest_bytes } else { 0 };
-
-        match disk_free_bytes(dir.path()) {
-            Some(free) if free < needed => Err(RestoreError::NoDisk {
-                path: dir.path().to_owned(),
-                needed_mib: needed.div_ceil(MIB),
-                free_mib: free / MIB,
-            }),
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns the parameters of a restore, made now, into a new cluster of `node` alone.
-    fn conversion(&self, node: Node, shards: u32, cache_bytes_max: u64) -> Restoration {
-        let now_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
-        let now_us = u64::try_from(now_us).unwrap_or(u64::MAX);
         Restoration {
             from: ClusterId(self.head.cluster),
-            to: new_cluster(),
+            to: manifest.cluster,
             source: self.source,
-            shards,
-            cache_bytes_max,
+            shards: manifest.shards,
+            cache_bytes_max: manifest.cache_bytes_max,
             times: Times { taken_us: self.head.taken_us, now_us },
-            node,
+            members,
+            placement: self.source.place(manifest.shards, &nodes, REPLICATION),
             secret: random_secret(),
         }
     }
 
-    /// Restores the backup into a directory that [`DataDir::begin_restore`] has prepared, and
-    /// returns the written manifest. That manifest is based on `template`, which supplies the
-    /// node's identity, the new cache size, and a shard count that [`Source::can_become`] accepts.
-    /// `address` is the node's advertised address.
+    /// Restores the backup as a cluster of one node, into a directory that
+    /// [`DataDir::begin_restore`] has prepared, and returns the written manifest. `template`
+    /// supplies the node's identity, the new cache size, and a shard count that
+    /// [`Source::can_become`] accepts. `address` is the node's advertised address.
     ///
     /// # Errors
     /// [`RestoreError`] if the restore fails. No node will then start from the directory.
@@ -287,45 +254,56 @@ impl Backup {
         template: Manifest,
         address: String,
     ) -> Result<Manifest, RestoreError> {
-        self.check_disk(dir, template.shards)?;
+        let Manifest { node, incarnation, shards, .. } = template;
+        self.check_disk(dir, &Share { shards, node, nodes: &[node] })?;
 
-        let Manifest { node, incarnation, engines, shards, cache_bytes_max, .. } = template;
-        let member =
-            Node { node, incarnation, engines, standing: Standing::In, address: address.clone() };
-        let conversion = self.conversion(member, shards, cache_bytes_max);
-        let now_us = conversion.times.now_us;
+        let initial_members = vec![InitialMember { node, incarnation, address }];
+        let manifest = Manifest { cluster: new_cluster(), initial_members, ..template };
+        let manifest = self.write(dir, manifest, unix_us())?;
+        dir.end_restore()?;
+        Ok(manifest)
+    }
+
+    /// Writes one initial member's shards of the cluster that `manifest` describes, and then the
+    /// manifest with the member list. All members must pass the same `now_us`, the Unix time in
+    /// microseconds that the new fencing tokens follow.
+    ///
+    /// # Errors
+    /// [`RestoreError`] if the restore fails.
+    pub fn write(
+        &self,
+        dir: &DataDir,
+        manifest: Manifest,
+        now_us: u64,
+    ) -> Result<Manifest, RestoreError> {
         if now_us < self.head.taken_us {
             warn!(
                 "the backup's timestamp is ahead of this host's clock; fencing tokens continue from the backup's timestamp"
             );
         }
 
+        let conversion = self.conversion(&manifest, now_us);
         let failed = |why| RestoreError::Write { path: dir.path().to_owned(), why };
-        let engine_dirs = prepare_engine_dirs(dir, engines).map_err(failed)?;
-        let mut saver = GroupSaver::new(self, &conversion, &engine_dirs, &failed);
+        let engine_dirs = prepare_engine_dirs(dir, manifest.engines).map_err(failed)?;
+        let mut saver = GroupSaver::new(self, &conversion, manifest.node, &engine_dirs, &failed);
         sections::read(self, &mut |section, piece| saver.on_piece(section, piece))?;
 
         let GroupSaver { groups, meta_state, .. } = saver;
-        create_wals(dir, &engine_dirs, &template, &groups).map_err(failed)?;
+        create_wals(dir, &engine_dirs, &manifest, &groups).map_err(failed)?;
         sync_dir(dir.path()).map_err(failed)?;
 
-        // The manifest is the commit point, so it is written last.
-        let manifest = Manifest {
-            cluster: conversion.to,
-            initial_members: vec![InitialMember { node, incarnation, address }],
-            // A manifest stores the member list as a snapshot of the meta shard's state.
-            nodes: meta_state,
-            ..template
-        };
+        // A manifest stores the member list as a snapshot of the meta shard's state. It completes
+        // the directory, so it is written last.
+        let manifest = Manifest { nodes: meta_state, ..manifest };
         dir.replace(&manifest).map_err(failed)?;
-        dir.end_restore()?;
 
         info!(
             from = %conversion.from,
             cluster = %conversion.to,
             groups = groups.len(),
+            replicas = groups.len(),
             shards = manifest.shards,
-            bytes = self.bytes,
+            bytes = self.section_bytes.iter().sum::<u64>(),
             age_s = now_us.saturating_sub(self.head.taken_us) / 1_000_000,
             dir = %dir.path().display(),
             "restored"
@@ -336,6 +314,12 @@ impl Backup {
     fn damaged(&self, what: &str) -> RestoreError {
         RestoreError::Damaged { file: self.file.clone(), what: what.to_owned() }
     }
+}
+
+/// The Unix time in microseconds.
+pub fn unix_us() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Builds the error for a snapshot that was read intact from the backup file but cannot be decoded.

@@ -1,4 +1,4 @@
-//! Saves the snapshots and pages of the new cluster's groups.
+//! Saves the snapshots and pages of a node's groups of the new cluster.
 //!
 //! One group of the backup may become several. So its snapshot is first copied into the data
 //! directory, and decoded from there once for each new group. Each new group keeps only the message
@@ -6,7 +6,7 @@
 
 use super::sections::Piece;
 use super::{Backup, RestoreError, SavedGroup, undecodable};
-use engine::ids::{GroupId, Index, Term};
+use engine::ids::{GroupId, Index, NodeId, Term};
 use engine::machine::BodyPage;
 use engine::restore::{BackupPages, Restoration, RestoredGroup};
 use node::storage::pages;
@@ -21,13 +21,14 @@ use wire::topology::engine_of_group;
 pub(super) struct GroupSaver<'a> {
     backup: &'a Backup,
     conversion: &'a Restoration,
+    node: NodeId,
     dirs: &'a EngineDirs,
     write_failed: &'a dyn Fn(io::Error) -> RestoreError,
     /// The copy of the current section's snapshot, once that has begun.
     copy: Option<Writing>,
     /// The new groups that are saved so far.
     pub groups: Vec<SavedGroup>,
-    /// The state of the new meta shard, once that group is saved.
+    /// The state of the new meta shard, which every node needs as its member list.
     pub meta_state: Vec<u8>,
 }
 
@@ -35,11 +36,12 @@ impl<'a> GroupSaver<'a> {
     pub(super) fn new(
         backup: &'a Backup,
         conversion: &'a Restoration,
+        node: NodeId,
         dirs: &'a EngineDirs,
         write_failed: &'a dyn Fn(io::Error) -> RestoreError,
     ) -> GroupSaver<'a> {
         let (groups, meta_state) = Default::default();
-        GroupSaver { backup, conversion, dirs, write_failed, copy: None, groups, meta_state }
+        GroupSaver { backup, conversion, node, dirs, write_failed, copy: None, groups, meta_state }
     }
 
     /// Handles the next piece of a section.
@@ -55,6 +57,11 @@ impl<'a> GroupSaver<'a> {
         };
         let dir = self.dirs.of(old.group);
 
+        let own = self.conversion.own_successors(self.node, old.group);
+        if own.is_empty() && old.group != GroupId::META {
+            return Ok(());
+        }
+
         match piece {
             Piece::Page(page, file) => {
                 pages::save(dir, old.group, page, file).map_err(self.write_failed)
@@ -64,8 +71,16 @@ impl<'a> GroupSaver<'a> {
                 let copy = self.copy.take().expect("a snapshot precedes the end");
                 copy.finish().map_err(self.write_failed)?;
 
-                let mut successors = self.conversion.successors(old.group).into_iter();
-                successors.try_for_each(|group| self.save_successor(&old, pages, group))
+                if old.group == GroupId::META {
+                    let meta = self.decode_copy(&old, pages, old.group)?;
+                    self.meta_state = meta.meta_state().unwrap_or_default().to_vec();
+                }
+                own.iter().try_for_each(|group| self.save_successor(&old, pages, *group))?;
+
+                match own.contains(&old.group) {
+                    true => Ok(()),
+                    false => self.dirs.remove_copies(&old, pages).map_err(self.write_failed),
+                }
             }
         }
     }
@@ -79,8 +94,8 @@ impl<'a> GroupSaver<'a> {
         copy.add(bytes)
     }
 
-    /// Saves the new `group`, which the backup's group `old` becomes. The last such group has the
-    /// old one's id, and its files replace the copies.
+    /// Saves the new `group`, which the backup's group `old` becomes. The one with the old group's
+    /// id comes last, because its files replace the copies.
     fn save_successor(
         &mut self,
         old: &SavedGroup,
@@ -91,9 +106,6 @@ impl<'a> GroupSaver<'a> {
         let restored = self.decode_copy(old, old_pages, group)?;
         for messages in &restored.lost {
             warn!(%group, shard = %group.label(), "{messages} are left out: no survivor had their bodies");
-        }
-        if let Some(state) = restored.meta_state() {
-            self.meta_state = state.to_vec();
         }
 
         // Shards may have been split in the old cluster, or by this restore.
@@ -171,6 +183,13 @@ impl EngineDirs {
             }
         }
         Ok(())
+    }
+
+    /// Removes the copies of a backup's group whose id has no replica on this node.
+    fn remove_copies(&self, old: &SavedGroup, old_pages: &BackupPages) -> io::Result<()> {
+        let dir = self.of(old.group);
+        old_pages.pages().into_iter().try_for_each(|page| pages::remove(dir, old.group, page))?;
+        snapshots::remove(dir, old.group, old.index)
     }
 
     /// Saves a group's snapshot after the page files that it refers to are durable.

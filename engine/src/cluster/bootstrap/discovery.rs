@@ -6,7 +6,7 @@ use crate::cluster::limits::ENGINES_MAX;
 use crate::cluster::roll_call::LISTEN_FOR;
 use crate::cluster::{NodeRecord, Origin};
 use crate::engine::InitialMember;
-use crate::ids::{ClusterId, Incarnation, NodeId};
+use crate::ids::{ClusterId, Incarnation, NodeId, RestoreMark};
 use crate::time::{Duration, Time};
 use alloc::format;
 use alloc::string::String;
@@ -186,7 +186,7 @@ impl Bootstrap {
     }
 
     /// Adds the hello of the peer `node` to `findings`. The peer is an obstacle only if its engine
-    /// count differs from this node's.
+    /// count or the backup that it restores differs from this node's.
     fn read_hello(&mut self, node: NodeId, hello: &PeerHello, findings: &mut Findings) {
         let cluster = ClusterId(hello.cluster);
         let has_cluster = cluster != ClusterId::NONE;
@@ -202,7 +202,21 @@ impl Bootstrap {
             let obstacle = self.reconcile_engines(node, hello.engines, prevailing, findings);
             findings.obstacles.push(obstacle);
         } else if !has_cluster {
-            findings.empty_peers.push((node, Incarnation(hello.incarnation)));
+            let incarnation = Incarnation(hello.incarnation);
+            match self.describe_other_restore(incarnation) {
+                Some(what) => findings.obstacles.push(format!("node {node} ({what})")),
+                None => findings.empty_peers.push((node, incarnation)),
+            }
+        }
+    }
+
+    /// Says how a peer differs from this node in what it restores, if it does.
+    fn describe_other_restore(&self, peer: Incarnation) -> Option<&'static str> {
+        match (RestoreMark::of(self.record.incarnation), RestoreMark::of(peer)) {
+            (own, theirs) if own == theirs => None,
+            (None, _) => Some("it has --restore-from, and this node has not"),
+            (_, None) => Some("this node has --restore-from, and it has not"),
+            _ => Some("it restores another backup, or has another version, --peers or --shards"),
         }
     }
 

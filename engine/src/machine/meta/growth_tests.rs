@@ -324,7 +324,7 @@ fn a_restored_cluster_keeps_its_limits_and_takes_the_cache_of_its_manifest() {
     let mut old = grown(3);
     set(&mut old, &[Change::LocksMax(5), Change::Replicas(1)]);
     split(&mut old, 6);
-    let mut meta = old.for_restore(ClusterId([2; 16]), 18, row(1));
+    let mut meta = old.for_restore(ClusterId([2; 16]), 18, &[row(1)]);
     let settings = meta.settings_or(&Settings { cache_total_bytes: GIB, ..bootstrap_settings() });
     apply(&mut meta, kind::META_SETTINGS, |out| settings.encode(out));
     assert_eq!(meta.settings(), &Settings { cache_total_bytes: GIB, ..old.settings().clone() });

@@ -3,7 +3,7 @@
 mod secured;
 
 use super::*;
-use crate::storage::data_dir::new_incarnation;
+use crate::storage::data_dir::{new_cluster, new_incarnation};
 use crate::storage::wal::Writer;
 use crate::testing::{CODEC, TempDir};
 use engine::cluster::bootstrap::write_announcement;
@@ -94,6 +94,7 @@ impl Host {
                 cache_bytes_asked,
                 engines_asked,
                 level_max: Level::NEWEST,
+                new_cluster: new_cluster(),
                 stop,
                 startup: Startup::default(),
                 security,

@@ -500,17 +500,28 @@ impl DataDir {
         std::fs::write(self.path.join(RESTORING), "").map_err(failed)?;
         sync_dir(&self.path).map_err(failed)?;
 
-        for name in leftovers {
-            let path = self.path.join(&name);
-            let removed = match path.is_dir() {
-                true => std::fs::remove_dir_all(path),
-                false => std::fs::remove_file(path),
-            };
-            removed.map_err(|e| {
-                io_error(&self.path, &e, "removing the files of an interrupted restore")
-            })?;
-        }
-        Ok(())
+        leftovers.iter().try_for_each(|name| self.remove_leftover(name))
+    }
+
+    /// Removes the engines' directories, which an interrupted restore of an initial member has
+    /// left.
+    ///
+    /// # Errors
+    /// [`DirError::Io`] or [`DirError::Permission`] if a file operation fails.
+    pub fn clear_engines(&self) -> Result<(), DirError> {
+        let mut names =
+            self.names()?.into_iter().filter(|name| name.starts_with(ENGINE_DIR_PREFIX));
+        names.try_for_each(|name| self.remove_leftover(&name))
+    }
+
+    fn remove_leftover(&self, name: &str) -> Result<(), DirError> {
+        let path = self.path.join(name);
+        let removed = match path.is_dir() {
+            true => std::fs::remove_dir_all(path),
+            false => std::fs::remove_file(path),
+        };
+        removed
+            .map_err(|e| io_error(&self.path, &e, "removing the files of an interrupted restore"))
     }
 
     /// Removes the restore marker. Call this after the manifest is written.

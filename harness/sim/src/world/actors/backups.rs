@@ -15,6 +15,7 @@ use engine::ids::{ClusterId, ConnId, GroupId, Incarnation, NodeId};
 use engine::machine::meta::{Node, Standing};
 use engine::machine::{Applied, Machine, Outcome, Phase, Times};
 use engine::restore::{BackupPages, Restoration, Source};
+use engine::secret::Secret;
 use engine::time::Duration;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{
@@ -193,17 +194,19 @@ impl World {
                 bootstrap_cache_bytes: cache_bytes_max,
                 layout: wire::layout::Layout::even(shards),
                 cache_total_bytes: cache_bytes_max * u64::from(shards),
+                replicas: 0,
             },
             shards,
             cache_bytes_max,
             times: Times { taken_us: 1, now_us: 2 },
-            node: Node {
+            members: vec![Node {
                 node: NodeId(1),
                 incarnation: Incarnation([9; 16]),
                 engines: 1,
                 standing: Standing::In,
                 address: "other:7400".into(),
-            },
+            }],
+            placement: Vec::new(),
             secret: self.secret(EngineId { node: 0, engine: 0 }),
         }
     }
@@ -228,17 +231,8 @@ impl World {
         while restore_plan.shards < modulus.max(group.0) {
             restore_plan.shards *= 2;
         }
-        let mut decoder = restore_plan.decoder(group);
-        bytes.chunks(RESTORED_PIECE).try_for_each(|piece| decoder.feed(piece)).map_err(named)?;
-        let made = decoder.finish(&carried).map_err(named)?;
-        if let Some(messages) = made.lost.first() {
-            return Err(format!("a backup of group {group} lacks the bodies of {messages}"));
-        }
-        let mut snapshot = Vec::new();
-        let Ok(()) = made.write(|piece| {
-            snapshot.extend_from_slice(piece);
-            Ok::<_, !>(())
-        });
+        restore_plan.placement = restore_plan.source.place(restore_plan.shards, &[NodeId(1)], 1);
+        let snapshot = convert(&restore_plan, group, bytes, &carried)?;
         let (Some(shard), Some(origin), Some(state)) =
             (group.shard(), origin, Restoration::state(&snapshot))
         else {
@@ -247,6 +241,7 @@ impl World {
         let machine = Machine::restore(restore_plan.machine(), state);
         let mut machine = machine.map_err(|why| format!("a restored group {group}: {why}"))?;
         machine.verify();
+        check_other_member(&restore_plan, group, bytes, &carried, &machine)?;
         if restore_plan.shards == modulus.max(self.layout.shards)
             && origin.phase() == Phase::Serving
         {
@@ -282,4 +277,52 @@ fn check_messages(origin: &Machine, restored: &Machine) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("has {got:?} ready and dead messages, not {expected:?}"))
+}
+
+/// Converts a group's snapshot for a new cluster.
+fn convert(
+    plan: &Restoration,
+    group: GroupId,
+    bytes: &[u8],
+    pages: &BackupPages,
+) -> Result<Vec<u8>, String> {
+    let named = |why| format!("a backup of group {group}: {why}");
+    let mut decoder = plan.decoder(group);
+    bytes.chunks(RESTORED_PIECE).try_for_each(|piece| decoder.feed(piece)).map_err(named)?;
+    let made = decoder.finish(pages).map_err(named)?;
+    if let Some(messages) = made.lost.first() {
+        return Err(format!("a backup of group {group} lacks the bodies of {messages}"));
+    }
+
+    let mut snapshot = Vec::new();
+    let Ok(()) = made.write(|piece| {
+        snapshot.extend_from_slice(piece);
+        Ok::<_, !>(())
+    });
+    Ok(snapshot)
+}
+
+/// Checks that another initial member, whose hash tables have another secret, restores the state
+/// `expected` too.
+fn check_other_member(
+    plan: &Restoration,
+    group: GroupId,
+    bytes: &[u8],
+    pages: &BackupPages,
+    expected: &Machine,
+) -> Result<(), String> {
+    let plan = Restoration { secret: Secret::new([0x5a; 16]), ..plan.clone() };
+    let snapshot = convert(&plan, group, bytes, pages)?;
+    let state = Restoration::state(&snapshot).ok_or("a restored group has no configuration")?;
+    let machine = Machine::restore(plan.machine(), state).map_err(|why| why.to_string())?;
+
+    let sorted = |machine: &Machine| {
+        let mut sorted = Vec::new();
+        machine.snapshot(&mut sorted);
+        sorted
+    };
+    if sorted(&machine) != sorted(expected) {
+        return Err(format!("two members restore group {group} differently"));
+    }
+    Ok(())
 }
