@@ -57,6 +57,8 @@ const ROUND_TRIPS_MIN: u32 = 4;
 const SLOW_ROUND_TRIPS_MIN: usize = 20;
 /// The minimum interval between two reports of a slow link.
 const SLOW_LINK_REPORT_EVERY: Duration = Duration::from_secs(60);
+/// The longest time for which a pulse that has overtaken others still counts as the newest.
+const OVERTAKEN_FOR_MAX: Duration = Duration::from_secs(1);
 /// The time for which lease reads stay disabled after a peer's clock was seen to drift.
 const DISTRUST: Duration = Duration::from_secs(60);
 
@@ -110,6 +112,10 @@ struct Peer {
 impl Peer {
     /// Records the arrival of a pulse that the peer sent when its clock read `sent_at`.
     fn record_arrival(&mut self, now: Time, sent_at: u64) {
+        // A late pulse from before the peer's reboot can be far ahead of its present clock. Its echo
+        // would keep the peer from measuring any further round trip.
+        self.heard.take_if(|(last, at)| sent_at < *last && now.since(*at) > OVERTAKEN_FOR_MAX);
+
         // All engines of a peer send their pulses at the same moments, and the short gaps between
         // those pulses would lower the failure detector's mean interval. So only the first pulse of
         // each period measures an interval (`heard`). The others only end the silence (`begin`).
@@ -368,6 +374,19 @@ fn period_of(nanos: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pulse_from_before_a_reboot_is_not_echoed_for_long() {
+        let at = |ms| Time::ZERO + Duration::from_millis(ms);
+        let mut peer = Peer::default();
+        peer.record_arrival(at(0), at(900_000).0);
+
+        let echoes = [100, 1_000, 1_100, 1_200].map(|ms| {
+            peer.record_arrival(at(ms), at(ms).0);
+            peer.heard.unwrap().0 / 1_000_000
+        });
+        assert_eq!(echoes, [900_000, 900_000, 1_100, 1_200]);
+    }
 
     /// Feeds in pulses with the given round-trip time, ten a second, and returns the number of
     /// slow-link reports.

@@ -169,6 +169,7 @@ impl World {
                 text.push_str(&format!(", group {group} at {level}"));
             }
             let status = engine.status(self.clocks[id].read(self.now));
+            text.push_str(&format!(", {:?}", status.health));
             text.push_str(&format!(", {:?}, damaged: {:?}", status.wal, engine.damaged()));
             for group in status.groups {
                 text.push_str(&format!("\n  node {} {group:?}", id + 1));
