@@ -3,6 +3,7 @@
 //! | module | decides |
 //! |---|---|
 //! | [`node`] | what a node has left, and which kinds of state must stop growing |
+//! | `relief` | when a node whose resident memory is critical compacts its cache, and when it shrinks it |
 //! | `log` | how many entries leaders keep for lagging followers, and when writes slow down for them |
 //! | `plan` | how much of the cache and queue budgets each shard should have |
 //! | [`ledger`] | in which order the shards' limits change, so that no budget is lent twice |
@@ -14,6 +15,7 @@ pub mod ledger;
 pub(crate) mod log;
 pub mod node;
 mod plan;
+pub(crate) mod relief;
 
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};

@@ -1,16 +1,11 @@
 //! An engine's view of every node's memory and disk space.
 
 use crate::budget::node::{Room, Shortage, evicts_at};
+use crate::budget::relief::Relief;
 use crate::ids::NodeId;
 use crate::time::{Duration, Time};
 use alloc::collections::BTreeMap;
 use wire::peer::NodeRoom;
-
-/// If resident memory stays critical for this long, no burst is the cause, and the cache shrinks by
-/// an eighth.
-const SHRINK_AFTER: Duration = Duration::from_secs(3);
-/// The time after which a cache that was shrunk may grow again.
-const SHRUNK_FOR: Duration = Duration::from_secs(600);
 
 /// The time for which a snapshot that did not fit counts towards the disk's reserve.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
@@ -35,9 +30,7 @@ pub(crate) struct Rooms {
     pub logged_bytes: u64,
     /// The size of a snapshot that waits for disk space, and when it was last offered.
     awaited: Option<(u64, Time)>,
-    critical_since: Option<Time>,
-    /// The size to which resident memory has limited the cache, and when that ends.
-    shrunk: Option<(u64, Time)>,
+    pub relief: Relief,
     /// The time from which the node frees memory for a split that waits.
     reclaim_at: Option<Time>,
     /// The earliest time of the next compaction for such a split.
@@ -50,14 +43,6 @@ impl Rooms {
         let room = self.own;
         self.written_bytes = 0;
         self.awaited.take_if(|(_, at)| now.since(*at) > AWAITED_FOR);
-
-        // Shrink the cache each time that resident memory has been critical for `SHRINK_AFTER`.
-        self.critical_since = room.is_critical().then(|| self.critical_since.unwrap_or(now));
-        self.shrunk.take_if(|(_, until)| now >= *until);
-        if self.critical_since.is_some_and(|since| now.since(since) >= SHRINK_AFTER) {
-            self.critical_since = None;
-            self.shrunk = Some((room.used.cache - room.used.cache / 8, now + SHRUNK_FOR));
-        }
 
         // A split is stalled if it waits for memory, and no compaction is freeing any.
         let is_stalled = room.used.awaited > 0 && room.used.compacting == 0;
@@ -102,8 +87,7 @@ impl Rooms {
     /// The part of this node's memory for state that the cache cannot have, in bytes.
     pub fn taken_bytes(&self) -> u64 {
         let Room { used, state_max, .. } = self.own;
-        // Never go below the default size of the cache, which cannot be the cause.
-        let cache = self.shrunk.map_or(u64::MAX, |(bytes, _)| bytes.max(self.own.host.memory / 8));
+        let cache = self.relief.cache_max().unwrap_or(u64::MAX);
         (used.state() - used.cache).max(evicts_at(state_max).saturating_sub(cache))
     }
 
@@ -124,24 +108,4 @@ impl Rooms {
             report.taken_bytes = 0;
         }
     }
-}
-
-#[test]
-fn only_lasting_pressure_on_resident_memory_shrinks_the_cache() {
-    use crate::budget::node::{Footprint, Measurement};
-    let mut rooms = Rooms::default();
-    let caches = [(0, 1_500), (2, 1_000), (3, 1_500), (6, 1_500), (7, 1_000), (606, 1_000)].map(
-        |(seconds, resident)| {
-            let host = Measurement { memory: 1_600, resident, ..Measurement::UNLIMITED };
-            rooms.own = Room::assess(
-                host,
-                Footprint { cache: 720, ..Footprint::default() },
-                0,
-                Shortage::NONE,
-            );
-            rooms.on_measured(Time::ZERO + Duration::from_secs(seconds));
-            evicts_at(rooms.own.state_max) - rooms.taken_bytes()
-        },
-    );
-    assert_eq!(caches, [750, 750, 750, 630, 630, 750]);
 }

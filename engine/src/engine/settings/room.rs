@@ -51,9 +51,15 @@ impl Engine {
         if uses_most_memory {
             self.shared.wal.shrink_buffers();
         }
-        let split_awaits_memory = self.shared.rooms.must_reclaim(now);
-        if split_awaits_memory {
-            self.reclaim_memory(now);
+        let rooms = &mut self.shared.rooms;
+        let compacts_for_relief = rooms.relief.on_measured(now, &rooms.own);
+        let compacts_for_split = self.shared.rooms.must_reclaim(now) && self.reclaim_memory(now);
+        if compacts_for_relief || compacts_for_split {
+            // The shards of an engine share the allocator's pages, which become free only when all
+            // of them have moved out.
+            for shard in self.shards.touch_all() {
+                shard.replica.begin_compaction();
+            }
         }
 
         // Have background work finish the compactions that caches have begun.
@@ -68,20 +74,12 @@ impl Engine {
 
     /// Frees memory for a split that waits. While it waits, any copy that its child has is
     /// outdated. Deletions, and a copy that was given up, leave gaps between cache entries, which
-    /// stay resident until the cache is compacted.
-    fn reclaim_memory(&mut self, now: Time) {
+    /// stay resident until the cache is compacted. Returns true if that is due.
+    fn reclaim_memory(&mut self, now: Time) -> bool {
         for shard in self.shards.touch_all() {
             shard.replica.unload_outdated_copy();
         }
-
-        let is_admitted = self.shared.rooms.admits_compaction(now);
-        if is_admitted {
-            // The shards of an engine share the allocator's pages, which become free only when all
-            // of them have moved out.
-            for shard in self.shards.touch_all() {
-                shard.replica.begin_compaction();
-            }
-        }
+        self.shared.rooms.admits_compaction(now)
     }
 
     /// Assesses the node with its current footprint and the last measurement.

@@ -28,7 +28,8 @@ pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>)
     let help = "Memory for keys, queues, locks, sessions and idempotency keys together";
     out.single_gauge("memory_state_max_bytes", help, headroom.state_max as f64)?;
     let help = "1 while the node's lack of memory or disk space makes its shards refuse writes";
-    out.single_gauge("resource_shortage", help, f64::from(headroom.shortage != Shortage::NONE))?;
+    let refuses_writes = headroom.shortage != Shortage::NONE || headroom.is_critical();
+    out.single_gauge("resource_shortage", help, f64::from(refuses_writes))?;
 
     let groups = gathered.engines.iter().flat_map(|engine| &engine.groups);
     let shards = groups.filter(|it| it.group.shard().is_some());

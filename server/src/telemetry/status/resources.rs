@@ -42,6 +42,16 @@ pub fn describe_shortage(shortage: Shortage, disk_lacking: u64) -> Option<String
     })
 }
 
+/// Says that the node refuses writes because of its resident memory, if it does.
+fn describe_critical_memory(room: &Room) -> Option<String> {
+    let (resident_mib, budget_mib) = (room.host.resident >> 20, room.host.memory >> 20);
+    room.is_critical().then(|| {
+        format!(
+            "the node has {resident_mib} of its {budget_mib} MiB resident, and accepts no values until it has freed some. If this lasts, delete data, lower the load, or raise --memory"
+        )
+    })
+}
+
 impl ResourcesRow {
     pub(super) fn of(gathered: &Gathered) -> ResourcesRow {
         let room = gathered.room();
@@ -50,7 +60,8 @@ impl ResourcesRow {
             state_max_bytes: room.state_max,
             memory_bytes: gathered.memory_uses().collect(),
             disk_reserve_bytes: room.disk_reserve(),
-            shortage: describe_shortage(room.shortage, room.disk_lacking()),
+            shortage: describe_shortage(room.shortage, room.disk_lacking())
+                .or_else(|| describe_critical_memory(&room)),
         }
     }
 }
