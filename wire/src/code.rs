@@ -125,7 +125,7 @@ codes! {
     /// The caller does not own the entry at this version.
     46 NotOwner "not-owner" "the caller does not own the entry at this version, and nothing was written: the ownership lease expired, or the entry was already written back. Read the key again, or recompute its value",
     /// The budget is not valid for the namespace.
-    47 BudgetUnfit "budget-unfit" "the namespace budget is invalid, and nothing was changed. All budgets together must leave 1/8 of the cache for other keys, a budget cannot be reset to zero, and the eviction policies lru, auto and never require a budget",
+    47 BudgetUnfit "budget-unfit" "the namespace budget is invalid or has no room, and was not set in every shard. All budgets and all keys that never evict must leave 1/8 of the cache for other keys, a budget cannot be reset to zero, and the eviction policies lru, auto and never require a budget",
     /// The request was made for a layout that the Redis databases no longer have.
     48 LayoutChanged "layout-changed" "the Redis databases have another layout, or are being converted, and nothing was done. Use the key names of the present layout",
     /// The hold has ended.

@@ -14,25 +14,15 @@ use wire::text::Readable;
 pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> Done {
     let client = common.connect()?;
     let namespaces = client.cache().namespaces();
-    let all = namespaces.list_with_eviction().wait()?;
 
     let rows = match command {
-        args::Namespace::Ls => all.iter().map(usage_row).collect(),
+        args::Namespace::Ls => {
+            namespaces.list_with_eviction().wait()?.iter().map(usage_row).collect()
+        }
         args::Namespace::Set { name, change } => {
-            let existing = all.iter().find(|(it, _)| it.name == name.as_bytes());
-            let (old_policy, old_eviction) = match existing {
-                Some((namespace, eviction)) => (namespace.policy, *eviction),
-                None => (Policy::DEFAULT, EvictionPolicy::S3Fifo),
-            };
-            let policy = apply_change(old_policy, &change);
-            let eviction = change.eviction.unwrap_or(old_eviction);
-
-            // `set` works at every feature level, but can express only an algorithm.
-            if old_eviction.is_algorithm() && eviction.is_algorithm() {
-                namespaces.set(name.as_bytes(), policy).wait()?;
-            } else {
-                namespaces.set_with_eviction(name.as_bytes(), policy, eviction).wait()?;
-            }
+            let eviction = change.eviction;
+            let apply = move |before| apply_change(before, &change);
+            let (policy, eviction) = namespaces.update(name.as_bytes(), eviction, apply).wait()?;
             vec![policy_row(name.as_bytes(), policy, eviction)]
         }
     };
@@ -65,7 +55,7 @@ fn apply_change(before: Policy, change: &PolicyChange) -> Policy {
         ttl_ms: change.ttl.unwrap_or(before.ttl_ms),
         jitter_ms: change.jitter.unwrap_or(before.jitter_ms),
         sharing: change.sharing.unwrap_or(before.sharing),
-        eviction: change.eviction.map_or(before.eviction, EvictionPolicy::algorithm),
+        ..before
     }
 }
 

@@ -63,7 +63,8 @@ impl Namespaces {
     /// Sets a namespace's policy. Passing [`Policy::DEFAULT`] removes the policy. The policy's TTL
     /// is a default for later writes. From feature level 14 on, existing keys also count towards
     /// the policy's memory budget (`bytes_max`). This call does not change the namespace's
-    /// [`OnFull`] setting, and ends [`EvictionPolicy::Auto`] only if `policy` asks for LRU.
+    /// [`OnFull`] setting, and ends [`EvictionPolicy::Auto`] only if `policy` asks for LRU. To let
+    /// a Redis database evict, use [`Namespaces::set_with_eviction`].
     ///
     /// Shards are updated one at a time, so repeat the call after a failure. Fails with the code
     /// `BudgetUnfit` if the shards cannot provide the budget, and with `StateFull` if 128 other
@@ -125,6 +126,64 @@ impl Namespaces {
 
         let request = move |name: &[u8]| Op::new(policy.request_auto(Call::NONE, name));
         self.configure(namespace.as_ref(), policy, request)
+    }
+
+    /// Changes a part of a namespace's policy. `change` gets the present policy, and returns the
+    /// new one. Without `eviction`, the namespace keeps its own. Returns what is in force
+    /// afterwards. Needs the permission to list the namespace.
+    ///
+    /// ```no_run
+    /// use client::namespaces::Policy;
+    /// # fn main() -> Result<(), client::Error> {
+    /// # let client = client::Client::connect(["127.0.0.1:7400"])?;
+    /// let with_budget = |policy| Policy { bytes_max: 16 << 20, ..policy };
+    /// client.cache().namespaces().update("pages", None, with_budget).wait()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn update(
+        &self,
+        namespace: impl AsRef<[u8]>,
+        eviction: Option<EvictionPolicy>,
+        change: impl FnOnce(Policy) -> Policy + Send + 'static,
+    ) -> Operation<(Policy, EvictionPolicy)> {
+        let namespaces = Namespaces::new(Arc::clone(&self.handle));
+        let name = namespace.as_ref().to_vec();
+
+        Operation::new(async move {
+            let listed = namespaces.find(&name).await?;
+            let (before, was) = listed.unwrap_or((Policy::DEFAULT, EvictionPolicy::S3Fifo));
+            let wanted = eviction.unwrap_or(was);
+            let policy = Policy { eviction: wanted.algorithm(), ..change(before) };
+
+            // `set` works at every feature level, but can express only an algorithm. That does not
+            // let a Redis database evict.
+            let lets_database_evict = eviction.is_some() && redis::is_database(&name);
+            if was.is_algorithm() && wanted.is_algorithm() && !lets_database_evict {
+                namespaces.set(&name, policy).await?;
+            } else {
+                namespaces.set_with_eviction(&name, policy, wanted).await?;
+            }
+            namespaces.get(&name).await
+        })
+    }
+
+    /// Returns a namespace's policy, or the default if it has none. A Redis database does not evict
+    /// by default.
+    pub fn get(&self, namespace: impl AsRef<[u8]>) -> Operation<(Policy, EvictionPolicy)> {
+        let is_database = redis::is_database(namespace.as_ref());
+        let eviction = if is_database { EvictionPolicy::Never } else { EvictionPolicy::S3Fifo };
+        let listed = self.find(namespace.as_ref());
+        Operation::new(async move { Ok(listed.await?.unwrap_or((Policy::DEFAULT, eviction))) })
+    }
+
+    fn find(&self, name: &[u8]) -> Operation<Option<(Policy, EvictionPolicy)>> {
+        let name = name.to_vec();
+        let all = self.list_with_eviction();
+        Operation::new(async move {
+            let found = all.await?.into_iter().find(|(it, _)| it.name == name);
+            Ok(found.map(|(namespace, eviction)| (namespace.policy, eviction)))
+        })
     }
 
     /// Checks a policy, and sends each shard in turn the request that sets it.

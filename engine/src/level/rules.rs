@@ -161,4 +161,7 @@ rules! {
     chosen_leaders: CHOSEN_LEADERS = 24,
     /// A schedule's next tick may move back, after the wall clock has.
     rewound_ticks: REWOUND_TICKS = 24,
+    /// A new budget must fit the shard's present limit, and reserves nothing in a shard that its
+    /// keys cannot occupy. A budget alone does not let an unused Redis database evict.
+    reserved_budgets: RESERVED_BUDGETS = 24,
 }

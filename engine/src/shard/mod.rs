@@ -398,9 +398,9 @@ impl Shard {
     }
 
     /// Sends the shard's budget report to the meta shard's leader.
-    pub(crate) fn report_budget(&self, envelopes: &mut envelopes::Envelopes) {
+    pub(crate) fn report_budget(&self, now: Time, envelopes: &mut envelopes::Envelopes) {
         if let Some(leader) = &self.leader {
-            leader.borrowing.report(&self.replica, envelopes);
+            leader.borrowing.report(now, &self.replica, envelopes);
         }
     }
 

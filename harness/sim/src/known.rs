@@ -25,8 +25,8 @@ pub enum KnownFault {
     /// connect and delete data.
     #[error("sessions that open during a shortage exceed a node's memory")]
     SlowedSessions,
-    /// A shard accepts a namespace's budget or a staged transaction first, and borrows the room for
-    /// it afterwards. After a split, it also lends the budget of a namespace that is empty in this
+    /// A shard stages a transaction, or forbids the eviction of existing keys, and borrows the room
+    /// afterwards. After a split, it also lends the budget of a namespace that is empty in this
     /// shard, and claims it again with the first key.
     #[error("a shard reserves room in the cache that it has lent")]
     LentReservation,

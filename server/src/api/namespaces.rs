@@ -114,25 +114,19 @@ impl NamespacePolicy {
         }
     }
 
-    /// Returns the policy `before`, overridden by the fields that are set.
-    fn apply(
-        self,
-        before: namespaces::Policy,
-        was: EvictionPolicy,
-    ) -> (namespaces::Policy, EvictionPolicy) {
+    /// Returns the policy `before`, overridden by the fields that are set, except `eviction`.
+    fn apply(self, before: namespaces::Policy) -> namespaces::Policy {
         // Clamp an overlong duration to `u32::MAX`. That is outside the range that a policy allows,
         // so it is still refused.
         let ms = |span: Span| u32::try_from(millis(span.0)).unwrap_or(u32::MAX);
-        let eviction = self.eviction.map_or(was, Into::into);
 
-        let policy = namespaces::Policy {
+        namespaces::Policy {
             bytes_max: self.budget_bytes.map_or(before.bytes_max, |it| it.0),
             ttl_ms: self.ttl.map_or(before.ttl_ms, ms),
             jitter_ms: self.jitter.map_or(before.jitter_ms, ms),
             sharing: self.sharing.map_or(before.sharing, Into::into),
-            eviction: eviction.algorithm(),
-        };
-        (policy, eviction)
+            ..before
+        }
     }
 }
 
@@ -173,22 +167,12 @@ struct Which {
     namespace: Name,
 }
 
-async fn policy_of(
-    ctx: &RequestContext,
-    namespace: &Name,
-) -> Result<(namespaces::Policy, EvictionPolicy), Problem> {
-    // Check the permission first. Otherwise a namespace hidden from the caller would appear to have
-    // the default policy.
+/// Checks that the caller may see a namespace. Otherwise it would appear to have the default
+/// policy.
+fn require_visible(ctx: &RequestContext, namespace: &Name) -> Result<(), Problem> {
     let names = [&namespace.0[..], b"/"].concat();
     let need = Need { verbs: CACHE_VISIBLE, scope: Scope::Listing(&names) };
-    ctx.gateway.guard().require(ctx.gateway.principal(), need)?;
-
-    let all = ctx.gateway.client().await?.cache().namespaces().list_with_eviction().await?;
-    let found = all.into_iter().find(|(it, _)| it.name == namespace.0);
-    Ok(match found {
-        Some((found, eviction)) => (found.policy, eviction),
-        None => (namespaces::Policy::DEFAULT, EvictionPolicy::S3Fifo),
-    })
+    Ok(ctx.gateway.guard().require(ctx.gateway.principal(), need)?)
 }
 
 async fn show(
@@ -196,7 +180,10 @@ async fn show(
     Which { namespace }: Which,
     (): (),
 ) -> Result<NamespacePolicy, Problem> {
-    let (policy, eviction) = policy_of(&ctx, &namespace).await?;
+    require_visible(&ctx, &namespace)?;
+
+    let namespaces = ctx.gateway.client().await?.cache().namespaces();
+    let (policy, eviction) = namespaces.get(&namespace.0).await?;
     Ok(NamespacePolicy::of(policy, eviction))
 }
 
@@ -210,15 +197,11 @@ async fn configure(
     Which { namespace }: Which,
     Json(change): Json<NamespacePolicy>,
 ) -> Result<NamespacePolicy, Problem> {
-    let namespaces = ctx.gateway.client().await?.cache().namespaces();
-    let (before, was) = policy_of(&ctx, &namespace).await?;
-    let (policy, eviction) = change.apply(before, was);
+    require_visible(&ctx, &namespace)?;
 
-    // `set` works at every feature level, but can express only an algorithm.
-    if was.is_algorithm() && eviction.is_algorithm() {
-        namespaces.set(&namespace.0, policy).await?;
-    } else {
-        namespaces.set_with_eviction(&namespace.0, policy, eviction).await?;
-    }
+    let namespaces = ctx.gateway.client().await?.cache().namespaces();
+    let eviction = change.eviction.map(Into::into);
+    let apply = move |before| change.apply(before);
+    let (policy, eviction) = namespaces.update(&namespace.0, eviction, apply).await?;
     Ok(NamespacePolicy::of(policy, eviction))
 }

@@ -39,7 +39,8 @@ pub fn database_of(key: &[u8]) -> Option<u8> {
     number_of(name::namespace(key))
 }
 
-fn number_of(namespace: &[u8]) -> Option<u8> {
+/// Returns the database that a namespace stores.
+pub fn number_of(namespace: &[u8]) -> Option<u8> {
     match *namespace.strip_prefix(b"redis")? {
         [digit @ b'0'..=b'9'] => Some(digit - b'0'),
         [b'1', digit @ b'0'..=b'5'] => Some(10 + (digit - b'0')),

@@ -24,7 +24,7 @@ impl Engine {
     /// Sends the report of each shard that this engine leads.
     pub(super) fn report_budgets(&mut self, now: Time, effects: &mut Effects) {
         for shard in self.shards.iter() {
-            shard.report_budget(&mut self.shared.envelopes);
+            shard.report_budget(now, &mut self.shared.envelopes);
         }
         self.send_envelopes(now, effects);
     }

@@ -181,6 +181,7 @@ impl Machine {
         if !had_watches && self.registry.rules().cache_watches {
             self.cache.begin_changes(&self.registry);
         }
+        self.place_databases();
     }
 
     /// Applies an entry that a leader proposed on its own behalf. Returns `None` if the entry's

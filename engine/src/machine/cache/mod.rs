@@ -149,6 +149,8 @@ pub(super) struct Cache {
     /// True while each pool may use twice its budget, because it still contains entries that a
     /// split has moved to another shard.
     is_doubled: bool,
+    /// A bit for each Redis database whose keys are all in another shard.
+    absent_databases: u16,
     /// The limit on entries: [`ENTRIES_MAX`], except in tests.
     entries_max: usize,
     namespaces: Table<Namespace>,
@@ -315,6 +317,7 @@ impl Cache {
             bytes_max,
             limit: bytes_max,
             is_doubled: false,
+            absent_databases: 0,
             entries_max: ENTRIES_MAX,
             namespaces: Table::new(secret),
             recent_namespace: Cell::new(0),

@@ -10,6 +10,7 @@
 //!
 //! - The reservations of all pools add up to at most 7/8 of the shard's share. After a split they
 //!   are doubled, until the shard has dropped the entries that moved to the other shard.
+//! - A budget is raised only if the shard's limit, after loans, covers all claims.
 //! - If no namespace has a policy, reads and writes skip the namespace lookup.
 
 use super::compat::writes_evict;
@@ -249,6 +250,7 @@ impl Cache {
     ) -> Outcome {
         let found = self.namespaces.find(name);
         let present = found.map_or(EvictionPolicy::S3Fifo, |slot| self.namespaces[slot].eviction());
+        let eviction = eviction.or_else(|| self.implied_eviction(registry, name, policy));
         let requested_on_full = eviction.map(EvictionPolicy::on_full);
         let eviction = eviction.unwrap_or(match present {
             EvictionPolicy::Auto if policy.eviction == Eviction::S3Fifo => EvictionPolicy::Auto,
@@ -260,6 +262,9 @@ impl Cache {
         let needs_own_pool = policy.bytes_max > 0 || forces_pool;
         if let Err(code) = self.validate_policy(name, policy, eviction, found, forces_pool) {
             return Outcome::refused(code);
+        }
+        if registry.rules().reserved_budgets && self.lacks_claim(name, policy, self.limit) > 0 {
+            return Outcome::refused(Code::BudgetUnfit);
         }
 
         // The namespace's row is replaced as a whole.
@@ -298,6 +303,54 @@ impl Cache {
         self.on_budget_changed(registry, pool);
         assert!(self.namespaces.len() <= NAMESPACES_MAX, "namespaces are bounded");
         Outcome::Done { token: 0 }
+    }
+
+    /// The eviction policy for a request that names none, if it differs from the present one. A
+    /// Redis database's first write forbids eviction, and so does a budget that precedes that
+    /// write. LRU is not the default, so it counts as a request for eviction.
+    fn implied_eviction(
+        &self,
+        registry: &SessionRegistry,
+        name: &[u8],
+        policy: Policy,
+    ) -> Option<EvictionPolicy> {
+        let is_unused_database = redis::is_database(name) && self.own_pool(name).is_none();
+        let has_only_budget = policy.bytes_max > 0 && policy.eviction == Eviction::S3Fifo;
+        (registry.rules().reserved_budgets && is_unused_database && has_only_budget)
+            .then_some(EvictionPolicy::Never)
+    }
+
+    fn own_pool(&self, name: &[u8]) -> Option<&Pool> {
+        let namespace = &self.namespaces[self.namespaces.find(name)?];
+        namespace.has_own_pool().then(|| &self.pools[namespace.pool])
+    }
+
+    /// The bytes that a new policy adds to the pools' claims, if a shard with this `limit` has no
+    /// room for them. Otherwise 0, and also if no loan would make the policy valid.
+    pub(in crate::machine) fn lacks_claim(&self, name: &[u8], policy: Policy, limit: u64) -> u64 {
+        let old_budget = self.namespace_budget(name).map_or(0, |(bytes, _)| bytes);
+        let raises = old_budget.saturating_add(1)..=self.budget_max_replacing(old_budget);
+        if !raises.contains(&policy.bytes_max) || self.is_absent(name) {
+            return 0;
+        }
+
+        let reserved = policy.bytes_max * if self.is_doubled { 2 } else { 1 };
+        let added = reserved.saturating_sub(self.own_pool(name).map_or(0, |it| it.claim(0)));
+        let claimed: u64 = self.pools.iter().map(|it| it.claim(0)).sum();
+        if claimed + added > limit - limit / COMMON_PART { added } else { 0 }
+    }
+
+    /// True for a Redis database whose keys are all in another shard.
+    fn is_absent(&self, name: &[u8]) -> bool {
+        redis::number_of(name).is_some_and(|database| self.absent_databases >> database & 1 == 1)
+    }
+
+    /// Sets the Redis databases whose keys are all in another shard, as a bit for each.
+    pub(in crate::machine) fn set_absent_databases(&mut self, databases: u16) {
+        if self.absent_databases != databases {
+            self.absent_databases = databases;
+            self.size_pools();
+        }
     }
 
     /// Chooses the pool of a namespace whose policy is being set. No entry moves here.
@@ -502,8 +555,9 @@ impl Cache {
             let granted = sizing.granted(namespace);
             left_for_common = left_for_common.saturating_sub(granted);
 
+            let set_aside = if self.is_absent(&namespace.name) { 0 } else { granted };
             let pool = &mut self.pools[namespace.pool];
-            pool.reserved = sizing.reservation(namespace, granted);
+            pool.reserved = sizing.reservation(namespace, set_aside);
             pool.bytes_max = sizing.growth_limit(namespace, granted);
         }
 

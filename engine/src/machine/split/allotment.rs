@@ -12,6 +12,7 @@ use crate::budget::{CACHE, Demand, Grant, PerResource, RESOURCES, Report, scale}
 use crate::machine::codec::{Corrupt, RowReader};
 use alloc::vec::Vec;
 use wire::bytes::Put;
+use wire::command::Configure;
 
 /// The state that [grants](Grant) change.
 pub(in crate::machine) struct Allotment {
@@ -65,6 +66,13 @@ impl Machine {
             Demand::of_unevictable(room.rows_bytes, used + rows),
             Demand::of_unevictable(room.bodies_bytes, self.bodies_bytes() + bodies),
         ]
+    }
+
+    /// The bytes that a namespace's new policy would claim, if a cache of `limit` bytes lacks the
+    /// room for them. Otherwise 0.
+    pub fn lacks_claim(&self, change: &Configure<'_>, limit: u64) -> u64 {
+        let reserves = self.rules().reserved_budgets;
+        if reserves { self.cache.lacks_claim(change.namespace, change.policy, limit) } else { 0 }
     }
 
     /// The report for the meta shard's leader, or `None` while the shard accepts no grant.

@@ -7,7 +7,7 @@ use crate::limits::{
 };
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
-use wire::cache::redis::Epoch;
+use wire::cache::redis::{DATABASES, Epoch, KeyLayout};
 
 /// The payload of a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. A value of 0
 /// selects the default. Lowering a limit on locks, queues or waiters does not remove existing ones.
@@ -113,5 +113,21 @@ impl Machine {
         self.cache.set_budget(self.cache_bytes_max(), self.has_foreign_rows());
         self.cache.set_limit(self.cache_limit());
         self.cache.epoch = self.resp_epoch();
+        self.place_databases();
+    }
+
+    /// Tells the cache which Redis databases have no keys in this shard. In the single layout, that
+    /// is all but those whose tag is in its range, except during a conversion or a split.
+    pub(in crate::machine) fn place_databases(&mut self) {
+        let epoch = self.resp_epoch();
+        let is_single = epoch.is_serving() && epoch.layout() == KeyLayout::Single;
+        let is_settled = self.rules().reserved_budgets && is_single && !self.has_foreign_rows();
+
+        let range = self.range().filter(|_| is_settled);
+        let is_absent = |database: &u8| {
+            range.is_some_and(|it| !it.contains(KeyLayout::Single.prefix(*database)))
+        };
+        let absent = (0..DATABASES).filter(is_absent).map(|database| 1 << database);
+        self.cache.set_absent_databases(absent.sum());
     }
 }

@@ -6,18 +6,20 @@
 
 use super::base::Context;
 use super::base::stage::{Awaited, Proposal};
+use super::reserving::Reserving;
 use crate::budget::node::Shortage;
-use crate::budget::{Demand, Grant, PerResource, RESOURCES, Report};
+use crate::budget::{CACHE, Demand, Grant, PerResource, RESOURCES};
 use crate::entry::kind;
 use crate::ids::{GroupId, Index, NodeId};
 use crate::machine::Machine;
+use crate::shard::clients::responder::Hint;
 use crate::shard::envelopes::Envelopes;
 use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use crate::time::{Duration, Time};
-use wire::command::Command;
-use wire::command::{Op, SessionOp};
+use wire::Code;
+use wire::command::{CacheOp, Command, Configure, Op, SessionOp};
 use wire::peer::BudgetReport;
 
 /// The largest credit, in bytes of requests.
@@ -35,6 +37,8 @@ const WAIT_MAX: Duration = Duration::from_millis(250);
 /// The interval at which the report is repeated while writes wait. It may have been lost, or
 /// overtaken by an older one.
 const REPEAT_EVERY: Duration = Duration::from_millis(50);
+/// The time after which a request for a budget that waits for a loan is retried, in milliseconds.
+const BUDGET_RETRY_MS: u32 = 20;
 /// The interval between new sessions while they are short of room.
 const OPEN_EVERY: Duration = Duration::from_millis(100);
 /// The value of `Borrowing::proposed` while no grant is unapplied.
@@ -65,6 +69,7 @@ pub struct Borrowing {
     /// The limits at which a wait has timed out. Writes do not wait again until the limit changes
     /// or has room.
     denied: PerResource<Option<u64>>,
+    reserving: Reserving,
 }
 
 /// A shard's need for a loan, which decides whether its writes wait.
@@ -163,11 +168,12 @@ impl Borrowing {
             wake_at: Time::MAX,
             waits_until: Time::MAX,
             denied,
+            reserving: Reserving::default(),
         }
     }
 
     /// Returns true if a write was held back to wait for a loan, or refused as `Busy` because a
-    /// node lacks memory or lags.
+    /// node lacks memory or lags, or because it sets a budget that needs a loan.
     #[inline]
     pub fn delays(
         &mut self,
@@ -176,8 +182,42 @@ impl Borrowing {
         proposal: &Proposal<'_>,
         command: &Command<'_>,
     ) -> bool {
+        if let Op::Cache(CacheOp::Configure(change)) = &command.op {
+            return self.delays_budget(cx.replica, step, proposal, change);
+        }
+
         self.credit -= proposal.body.len() as i64;
         self.credit < 0 && self.inspect(cx, step, proposal, command)
+    }
+
+    /// Asks for a loan if a namespace's new budget needs one. Returns true if the request was
+    /// refused as `Busy` meanwhile.
+    #[cold]
+    fn delays_budget(
+        &mut self,
+        replica: &Replica,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        change: &Configure<'_>,
+    ) -> bool {
+        // The new policy can change the demand, so the next write is inspected.
+        self.credit = 0;
+        let State::Data(machine) = &replica.state else { return false };
+
+        let limit = machine.cache_limit().min(self.proposed_limits[CACHE]);
+        let bytes = machine.lacks_claim(change, limit);
+        if bytes == 0 {
+            self.reserving.on_covered(step.now);
+            return false;
+        }
+
+        let has_lenders = step.shared.layout.count() > 1;
+        let waits = has_lenders && self.reserving.waits(step.now, bytes);
+        if waits {
+            self.report(step.now, replica, &mut step.shared.envelopes);
+            step.responder().error(proposal.caller, Code::Busy, Hint::retry(BUDGET_RETRY_MS));
+        }
+        waits
     }
 
     /// Checks whether a write must be refused, or must wait until other shards lend this one more
@@ -355,7 +395,7 @@ impl Borrowing {
 
         if begins_wait || self.has_risen(&report.demands) {
             self.reported = report.demands;
-            send(replica.group, &report, &mut step.shared.envelopes);
+            self.report(step.now, replica, &mut step.shared.envelopes);
         }
 
         // Convert the room from bytes of demand to bytes of requests.
@@ -421,7 +461,7 @@ impl Borrowing {
     #[cold]
     pub fn on_timer(&mut self, replica: &Replica, step: &mut Step<'_>) -> bool {
         if step.now < self.waits_until {
-            self.report(replica, &mut step.shared.envelopes);
+            self.report(step.now, replica, &mut step.shared.envelopes);
             self.wake_at = self.waits_until.min(step.now + REPEAT_EVERY);
             return false;
         }
@@ -434,11 +474,13 @@ impl Borrowing {
     }
 
     /// Sends the shard's report to the meta shard's leader.
-    pub fn report(&self, replica: &Replica, envelopes: &mut Envelopes) {
+    pub fn report(&self, now: Time, replica: &Replica, envelopes: &mut Envelopes) {
         if let State::Data(machine) = &replica.state
             && let Some(report) = machine.budget_report(self.incoming)
         {
-            send(replica.group, &report, envelopes);
+            let report = self.reserving.add_to(now, report).encode();
+            let message = BudgetReport { group: replica.group.0, report: &report };
+            envelopes.put(GroupId::META, BudgetReport::KIND, |b| message.encode(b));
         }
     }
 
@@ -467,15 +509,10 @@ impl Borrowing {
         self.proposed = NONE;
         self.credit = 0;
         self.proposed_limits = [u64::MAX; 3];
-        self.report(replica, &mut step.shared.envelopes);
+        self.report(step.now, replica, &mut step.shared.envelopes);
         if self.is_waiting() && !self.needs_loan(replica.state.machine()) {
             self.wake_at = step.now;
             self.waits_until = step.now;
         }
     }
-}
-
-fn send(from: GroupId, report: &Report, envelopes: &mut Envelopes) {
-    let message = BudgetReport { group: from.0, report: &report.encode() };
-    envelopes.put(GroupId::META, BudgetReport::KIND, |b| message.encode(b));
 }

@@ -21,6 +21,7 @@ pub(super) mod outbox;
 mod principals;
 mod queues;
 mod reads;
+mod reserving;
 mod runs;
 mod services;
 mod shares;

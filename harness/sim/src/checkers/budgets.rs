@@ -15,15 +15,13 @@ use wire::Kind;
 use wire::layout::Layout;
 use wire::message::{CacheConfigure, CacheHold, CacheSetAutoEviction, CacheSetPolicy};
 
-/// The entries that reserve room in the cache. An adoption applies a namespace's new budget or
-/// policy to its existing keys.
-const RESERVATIONS: [Kind; 5] = [
-    CacheConfigure::KIND,
-    CacheSetPolicy::KIND,
-    CacheSetAutoEviction::KIND,
-    kind::ADOPT,
-    CacheHold::KIND,
-];
+/// The entries that can forbid the eviction of existing keys, or stage keys. An adoption applies a
+/// namespace's new policy to its existing keys.
+const RESERVATIONS: [Kind; 3] = [CacheSetPolicy::KIND, kind::ADOPT, CacheHold::KIND];
+/// The entries that set only a budget. It may exceed the limit below [`Level::RESERVED_BUDGETS`].
+///
+/// [`Level::RESERVED_BUDGETS`]: engine::level::Level::RESERVED_BUDGETS
+const BUDGETS: [Kind; 2] = [CacheConfigure::KIND, CacheSetAutoEviction::KIND];
 
 /// The parts of a shard's cache that may take it past its limit.
 #[derive(Clone, Copy)]
@@ -82,6 +80,7 @@ impl BudgetChecker {
         let before = self.claims.insert(model.range.shard, after).unwrap_or(after);
 
         let reserves = RESERVATIONS.contains(&entry.header.kind)
+            || (BUDGETS.contains(&entry.header.kind) && !machine.rules().reserved_budgets)
             || before.has_holds
             || after.unclaimed_budgets < before.unclaimed_budgets;
         let added = after.timer_bytes.saturating_sub(before.timer_bytes);

@@ -47,6 +47,16 @@ impl Model {
         self.budgets.divisors.keys().map(claim).sum()
     }
 
+    /// True if the shard's limit covers all claims, once a namespace has a higher budget.
+    pub(super) fn covers_budget(&self, name: &[u8], budget: u64) -> bool {
+        let reserved = budget as usize * (1 + usize::from(self.growth.is_splitting));
+        let has_pool = self.budgets.divisors.contains_key(name);
+        let added = reserved.saturating_sub(if has_pool { self.claim(name, 0) } else { 0 });
+
+        let limit = self.cache_limit();
+        added == 0 || self.claims(0) + added <= limit - limit / 8
+    }
+
     /// The bytes that a batch claims for other namespaces than `pool`, if it adds `grown` bytes to
     /// each.
     pub(super) fn claimed_beside(

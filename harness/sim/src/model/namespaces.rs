@@ -5,6 +5,7 @@ use super::compare::{Answered, during};
 use super::lending::LENDING;
 use super::{Answer, CacheEntry, Model};
 use crate::workload::names::is_modelled_namespace;
+use engine::level::Level;
 use engine::machine::{Adoption, read_victims};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::cache::namespaces::{Policy, read_rows};
@@ -177,14 +178,21 @@ impl Model {
             return Answer::Refused(Code::BadMessage, None);
         }
         let before = self.policies.get(name).map_or(0, |policy| policy.bytes_max);
+        let had_pool = self.budgets.divisors.contains_key(name);
+        let reserves = self.level >= Level::RESERVED_BUDGETS.0;
+        let has_only_budget = policy.bytes_max > 0 && policy.eviction == Eviction::S3Fifo;
+        let implies_refusal = reserves && is_database(name) && !had_pool && has_only_budget;
+        let on_full = on_full.or(implies_refusal.then_some(OnFull::Refuse));
+
         let spare = self.assignable().saturating_sub(self.assigned()) as u64 + before;
         let is_unbudgeted = self.level >= LENDING
             && on_full.is_some_and(|it| it == OnFull::Refuse || is_database(name));
-        let had_pool = self.budgets.divisors.contains_key(name);
         let needs_pool = policy.eviction == Eviction::Lru || on_full == Some(OnFull::Refuse);
         let needs_one = !is_unbudgeted && (before > 0 || (needs_pool && !had_pool));
-        let exceeds_spare = !self.is_room_shared() && policy.bytes_max > spare;
-        if exceeds_spare || (needs_one && policy.bytes_max == 0) {
+        let is_lent =
+            reserves && policy.bytes_max > before && !self.covers_budget(name, policy.bytes_max);
+        let lacks_room = !self.is_room_shared() && (policy.bytes_max > spare || is_lent);
+        if lacks_room || (needs_one && policy.bytes_max == 0) {
             return Answer::Refused(Code::BudgetUnfit, None);
         }
         match on_full {

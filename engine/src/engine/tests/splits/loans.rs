@@ -2,7 +2,7 @@
 
 use super::*;
 use wire::cache::namespaces::Policy;
-use wire::message::{CacheSetPolicy, OnFull};
+use wire::message::{CacheConfigure, CacheSetPolicy, OnFull};
 
 /// The shard that borrows. It runs on another engine than the meta shard.
 const BORROWER: u32 = 1;
@@ -49,4 +49,59 @@ fn a_write_gets_its_loan_although_the_first_report_is_lost() {
     cluster.across_loss = 0;
     let waiting = waiting.expect("a write waits for a loan");
     assert!(succeeds_within(&mut cluster, waiting, 100), "the write still waits");
+}
+
+/// Fills the borrower from the namespace `filler`, until it has borrowed nearly all of the cache.
+/// Then asks the other shard for half of its share as a budget, and returns the final answer.
+fn set_budget_in_lender(on_full: OnFull) -> Option<Code> {
+    let mut cluster = Cluster::new(1, 2, 2);
+    (0..2_000).for_each(|_| cluster.step());
+    let ask = |cluster: &mut Cluster, shard, kind, body: &dyn Fn(&mut Vec<u8>)| {
+        let request = cluster.send(GroupId::of_shard(shard), kind, body).unwrap();
+        loop {
+            (0..20).for_each(|_| cluster.step());
+            if let Some(answer) = cluster.answers.remove(&request) {
+                return answer.code;
+            }
+        }
+    };
+
+    let open = SessionOpen { session: SESSION, ttl_ms: 600_000 };
+    let call = Call { session: SESSION, sequence: 1, answered_below: 1 };
+    for shard in [0, BORROWER] {
+        assert_eq!(ask(&mut cluster, shard, SessionOpen::KIND, &|b| open.encode(b)), None);
+    }
+    let filler = Policy::DEFAULT.request_with(on_full, call, b"filler");
+    assert_eq!(ask(&mut cluster, BORROWER, CacheSetPolicy::KIND, &|b| filler.encode(b)), None);
+
+    let lender = |cluster: &Cluster| {
+        let (_, shard) = cluster.replicas(GroupId::of_shard(0)).next().unwrap();
+        let machine = shard.state().machine();
+        (machine.cache_limit(), machine.cache_bytes_max())
+    };
+    let (_, share) = lender(&cluster);
+    let value = vec![0; share as usize / 32];
+    let keys = (0..).map(|number| name("filler", number));
+    let keys = keys.filter(|key| wire::name::shard(key.as_bytes(), 2) == BORROWER);
+    for (sequence, key) in (2..80).zip(keys) {
+        let put = put_of(SESSION, sequence, key.as_bytes(), &value);
+        ask(&mut cluster, BORROWER, CachePut::KIND, &|b| put.encode(b));
+    }
+    assert!(lender(&cluster).0 < share / 4, "the shard has lent its room");
+
+    let budget = Policy { bytes_max: share / 2, ..Policy::DEFAULT }.request(call, b"shop");
+    let mut attempts =
+        (0..500).map(|_| ask(&mut cluster, 0, CacheConfigure::KIND, &|b| budget.encode(b)));
+    assert_eq!(attempts.next(), Some(Some(Code::Busy)));
+    attempts.find(|code| *code != Some(Code::Busy)).expect("the wait ends")
+}
+
+#[test]
+fn a_new_budget_recalls_room_from_keys_that_can_be_evicted() {
+    assert_eq!(set_budget_in_lender(OnFull::Evict), None);
+}
+
+#[test]
+fn a_new_budget_is_refused_if_keys_that_never_evict_have_its_room() {
+    assert_eq!(set_budget_in_lender(OnFull::Refuse), Some(Code::BudgetUnfit));
 }

@@ -1,10 +1,12 @@
 //! Tests of the requests of a Redis gateway: conditions, ordered calls, epochs, holds and usage.
 
 use super::ops::{encoded, fetch, restart, results, set, shard_of, value};
+use crate::budget::CACHE;
 use crate::entry::kind;
 use crate::limits::STAGED_LISTS_PER_ENTRY_MAX;
 use crate::machine::tests::kit::*;
 use crate::machine::{Applied, ShardSettings, View};
+use wire::cache::namespaces::Policy;
 use wire::cache::ops::{Failure, IfValue, Op, Ttl, When};
 use wire::cache::redis::{Epoch, KeyLayout, Phase, Usage};
 use wire::limits::HOLD_IDLE_MS;
@@ -182,4 +184,48 @@ fn usage_counts_keys_and_ttls() {
     let after = usage(&kit);
     assert_eq!((after.keys, after.expiring, after.expired), (1, 0, 1));
     assert!(0 < after.bytes && after.bytes < before.bytes && before.bytes < before.capacity);
+}
+
+fn set_budget(kit: &mut Kit, database: &str, eviction: Eviction) -> Applied {
+    let policy = Policy { bytes_max: 100_000, eviction, ..Policy::DEFAULT };
+    kit.ask(policy.request(Call::NONE, database.as_bytes()))
+}
+
+#[test]
+fn a_budget_alone_lets_no_database_evict_whether_it_is_used_or_not() {
+    for is_used in [true, false] {
+        let mut kit = kit();
+        if is_used {
+            write(&mut kit, Epoch::FIRST, A, set(b"lock"));
+        }
+        assert_eq!(set_budget(&mut kit, "redis0", Eviction::S3Fifo), done(0));
+        assert_eq!(usage(&kit).evicts_s3fifo, 0, "used: {is_used}");
+    }
+
+    let mut kit = kit();
+    set_budget(&mut kit, "redis0", Eviction::Lru);
+    assert_eq!(usage(&kit).evicts_lru, 1);
+}
+
+#[test]
+fn in_the_single_layout_a_budget_reserves_room_only_in_the_shard_of_its_database() {
+    let name_in_shard = |shard| {
+        let is_there = |it: &u8| wire::name::shard(KeyLayout::Single.prefix(*it), 2) == shard;
+        format!("redis{}", (0..16).find(is_there).unwrap())
+    };
+    let claimed = |kit: &Kit| kit.machine.demands([0; 3])[CACHE].floor * 7 / 8 / 1_000;
+
+    let mut kit = shard_of(2, 1 << 20);
+    for shard in [0, 1] {
+        assert_eq!(set_budget(&mut kit, &name_in_shard(shard), Eviction::S3Fifo), done(0));
+    }
+    let both = claimed(&kit);
+
+    let moving = Epoch::FIRST.next(Phase::Moving, KeyLayout::Single);
+    enter(&mut kit, moving);
+    assert_eq!(claimed(&kit), both, "keys are still in both shards");
+
+    enter(&mut kit, moving.next(Phase::Serving, KeyLayout::Single));
+    restart(&mut kit);
+    assert_eq!((both, claimed(&kit)), (199, 99));
 }
