@@ -29,36 +29,91 @@ impl<S: Shards> Conversion<'_, S> {
         })
         .await?;
         let usage = self.shards.usage(self.layout.count(), u16::MAX).await?;
-        Ok(objection.or_else(|| {
-            (0..DATABASES).find_map(|database| {
-                let by_shard =
-                    Vec::from_iter(usage.iter().map(|(_, it)| it[usize::from(database)]));
-                self.lack_of_room(database, &by_shard, growth[usize::from(database)])
-            })
-        }))
+        let databases = Vec::from_iter((0..DATABASES).map(|number| Database {
+            number,
+            by_shard: usage.iter().map(|(_, it)| it[usize::from(number)]).collect(),
+            home: self.layout.shard(KeyLayout::Single.prefix(number)) as usize,
+            growth: growth[usize::from(number)],
+        }));
+        Ok(objection.or_else(|| lack_of_room(&databases, self.wanted)))
+    }
+}
+
+/// A database before its conversion.
+struct Database {
+    number: u8,
+    by_shard: Vec<Usage>,
+    /// Its shard in the single layout.
+    home: usize,
+    /// The bytes by which the new names are longer.
+    growth: u64,
+}
+
+impl Database {
+    fn total(&self) -> Usage {
+        self.by_shard.iter().fold(Usage::default(), |sum, it| sum + *it)
     }
 
-    fn lack_of_room(&self, database: u8, by_shard: &[Usage], growth: u64) -> Option<String> {
-        let all = by_shard.iter().fold(Usage::default(), |sum, it| sum + *it);
-        let home = by_shard[self.layout.shard(KeyLayout::Single.prefix(database)) as usize];
-        let (room, remedy) = match (all.budget, self.wanted) {
-            (1.., KeyLayout::Spread) => return None,
-            (1.., KeyLayout::Single) => (
-                home.capacity,
-                format!(
-                    "raise its budget, which is per shard, with tercet cache namespace set redis{database} --budget"
-                ),
-            ),
-            // The shards lend their room to each other, but each keeps a margin above what it
-            // holds.
-            (0, _) => (
-                (all.capacity / 3 * 2).max(home.capacity),
-                "raise the cache with tercet cluster config set cache-total".into(),
-            ),
-        };
-        let [needs, room] = [all.bytes + growth, room].map(|it| it.div_ceil(1 << 10));
-        (needs > room).then(|| format!("database {database} needs {needs} KiB in the new layout, and there is room for {room} KiB. Delete keys, or {remedy}"))
+    /// The size after the conversion, in bytes.
+    fn needs(&self) -> u64 {
+        self.total().bytes + self.growth
     }
+}
+
+/// Objects if a database would not fit into its budget, or those without one into the cache.
+fn lack_of_room(databases: &[Database], to: KeyLayout) -> Option<String> {
+    let used = databases.iter().filter(|it| it.needs() > 0);
+    let (budgeted, others): (Vec<_>, Vec<_>) = used.partition(|it| it.total().budget > 0);
+
+    let over_budget = budgeted.iter().filter(|_| to == KeyLayout::Single).find_map(|it| {
+        let (number, room) = (it.number, it.by_shard[it.home].capacity);
+        let remedy = format!(
+            "raise its budget, which is per shard, with tercet cache namespace set redis{number} --budget"
+        );
+        lacks(&format!("database {number} needs"), it.needs(), room, &remedy)
+    });
+    over_budget.or_else(|| lack_of_shared_room(&others))
+}
+
+/// Objects if these databases, which have no budget, would not fit into the cache together.
+fn lack_of_shared_room(databases: &[&Database]) -> Option<String> {
+    let shards = 0..databases.first()?.by_shard.len();
+
+    // A database's capacity is 7/8 of what the others leave in its shard.
+    let joint_capacity = |shard: usize| {
+        let all: u64 = databases.iter().map(|it| it.by_shard[shard].bytes).sum();
+        let with_others = |it: &Usage| it.capacity + (all - it.bytes) / 8 * 7;
+        databases.iter().map(|it| with_others(&it.by_shard[shard])).min().unwrap_or(0)
+    };
+
+    // A shard may get all keys of its own databases before any others leave it.
+    let peak = |shard: usize| -> u64 {
+        let held =
+            |it: &&Database| if it.home == shard { it.needs() } else { it.by_shard[shard].bytes };
+        databases.iter().map(held).sum()
+    };
+    if shards.clone().all(|shard| peak(shard) <= joint_capacity(shard)) {
+        return None;
+    }
+
+    // The shards lend their room to each other, but each keeps a margin above what it holds.
+    let capacities = shards.map(joint_capacity);
+    let room = (capacities.clone().sum::<u64>() / 3 * 2).max(capacities.min().unwrap_or(0));
+    let who = match databases {
+        [only] => format!("database {} needs", only.number),
+        _ => format!("the {} databases without a budget need", databases.len()),
+    };
+    let needs = databases.iter().map(|it| it.needs()).sum();
+    lacks(&who, needs, room, "raise the cache with tercet cluster config set cache-total")
+}
+
+fn lacks(who_needs: &str, bytes: u64, room: u64, remedy: &str) -> Option<String> {
+    let [needs, room] = [bytes, room].map(|it| it.div_ceil(1 << 10));
+    (needs > room).then(|| {
+        format!(
+            "{who_needs} {needs} KiB in the new layout, and there is room for {room} KiB. Delete keys, or {remedy}"
+        )
+    })
 }
 
 /// Objects to a key whose name could be mistaken for one of the other layout, or whose entry would
@@ -142,6 +197,30 @@ mod tests {
             objection(&["redis1/{db1}"], KeyLayout::Spread).contains("add cache:read=redis1/ ")
         );
         assert!(objection(&["redis1/{d"], KeyLayout::Single).contains("would gain cache:read"));
+    }
+
+    /// Spreads `count` databases of `kib` each over three shards, which have 7,168 KiB for them.
+    fn spread(count: u8, kib: u64) -> Vec<Database> {
+        let mut usage = Usage::default();
+        usage.bytes = (kib << 10) / 3;
+        usage.capacity = ((7 << 20) - u64::from(count - 1) * usage.bytes) / 8 * 7;
+
+        let database = |number| Database {
+            number,
+            by_shard: vec![usage; 3],
+            home: usize::from(number % 3),
+            growth: 0,
+        };
+        (0..count).map(database).collect()
+    }
+
+    #[test]
+    fn databases_without_a_budget_must_fit_together() {
+        let objection = |count, kib| lack_of_room(&spread(count, kib), KeyLayout::Single);
+
+        assert_eq!([objection(1, 12_000), objection(8, 1_500)], [None, None]);
+        assert!(objection(1, 13_000).unwrap().starts_with("database 0 needs 13000 KiB"));
+        assert!(objection(8, 2_300).unwrap().starts_with("the 8 databases without a budget need"));
     }
 
     #[test]
