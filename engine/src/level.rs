@@ -187,6 +187,7 @@ fn since(kind: Kind) -> Option<Level> {
         kind::BUDGET | kind::SHORTAGE => Level::LENDING,
         kind::RUN => Level::RUNS,
         kind::BACKFILL => Level::SUBSCRIPTIONS,
+        kind::GIVE_WAY => Level::FULL_DROPPING,
         kind::STATE_CHECK => Level::SCALING,
         kind::META_REDIRECT | kind::META_REBALANCE => Level::ZONE_SHARING,
         kind::SHARD_RANGE | kind::SHARD_SETTINGS | kind::SPLIT | kind::SPLIT_TAKE => Level::SCALING,

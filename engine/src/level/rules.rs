@@ -164,4 +164,7 @@ rules! {
     /// A new budget must fit the shard's present limit, and reserves nothing in a shard that its
     /// keys cannot occupy. A budget alone does not let an unused Redis database evict.
     reserved_budgets: RESERVED_BUDGETS = 24,
+    /// A subscription that drops its oldest messages also drops retained and expired ones, never
+    /// one in flight, and gives way when a tenant has reached its share.
+    full_dropping: FULL_DROPPING = 24,
 }

@@ -47,6 +47,12 @@ impl Machine {
         }
     }
 
+    /// The name of the subscription's partition that can drop the most of a tenant's usage,
+    /// according to a count of queue memory or disk space.
+    pub fn most_droppable(&self, holder: Holder<'_>, tally: Tally) -> Option<&[u8]> {
+        self.queues.most_droppable(holder.rights, tally)
+    }
+
     /// Calls `add` with the amount by which a principal's write would grow each table.
     ///
     /// The `match` expressions that this reaches have no wildcard arm, so a new operation does not

@@ -98,6 +98,10 @@ pub struct Tally {
     pub own: u64,
     /// True once the whole table has been counted.
     pub is_complete: bool,
+    /// The part of `own` that subscriptions can drop.
+    pub droppable: u64,
+    /// The largest part of `droppable` in one queue, and that queue's slot.
+    pub(super) most_droppable: (u64, u32),
     next_slot: u32,
 }
 
@@ -105,15 +109,29 @@ impl Tally {
     /// Creates the finished tally of a table that is counted in one step, without an incremental
     /// scan.
     pub(super) fn complete(own: u64) -> Tally {
-        Tally { own, is_complete: true, next_slot: 0 }
+        Tally { own, is_complete: true, ..Tally::default() }
     }
 
     /// Counts the next range of slots, in a table with `slots` slots in total. `weigh` returns the
     /// tenant's usage in one slot.
     pub(super) fn step(self, slots: u32, weigh: impl Fn(u32) -> Option<u64>) -> Tally {
-        let next = self.next_slot..slots.min(self.next_slot + SHARE_SLOTS_MAX);
-        let own = self.own + next.clone().filter_map(weigh).sum::<u64>();
-        Tally { own, is_complete: next.end == slots, next_slot: next.end }
+        self.step_with_droppable(slots, |slot| Some((weigh(slot)?, 0)))
+    }
+
+    /// Like [`Tally::step`], but `weigh` also returns the part of the usage that can be dropped.
+    pub(super) fn step_with_droppable(
+        mut self,
+        slots: u32,
+        weigh: impl Fn(u32) -> Option<(u64, u64)>,
+    ) -> Tally {
+        let end = slots.min(self.next_slot + SHARE_SLOTS_MAX);
+        for slot in self.next_slot..end {
+            let Some((own, droppable)) = weigh(slot) else { continue };
+            self.own += own;
+            self.droppable += droppable;
+            self.most_droppable = self.most_droppable.max((droppable, slot));
+        }
+        Tally { is_complete: end == slots, next_slot: end, ..self }
     }
 
     /// Returns the number of counting steps so far, ignoring a final step of fewer than

@@ -237,6 +237,7 @@ impl Machine {
             }
             kind::PAGE_LOST => self.queues.lose(&mut self.registry, payload, context),
             kind::BACKFILL => self.queues.apply_backfill(&mut self.registry, payload, context),
+            kind::GIVE_WAY => self.queues.apply_give_way(&mut self.registry, payload, context),
             kind::TOPICS => self.send_topic_messages(payload, context),
             kind::DEADLOCK => self.end_deadlock(payload, context),
             #[cfg(any(test, feature = "simulator"))]

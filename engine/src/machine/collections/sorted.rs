@@ -46,6 +46,10 @@ impl<T: Ranked> Sorted<T> {
         self.runs.first_key_value().map_or(&self.last, |(_, run)| run).front().copied()
     }
 
+    pub(in crate::machine) fn last(&self) -> Option<T> {
+        self.last.back().or_else(|| self.runs.last_key_value()?.1.back()).copied()
+    }
+
     #[inline]
     pub(in crate::machine) fn get(&self, rank: u64) -> Option<T> {
         let run = match self.runs.first_key_value() {

@@ -12,6 +12,9 @@
 //! advances the count by one step. Until the count is complete, the previous decision to admit or
 //! refuse stays in force. So if a count takes N steps, the tenant can exceed its share by N writes.
 //! It can never use the part of the table that is reserved for administrators.
+//!
+//! If subscriptions that drop their oldest messages hold enough of a tenant's usage, the largest
+//! gives way, so that the retry of a refused write passes.
 
 use crate::ids::Index;
 use crate::machine::{Holder, Machine, SharedTable, Tally};
@@ -71,6 +74,8 @@ struct Account {
     /// While the tenant is at its share: the time until which its writes are refused without
     /// counting its rows again. It stays set after that time, until a new count completes.
     refused_until: Option<Time>,
+    /// True if the last count has refused a write for which dropping messages would make room.
+    fits_after_dropping: bool,
 }
 
 impl Shares {
@@ -97,6 +102,20 @@ impl Shares {
             self.tables[table as usize].reserved -= amount;
         }
         if replica.state.machine().adds_nothing(write.command) { Ok(()) } else { Err(full_table) }
+    }
+
+    /// Returns the name of a subscription's partition that should drop messages, after `table` had
+    /// no room for a tenant's write. Each count yields one at most.
+    #[cold]
+    pub fn take_subscription_to_drop<'a>(
+        &mut self,
+        machine: &'a Machine,
+        holder: Holder<'_>,
+        table: SharedTable,
+    ) -> Option<&'a [u8]> {
+        let account = self.tables[table as usize].tenants.get_mut(&holder.principal)?;
+        let fits_after_dropping = core::mem::take(&mut account.fits_after_dropping);
+        machine.most_droppable(holder, account.tally).filter(|_| fits_after_dropping)
     }
 
     /// Releases the space that applied writes had reserved, because the tables now include it.
@@ -225,6 +244,7 @@ impl Account {
             used_before: demand.applied.used,
             added: demand.reserved,
             refused_until: None,
+            fits_after_dropping: false,
         }
     }
 
@@ -294,6 +314,10 @@ impl Account {
         if self.tally.is_complete {
             let until = now + REFUSAL_PER_STEP * self.tally.full_steps();
             self.refused_until = (!self.has_room_for(demand)).then_some(until);
+
+            let Tally { own, droppable, .. } = self.tally;
+            self.fits_after_dropping =
+                self.refused_until.is_some() && droppable > 0 && demand.fits_with(own - droppable);
         }
     }
 }

@@ -172,7 +172,15 @@ impl Leader {
         let rights = &step.shared.conns.tenant_of(proposal.caller.conn).rights;
         let holder = Holder { principal: proposal.sender.principal, rights };
         let fill_of = |table| attainable_fill(replica, step, table);
-        self.shares.admit(step.now, replica, &Write { holder, command }, fill_of)
+        let admitted = self.shares.admit(step.now, replica, &Write { holder, command }, fill_of);
+
+        if let Err(table) = admitted
+            && let Some(name) =
+                self.shares.take_subscription_to_drop(replica.state.machine(), holder, table)
+        {
+            self.services.ask_to_give_way(replica, name);
+        }
+        admitted
     }
 
     /// Proposes a write. Returns false, without replying to the client, if the WAL has no room or

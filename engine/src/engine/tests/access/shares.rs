@@ -6,7 +6,8 @@ use crate::limits::*;
 use crate::machine::SharedTable::{self, *};
 use crate::share::Fill;
 use wire::message::*;
-use wire::queues::{Missed, PolicyAction, Row};
+use wire::queues::subscription::Address;
+use wire::queues::{Draft, Missed, PolicyAction, Row, Subscription, SubscriptionAction};
 
 /// Starts a node on which each tenant may use every namespace that starts with the tenant's name.
 fn site() -> Site {
@@ -206,6 +207,36 @@ fn a_tenant_at_its_share_repeats_and_releases_and_then_has_room_again() {
     site.ask(A, SessionClose { session: [A; 16] }).token();
     (0..20).for_each(|nth| site.grow(Locks, B, nth));
     assert_eq!(site.refusals(), 15);
+}
+
+/// Sends 200 messages as tenant `a` to a topic whose only subscription reads nothing, with room for
+/// about 50. Each is tried twice. Returns the number that were accepted.
+fn sends_beside_stalled_subscription(drops_oldest: bool) -> usize {
+    let (mut site, call, topic) = (site(), CALL, &name(A, 0)[..]);
+    site.grow(Partitions, A, 0);
+    let mut subscribe = |subscription, how, settings: Subscription<'_>| {
+        let name = &Address { topic, subscription, partition: 0 }.name();
+        let subscription = &bytes_of(&settings);
+        site.send(A, QueueSubscribe { call, version: 0, how, name, subscription });
+    };
+    let settings = Subscription { drops_oldest, ..Subscription::DEFAULT };
+    subscribe(b"stalled", SubscriptionAction::Set, settings);
+    subscribe(b"default", SubscriptionAction::Delete, settings);
+    assert!(site.node.answers().iter().all(|it| it.code.is_none()));
+
+    site.shrink(QueueDisk, 70_000);
+    let drafts = &bytes_of(&Draft::of(&[0; 1_000]));
+    let mut is_accepted = || {
+        site.send(A, QueueSend { call, version: 0, name: topic, drafts });
+        site.refusals() == 0
+    };
+    (0..200).filter(|_| is_accepted() || is_accepted()).count()
+}
+
+#[test]
+fn a_subscription_that_drops_messages_gives_way_at_its_tenants_share() {
+    assert_eq!(sends_beside_stalled_subscription(true), 200);
+    assert!((45..55).contains(&sends_beside_stalled_subscription(false)));
 }
 
 #[test]

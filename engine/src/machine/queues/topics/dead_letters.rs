@@ -18,11 +18,18 @@ pub(in crate::machine::queues) struct DeadLetters {
     pub(in crate::machine::queues) groups: BTreeMap<Box<[u8]>, u64>,
 }
 
+impl MessageExtras {
+    /// True if a dead letter is one because its time to live ended.
+    pub(super) fn has_expired(&self) -> bool {
+        let reason = Failure::each(&self.history).flatten().last();
+        reason.is_some_and(|it| it.event == Event::Expired)
+    }
+}
+
 impl DeadLetters {
     /// Updates the counts for a dead letter. `by` is 1 when it is added, and -1 when it is removed.
     pub(in crate::machine::queues) fn count(&mut self, extras: &MessageExtras, by: i64) {
-        let reason = Failure::each(&extras.history).flatten().last();
-        if reason.is_some_and(|it| it.event == Event::Expired) {
+        if extras.has_expired() {
             self.expired = self.expired.checked_add_signed(by).expect("it was counted");
         }
 

@@ -55,6 +55,10 @@ pub struct QueueDuties {
     pub needed_page: Option<u64>,
     /// The backfill that was last looked at.
     last_backfill: BackfillTurn,
+    /// The name of a subscription's partition that must drop messages.
+    giving_way: Option<Vec<u8>>,
+    /// The log index of the last entry that makes one do so.
+    gave_way: Index,
     /// The latest wall clock time from which a next tick may have been computed. A new leader does
     /// not know it, and checks all schedules.
     latest_ms: u64,
@@ -71,6 +75,8 @@ impl QueueDuties {
         warn_at: Time::ZERO,
         needed_page: None,
         last_backfill: BackfillTurn::FIRST,
+        giving_way: None,
+        gave_way: Index::ZERO,
         latest_ms: u64::MAX,
         set_back_since: None,
         fired_until_ms: 0,
@@ -83,6 +89,13 @@ impl QueueDuties {
         self.wake_at = Time::MAX;
         if cx.replica.state.has_queues() && self.proposed <= cx.replica.applied {
             self.propose_entries(cx, step);
+        }
+    }
+
+    /// Has a subscription's partition drop some of its messages, unless one is about to.
+    pub fn ask_to_give_way(&mut self, replica: &Replica, partition: &[u8]) {
+        if replica.rules().full_dropping && self.gave_way <= replica.applied {
+            self.giving_way = Some(partition.to_vec());
         }
     }
 
@@ -242,6 +255,7 @@ impl QueueDuties {
         }
         self.fire_due_schedules(machine, step, &mut entries);
         self.advance_backfills(cx.replica, step, &mut entries);
+        entries.extend(self.giving_way.take().map(|partition| (kind::GIVE_WAY, partition)));
 
         // After a proposal, wake at once, so that the next loop iteration flushes it.
         for (kind, payload) in entries {
@@ -250,6 +264,9 @@ impl QueueDuties {
                 Some(index) => {
                     self.proposed = index;
                     self.wake_at = step.now;
+                    if kind == kind::GIVE_WAY {
+                        self.gave_way = index;
+                    }
                 }
                 None => self.wake_at = self.wake_at.min(step.now + RETRY),
             }

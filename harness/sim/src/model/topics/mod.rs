@@ -170,7 +170,7 @@ impl TopicModel {
             }
         }
         if self.has_subscriptions {
-            self.note_crowding();
+            self.note_crowding(entry);
         }
         for (place, it) in &mut self.partitions {
             (it.room, it.level) = (Room::of(&self.shadow, &place.name()), self.shadow.level());

@@ -15,7 +15,8 @@ use super::{Step, TopicModel};
 use crate::model::Id;
 use crate::workload::topics::Place;
 use engine::budget::node::Shortage;
-use engine::entry::kind;
+use engine::entry::{Entry, kind};
+use engine::level::Level;
 use engine::machine::{Applied, Machine, Outcome, View};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
@@ -260,10 +261,26 @@ impl Partition {
     /// True if the subscription may drop this message to make room.
     pub fn may_drop(&self, at: usize) -> bool {
         let id = self.messages[at].id;
+        if self.messages[at].sub_queue != SubQueue::Live {
+            return self.may_drop_history(at);
+        }
+
         let mut waiting = self.on(SubQueue::Live).filter(|it| !it.is_in_flight());
         let oldest = waiting.find(|it| it.id == id || !self.is_recent_copy(it.id));
         (self.has_excess() || self.drops_oldest() && self.fan.is_crowded)
             && oldest.is_some_and(|it| it.id == id)
+    }
+
+    /// True if the subscription may drop this retained message or dead letter to make room.
+    fn may_drop_history(&self, at: usize) -> bool {
+        let expired = self.on(SubQueue::Dead).filter(|it| it.has_expired);
+        let oldest = self.on(SubQueue::Kept).chain(expired).find(|it| !it.is_in_flight());
+        let bytes: u64 = self.messages.iter().map(|it| it.body.len() as u64).sum();
+
+        self.level >= Level::FULL_DROPPING
+            && self.drops_oldest()
+            && (bytes > self.policy.bytes_max || self.fan.is_crowded)
+            && oldest.is_some_and(|it| it.id == self.messages[at].id)
     }
 }
 
@@ -281,12 +298,13 @@ impl<'a> Step<'a> {
 
 impl TopicModel {
     /// Notes for each partition whether its topic is beyond its share, before a log entry's request
-    /// is applied.
-    pub(super) fn note_crowding(&mut self) {
+    /// is applied. A partition that the entry tells to give way counts as such.
+    pub(super) fn note_crowding(&mut self, entry: &Entry<'_>) {
         for (place, it) in &mut self.partitions {
             let all = [place.topic()].into_iter().chain(place.topic().subscriptions());
-            it.fan.is_crowded =
-                Room::is_crowded(&self.shadow, &all.map(Place::name).collect::<Vec<_>>());
+            let gives_way = entry.header.kind == kind::GIVE_WAY && entry.payload == place.name();
+            it.fan.is_crowded = gives_way
+                || Room::is_crowded(&self.shadow, &all.map(Place::name).collect::<Vec<_>>());
             it.fan.is_used = true;
         }
     }

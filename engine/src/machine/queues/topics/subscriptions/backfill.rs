@@ -151,7 +151,7 @@ impl Queues {
         })
     }
 
-    fn side_of(&self, topic: QueueId, side: SubQueue) -> QueueId {
+    pub(super) fn side_of(&self, topic: QueueId, side: SubQueue) -> QueueId {
         self.queues[topic].sub_queue(side).expect("it is a partition")
     }
 

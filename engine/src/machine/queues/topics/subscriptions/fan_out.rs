@@ -1,16 +1,15 @@
-//! Sends to a topic that has subscriptions: the capacity checks, the copies, and dropping the
-//! oldest messages.
+//! Sends to a topic that has subscriptions: the capacity checks, and the copies.
 //!
 //! One log entry appends a message to every subscription that selects it. Each copy has an id of
 //! its own, and all share one body. [`FAN_OUT_MAX`] bounds that work.
 
 use super::MESSAGES_PER_STEP;
 use crate::budget::node::Shortage;
-use crate::limits::{MESSAGES_SCANNED_MAX, QUEUE_SHARE_OF_FREE};
+use crate::limits::QUEUE_SHARE_OF_FREE;
 use crate::machine::collections::slab::NIL;
 use crate::machine::queues::bodies::BodyAt;
 use crate::machine::queues::capacity::{QuotaRow, Refusal};
-use crate::machine::queues::messages::{MessageHandle, MessageState};
+use crate::machine::queues::messages::MessageHandle;
 use crate::machine::queues::{Pushed, Queue, Queues};
 use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::machine::{ApplyContext, Outcome};
@@ -20,9 +19,6 @@ use wire::queues::subscription::{self, Headers};
 use wire::queues::{Body, Draft, Event, Policy, SubQueue, Unique, WhenFull};
 use wire::{Code, Detail};
 
-/// A subscription that crowds its shard drops one of this many waiting messages at once.
-const CROWDING_DROPS_ONE_IN: usize = 8;
-
 /// The body that all copies of a message share.
 struct SharedBody<'a> {
     body: Body<'a>,
@@ -31,16 +27,6 @@ struct SharedBody<'a> {
 }
 
 impl Queue {
-    /// The number of messages that are not in flight.
-    fn waiting(&self) -> u64 {
-        self.counts.ready + self.counts.delayed
-    }
-
-    #[inline]
-    fn drops_oldest(&self) -> bool {
-        self.subscription().is_some_and(|it| it.drops_oldest)
-    }
-
     /// True if this partition of a topic or of a subscription delivers a new message with these
     /// headers.
     #[inline]
@@ -213,7 +199,7 @@ impl Queues {
     /// quota. It does not count towards its namespace's quota, and is limited to that amount by
     /// itself.
     #[inline]
-    fn capacity(&self, queue: QueueId) -> (u64, u64) {
+    pub(super) fn capacity(&self, queue: QueueId) -> (u64, u64) {
         let row = &self.queues[queue];
         let &Policy { messages_max, bytes_max, .. } = row.policy();
         match row.quota.filter(|_| self.is_temporary(queue)).map(|at| &self.quotas[at].quota) {
@@ -320,15 +306,13 @@ impl Queues {
     ) -> Code {
         let Some(queue) = refusal.full else { return refusal.code };
 
-        let row = &self.queues[queue];
-        if row.drops_oldest() && row.waiting() > 0 {
-            let most = (row.waiting() as usize).div_ceil(CROWDING_DROPS_ONE_IN);
-            self.drop_oldest(registry, queue, most.min(MESSAGES_SCANNED_MAX), |_, _| true);
+        let has_made_room = self.give_way(registry, queue);
+        if has_made_room {
             self.update_serving_job(registry, queue);
             return Code::Busy;
         }
 
-        match row.subscription() {
+        match self.queues[queue].subscription() {
             Some(_) => self.subscriber_mut(queue).refused += 1,
             None => self.subscribers_mut(queue).refused += 1,
         }
@@ -473,60 +457,14 @@ impl Queues {
                 self.serve_and_prune(registry, queue, context);
             }
 
-            if self.has_excess(queue) {
+            if self.has_excess(registry, queue) {
                 // A later write of a batch may acknowledge a message that would be dropped, so a
                 // batch leaves it to the timer.
                 let most = if self.is_in_write_batch { 0 } else { count + MESSAGES_PER_STEP };
-                self.drop_oldest(registry, queue, most, Queues::has_excess);
+                self.drop_excess(registry, queue, most);
                 self.plan_work(registry, queue);
                 self.serve_and_prune(registry, queue, context);
             }
         }
-    }
-
-    /// True if a subscription drops its oldest messages, and has more waiting than its capacity.
-    #[inline]
-    pub(super) fn has_excess(&self, queue: QueueId) -> bool {
-        let row = &self.queues[queue];
-        if !row.drops_oldest() {
-            return false;
-        }
-
-        let (messages_max, bytes_max) = self.capacity(queue);
-        row.waiting() > messages_max || (row.counts.bytes > bytes_max && row.waiting() > 0)
-    }
-
-    /// Drops up to `most` of a subscription's oldest messages, while `must_drop` returns true.
-    /// Messages in flight are spared, but only the first `MESSAGES_SCANNED_MAX`, to bound the work.
-    pub(super) fn drop_oldest(
-        &mut self,
-        registry: &mut SessionRegistry,
-        queue: QueueId,
-        most: usize,
-        must_drop: fn(&Queues, QueueId) -> bool,
-    ) {
-        let mut next_id = 0;
-        let mut dropped = 0;
-        let mut spared = 0;
-        while dropped < most && must_drop(self, queue) {
-            // Take the oldest message that was not visited yet. Spared ones stay in the backlog.
-            let Some(handle) = self.queues[queue].backlog.from(next_id).next() else { break };
-            let message = self.message_of(queue, handle);
-            next_id = handle.id + 1;
-
-            let is_in_flight = matches!(self.state(&message), MessageState::InFlight { .. });
-            if is_in_flight && spared < MESSAGES_SCANNED_MAX {
-                spared += 1;
-                continue;
-            }
-
-            // Drop the message. The trace shows it as expired.
-            self.unlink(registry, &message);
-            self.discard(&message);
-            self.record_event(registry, &message, Event::Expired);
-            dropped += 1;
-        }
-
-        self.subscriber_mut(queue).dropped += dropped as u64;
     }
 }

@@ -7,6 +7,7 @@
 //!   deliveries, groups, retries and dead letters need no code of their own. The topic's own
 //!   partition is its *default* subscription.
 //! - A send appends a message to each subscription that selects it (`fan_out.rs`).
+//! - A full subscription refuses the send, or drops its oldest messages (`dropping.rs`).
 //! - Clients change subscriptions in partition 0 (`manage.rs`). The other partitions fetch the
 //!   changes (`sync.rs`).
 //! - A subscription that starts from the retained messages copies them in the background
@@ -23,6 +24,7 @@
 
 mod backfill;
 pub(in crate::machine::queues) mod codec;
+mod dropping;
 mod fan_out;
 mod manage;
 mod show;
@@ -359,10 +361,14 @@ impl Queues {
     /// Makes the partition's timer due if it has messages to copy or to remove. The caller must
     /// then refresh the partition.
     fn plan_work(&mut self, registry: &SessionRegistry, queue: QueueId) {
+        self.plan_work_with(registry, queue, self.has_excess(registry, queue));
+    }
+
+    fn plan_work_with(&mut self, registry: &SessionRegistry, queue: QueueId, must_drop: bool) {
         let subscriber = self.subscriber(queue);
         let has_work = subscriber.has_ended()
             || subscriber.backfill.is_some_and(|it| it.is_copying())
-            || self.has_excess(queue);
+            || must_drop;
         if has_work && subscriber.work_due == Elapsed::MAX {
             self.subscriber_mut(queue).work_due = registry.clock();
         }
@@ -383,12 +389,16 @@ impl Queues {
                     self.remove(registry, &self.message_of(side, first));
                 }
             }
-        } else {
-            self.drop_oldest(registry, queue, MESSAGES_PER_STEP, Queues::has_excess);
-            self.continue_copying(registry, queue);
+            return self.plan_work(registry, queue);
         }
 
-        self.plan_work(registry, queue);
+        let had_excess = self.has_excess(registry, queue);
+        let has_dropped = self.drop_excess(registry, queue, MESSAGES_PER_STEP);
+        self.continue_copying(registry, queue);
+
+        // An excess of which nothing can be dropped waits for the next send.
+        let is_stuck = had_excess && !has_dropped;
+        self.plan_work_with(registry, queue, !is_stuck && self.has_excess(registry, queue));
     }
 
     /// True for the partition of an ended subscription that has no messages left.

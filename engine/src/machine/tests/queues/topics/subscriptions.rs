@@ -196,6 +196,64 @@ fn dropping_takes_the_oldest_messages_that_are_not_in_flight() {
 }
 
 #[test]
+fn dropping_spares_any_number_of_messages_in_flight() {
+    let (mut kit, name) = (Kit::topic(ONE, ""), &name_of("a", 0));
+    kit.verify = Verify::Never;
+    kit.subscribe("a", holding(256, true));
+    for _ in 0..5 {
+        rows(kit.send(NAME, &[draft("-taken"); 256]));
+        rows(kit.asks(2, QueueReceive { most: 256, name, ..RECEIVE }));
+    }
+
+    rows(kit.send(NAME, &[draft("-waiting"); 300]));
+    let state = kit.standing_of(name);
+    assert_eq!((state.in_flight, state.ready), (1_280, 256));
+}
+
+#[test]
+fn retained_and_expired_messages_are_dropped_before_waiting_ones_and_failed_ones_never() {
+    let (mut kit, name) = (Kit::topic(ONE, ""), &name_of("a", 0));
+    let bytes_max = 4 * draft("-1").body(0).bytes() as u64;
+    let policy = Policy { bytes_max, ..RETAINING };
+    kit.subscribe("a", Subscription { policy, drops_oldest: true, ..PLAIN });
+
+    rows(kit.send(NAME, &["-f", "-k"].map(draft)));
+    kit.next_of(name, Settlement::Reject);
+    kit.next_of(name, Settlement::Ack);
+    kit.sent(Draft { ttl_ms: 10, ..draft("-e") });
+    kit.tick(20);
+
+    let held = ["-1", "-2", "-3", "-4", "-5"].map(|text| {
+        kit.sent(draft(text));
+        kit.restored();
+        let state = kit.standing_of(name);
+        [state.kept, state.dead, state.ready]
+    });
+    assert_eq!(held, [[1, 2, 1], [0, 2, 2], [0, 1, 3], [0, 1, 4], [0, 1, 4]]);
+    assert_eq!(kit.peeked(QueuePeek { name, ..PEEK }), "-f");
+}
+
+#[test]
+fn a_listener_with_only_expired_messages_gives_way_to_the_producers() {
+    let mut kit = Kit::topic(ONE, "");
+    kit.unsubscribe("default");
+    kit.subscribe("a", Subscription::TEMPORARY);
+    kit.apply(
+        kind::QUEUE_ROOM,
+        &QueueRoom { bodies_bytes: 1_000, ..QueueRoom::UNLIMITED }.encode(),
+    );
+
+    let mut retries = 0;
+    for _ in 0..200 {
+        let applied = kit.send(NAME, &[Draft { ttl_ms: 10, ..draft("-1") }]);
+        retries += usize::from(applied == refused(Code::Busy));
+        assert!(applied == refused(Code::Busy) || rows(applied).len() == 1);
+        kit.tick(20);
+    }
+    assert!((1..50).contains(&retries), "{retries}");
+}
+
+#[test]
 fn a_namespace_quota_counts_each_copy() {
     let mut kit = Kit::topic(ONE, "");
     let quota = &Quota { messages_max: 7, ..Quota::NONE }.to_bytes();

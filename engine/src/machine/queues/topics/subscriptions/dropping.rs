@@ -1,0 +1,187 @@
+//! Subscriptions that drop their oldest messages, so that they stop no producer.
+//!
+//! Such a subscription drops messages while it exceeds its own capacity. It also *gives way* when
+//! its topic has reached its share of the shard, or a tenant that may use it has reached its own.
+//!
+//! Its *history* goes first: the retained messages, and then the dead letters that have expired.
+//! Waiting messages follow. Messages in flight and failed dead letters are never dropped.
+
+use crate::limits::MESSAGES_SCANNED_MAX;
+use crate::machine::ApplyContext;
+use crate::machine::queues::messages::{MessageState, QueueMessage};
+use crate::machine::queues::{Queue, Queues};
+use crate::machine::sessions::{QueueId, SessionRegistry};
+use wire::queues::{Event, SubQueue};
+
+/// A subscription that gives way drops one of this many messages at once.
+const GIVES_ONE_IN: u64 = 8;
+
+/// Decides whether another message of one sub-queue of a subscription must be dropped.
+type MustDrop = fn(&Queues, QueueId, SubQueue) -> bool;
+
+impl Queue {
+    /// The number of messages that are not in flight.
+    fn waiting(&self) -> u64 {
+        self.counts.ready + self.counts.delayed
+    }
+
+    #[inline]
+    pub(in crate::machine::queues) fn drops_oldest(&self) -> bool {
+        self.subscription().is_some_and(|it| it.drops_oldest)
+    }
+}
+
+/// The sub-queues from which messages are dropped, in that order.
+fn sides(registry: &SessionRegistry) -> &'static [SubQueue] {
+    let all = &[SubQueue::Kept, SubQueue::Dead, SubQueue::Live];
+    if registry.rules().full_dropping { all } else { &[SubQueue::Live] }
+}
+
+impl Queues {
+    /// True if a subscription drops its oldest messages, and exceeds its capacity.
+    #[inline]
+    pub(super) fn has_excess(&self, registry: &SessionRegistry, queue: QueueId) -> bool {
+        self.queues[queue].drops_oldest()
+            && sides(registry).iter().any(|side| self.has_excess_in(queue, *side))
+    }
+
+    /// True if a message of this sub-queue must go. The history makes room for all messages, but a
+    /// waiting message only for other live ones.
+    fn has_excess_in(&self, queue: QueueId, side: SubQueue) -> bool {
+        let (messages_max, bytes_max) = self.capacity(queue);
+        let droppable = self.droppable_in(queue, side);
+        let is_over = match side {
+            SubQueue::Live => {
+                droppable > messages_max || self.queues[queue].counts.bytes > bytes_max
+            }
+            _ => self.sum_sub_queues(Some(queue), |it| it.counts.bytes) > bytes_max,
+        };
+        is_over && droppable > 0
+    }
+
+    /// An upper bound on the messages that may be dropped from one sub-queue of a subscription.
+    fn droppable_in(&self, queue: QueueId, side: SubQueue) -> u64 {
+        let waiting = self.queues[self.side_of(queue, side)].waiting();
+        if side == SubQueue::Dead {
+            waiting.min(self.partition(queue).dead.expired)
+        } else {
+            waiting
+        }
+    }
+
+    /// An estimate of the part of `size` that giving way can free, for any sub-queue of any queue.
+    pub(in crate::machine::queues) fn droppable_size(&self, row: &Queue, size: u64) -> u64 {
+        let live = row.sub_queue(SubQueue::Live).filter(|it| self.queues[*it].drops_oldest());
+        let droppable = live.map_or(0, |queue| self.droppable_in(queue, row.side));
+        crate::budget::scale(size, droppable, row.counts.messages())
+    }
+
+    /// Drops up to `most` messages by which a subscription exceeds its capacity. Returns true if it
+    /// has dropped any.
+    pub(super) fn drop_excess(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: QueueId,
+        most: usize,
+    ) -> bool {
+        self.drop_oldest(registry, queue, most, Queues::has_excess_in)
+    }
+
+    /// Drops a part of a queue's messages, if it is a subscription that drops its oldest. Returns
+    /// true if it has dropped any.
+    pub(super) fn give_way(&mut self, registry: &mut SessionRegistry, queue: QueueId) -> bool {
+        if !self.queues[queue].drops_oldest() {
+            return false;
+        }
+
+        let droppable: u64 = sides(registry).iter().map(|it| self.droppable_in(queue, *it)).sum();
+        let most = (droppable.div_ceil(GIVES_ONE_IN) as usize).min(MESSAGES_SCANNED_MAX);
+        self.drop_oldest(registry, queue, most, |it, queue, side| it.droppable_in(queue, side) > 0)
+    }
+
+    /// Applies a [`GIVE_WAY`](crate::entry::kind::GIVE_WAY) entry.
+    pub(in crate::machine) fn apply_give_way(
+        &mut self,
+        registry: &mut SessionRegistry,
+        name: &[u8],
+        context: &mut ApplyContext<'_>,
+    ) {
+        let Some(queue) = self.queues.find(name) else { return };
+        let has_dropped = self.give_way(registry, queue);
+        if has_dropped {
+            self.serve_and_prune(registry, queue, context);
+        }
+    }
+
+    /// Drops up to `most` messages in all, from each sub-queue while `must_drop` returns true.
+    fn drop_oldest(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: QueueId,
+        most: usize,
+        must_drop: MustDrop,
+    ) -> bool {
+        if !self.queues[queue].drops_oldest() {
+            return false;
+        }
+
+        let mut dropped = 0;
+        for &side in sides(registry) {
+            let mut search = Search { queue: self.side_of(queue, side), next_id: 0, spared: 0 };
+            while dropped < most && must_drop(self, queue, side) {
+                let Some(message) = self.next_to_drop(registry, &mut search) else { break };
+
+                // The trace shows the message as expired.
+                self.unlink(registry, &message);
+                self.discard(&message);
+                self.record_event(registry, &message, Event::Expired);
+                self.subscriber_mut(queue).dropped += u64::from(side == SubQueue::Live);
+                dropped += 1;
+            }
+        }
+        dropped > 0
+    }
+
+    /// Finds the oldest message that may be dropped. To bound the work, the search takes the newest
+    /// one instead once it has passed [`MESSAGES_SCANNED_MAX`] others.
+    fn next_to_drop(
+        &self,
+        registry: &SessionRegistry,
+        search: &mut Search,
+    ) -> Option<QueueMessage> {
+        let backlog = &self.queues[search.queue].backlog;
+        for handle in backlog.from(search.next_id) {
+            let message = self.message_of(search.queue, handle);
+            let is_last_try = search.spared == MESSAGES_SCANNED_MAX;
+
+            // Older feature levels drop a message in flight at that point.
+            if self.may_drop(&message) || (is_last_try && !registry.rules().full_dropping) {
+                search.next_id = handle.id + 1;
+                return Some(message);
+            }
+            if is_last_try {
+                break;
+            }
+            search.spared += 1;
+            search.next_id = handle.id + 1;
+        }
+
+        let newest = self.message_of(search.queue, backlog.last()?);
+        self.may_drop(&newest).then_some(newest)
+    }
+
+    fn may_drop(&self, message: &QueueMessage) -> bool {
+        let is_in_flight = matches!(self.state(message), MessageState::InFlight { .. });
+        let is_dead = self.queues[message.queue].side == SubQueue::Dead;
+        let has_failed = is_dead && !self.extras(message).is_some_and(|it| it.has_expired());
+        !is_in_flight && !has_failed
+    }
+}
+
+/// The progress of the search for messages to drop in one sub-queue.
+struct Search {
+    queue: QueueId,
+    next_id: u64,
+    /// The number of messages before `next_id`, which must stay.
+    spared: usize,
+}
