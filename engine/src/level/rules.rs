@@ -167,4 +167,6 @@ rules! {
     /// A subscription that drops its oldest messages also drops retained and expired ones, never
     /// one in flight, and gives way when a tenant has reached its share.
     full_dropping: FULL_DROPPING = 24,
+    /// A new backfill has its copies filtered in windows, and not only after the last one.
+    backfill_windows: BACKFILL_WINDOWS = 24,
 }

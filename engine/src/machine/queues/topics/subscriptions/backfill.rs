@@ -11,7 +11,9 @@
 //!    reads them, and proposes [`BACKFILL`](crate::entry::kind::BACKFILL) entries. These remove the
 //!    copies that the filter rejects, and put the others into their groups.
 //!
-//! The partition delivers nothing until then.
+//! Steps 2 and 3 alternate, a *window* of copies at a time, so that the copies which the filter
+//! rejects take little memory. A backfill that began below feature level 24 has only one window.
+//! The partition delivers nothing until the last one is filtered.
 //!
 //! ```text
 //! entry:  partition's name | its number u64 | from u64 | next u64 | ( id u64 | selected u8 | group )...
@@ -29,6 +31,7 @@ use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
+use core::ops::Range;
 use wire::WireError;
 use wire::bytes::Reader;
 use wire::limits::LABEL_BYTES_MAX;
@@ -37,6 +40,8 @@ use wire::queues::{Body, Draft, Event, Row, SubQueue};
 
 /// The maximum number of copies that one `BACKFILL` entry lists.
 const ENTRY_COPIES_MAX: usize = 256;
+/// The number of unfiltered copies at which copying pauses.
+const WINDOW_COPIES: u64 = 1_024;
 /// The `next` of a backfill's last `BACKFILL` entry.
 const ALL_FILTERED: u64 = u64::MAX;
 /// The delay before copying continues, when the shard has no memory for more copies, in
@@ -46,15 +51,17 @@ const NO_ROOM_RETRY_MS: u32 = 1_000;
 /// The progress of a backfill.
 #[derive(Clone, Copy)]
 pub(super) struct Backfill {
-    /// The topic's sub-queue that is being copied, or `None` while the copies are being filtered.
+    /// The topic's sub-queue that is being copied, or `None` while the last window is filtered.
     pub(super) source: Option<SubQueue>,
-    /// The id at which copying or filtering continues.
+    /// The id at which copying continues, or the filtering of the last window.
     pub(super) cursor: u64,
     pub(super) next_copy_id: u64,
     /// The last id that was issued before the backfill began. Only messages up to it are copied.
     pub(super) original_id_max: u64,
     /// The ids above `original_id_max` and up to this one are reserved for the copies.
     pub(super) copy_id_max: u64,
+    /// The id of the first unfiltered copy, in every window but the last.
+    pub(super) window_start: Option<u64>,
 }
 
 /// A position in the order in which a shard's backfills take turns.
@@ -102,19 +109,49 @@ impl<'a> FilterResult<'a> {
 }
 
 impl Backfill {
+    /// True if the timer copies messages, and false if the copies wait for the leader's filter.
     pub(super) fn is_copying(&self) -> bool {
-        self.source.is_some()
+        let unfiltered = self.window_start.map_or(0, |start| self.next_copy_id - start);
+        let ends_source = unfiltered > 0 && self.cursor > self.original_id_max;
+        self.source.is_some() && unfiltered < WINDOW_COPIES && !ends_source
+    }
+
+    /// The ids of the copies to which the filter has not been applied.
+    fn unfiltered(&self) -> Range<u64> {
+        match (self.window_start, self.source) {
+            (Some(start), _) => start..self.next_copy_id,
+            (None, Some(_)) => 0..self.copy_id_max + 1,
+            (None, None) => self.cursor..self.copy_id_max + 1,
+        }
     }
 
     /// Begins the phase that follows the copying of `finished`. The phases are: copy the live
-    /// messages, copy the retained ones, and filter the copies.
+    /// messages, copy the retained ones, and filter the last window.
     fn finish_source(&mut self, finished: SubQueue) {
-        self.source = if finished == SubQueue::Live { Some(SubQueue::Kept) } else { None };
-        self.cursor = 0;
+        match (finished, self.window_start) {
+            // A window has consecutive ids, so the last live copies are filtered first.
+            (SubQueue::Live, Some(start)) if start < self.next_copy_id => {
+                self.cursor = self.original_id_max + 1;
+            }
 
-        // The live copies took the upper reserved ids, so the retained ones start at the lowest.
-        // Filtering takes no ids.
-        self.next_copy_id = self.original_id_max + 1;
+            // The live copies took the upper reserved ids, so the retained ones start at the lowest.
+            (SubQueue::Live, window_start) => {
+                self.source = Some(SubQueue::Kept);
+                self.cursor = 0;
+                self.next_copy_id = self.original_id_max + 1;
+                self.window_start = window_start.and(Some(self.next_copy_id));
+            }
+
+            (_, window_start) => {
+                if window_start.is_some() {
+                    self.copy_id_max = self.next_copy_id - 1;
+                }
+                self.source = None;
+                self.cursor = window_start.unwrap_or(0);
+                self.next_copy_id = self.original_id_max + 1;
+                self.window_start = None;
+            }
+        }
     }
 }
 
@@ -148,6 +185,7 @@ impl Queues {
             next_copy_id,
             original_id_max,
             copy_id_max,
+            window_start: registry.rules().backfill_windows.then_some(next_copy_id),
         })
     }
 
@@ -164,7 +202,8 @@ impl Queues {
     pub(super) fn continue_copying(&mut self, registry: &mut SessionRegistry, queue: QueueId) {
         for _ in 0..MESSAGES_PER_STEP {
             let &Subscriber { topic, backfill, .. } = self.subscriber(queue);
-            let Some(Backfill { source: Some(side), cursor, original_id_max, .. }) = backfill
+            let Some(Backfill { source: Some(side), cursor, original_id_max, .. }) =
+                backfill.filter(Backfill::is_copying)
             else {
                 return;
             };
@@ -292,10 +331,7 @@ impl Queues {
     /// True for a copy to which the leader has yet to apply the subscription's filter.
     pub(in crate::machine::queues) fn is_unfiltered_copy(&self, message: &QueueMessage) -> bool {
         let backfill = self.queues[message.queue].subscription().and_then(|it| it.backfill);
-        backfill.is_some_and(|it| {
-            let first_unfiltered = if it.is_copying() { 0 } else { it.cursor };
-            (first_unfiltered..=it.copy_id_max).contains(&message.handle.id)
-        })
+        backfill.is_some_and(|it| it.unfiltered().contains(&message.handle.id))
     }
 
     /// See [`Machine::backfill_steps`](crate::machine::Machine::backfill_steps).
@@ -326,7 +362,7 @@ impl Queues {
 
         let mut out = (&self.queues[queue].name[..]).to_bytes();
         self.partition(queue).number.write(&mut out);
-        backfill.cursor.write(&mut out);
+        backfill.unfiltered().start.write(&mut out);
         next_id.write(&mut out);
         out.extend(rows);
         Ok(out)
@@ -347,7 +383,8 @@ impl Queues {
         sealed: &impl Fn(BodyAt) -> Option<Body<'a>>,
     ) -> Result<FilteredCopies, u64> {
         let backlog = &self.queues[queue].backlog;
-        let copies = backlog.from(backfill.cursor).take_while(|it| it.id <= backfill.copy_id_max);
+        let unfiltered = backfill.unfiltered();
+        let copies = backlog.from(unfiltered.start).take_while(|it| it.id < unfiltered.end);
 
         let mut rows = Vec::new();
         for (rows_written, copy) in copies.enumerate() {
@@ -366,7 +403,12 @@ impl Queues {
             let is_selected = Headers::new(body.headers).satisfy(&self.subscriber(queue).filter);
             FilterResult { id: copy.id, is_selected, group: body.group }.write(&mut rows);
         }
-        Ok(FilteredCopies { rows, next_id: ALL_FILTERED })
+
+        let is_last_window = backfill.source.is_none();
+        Ok(FilteredCopies {
+            rows,
+            next_id: if is_last_window { ALL_FILTERED } else { unfiltered.end },
+        })
     }
 
     /// Returns a body with a copy's headers and group, or `None` if its page is not in memory.
@@ -403,12 +445,15 @@ impl Queues {
             }
         }
 
-        self.backfill_mut(queue).cursor = next_cursor;
+        let backfill = self.backfill_mut(queue);
+        *backfill.window_start.as_mut().unwrap_or(&mut backfill.cursor) = next_cursor;
 
         // The last entry ends the backfill, which lets the subscription deliver messages.
         if next_cursor == ALL_FILTERED {
             self.backfills.remove(&(self.subscriber(queue).topic, self.partition(queue).number));
             self.subscriber_mut(queue).backfill = None;
+        } else if self.backfill_mut(queue).is_copying() {
+            self.plan_work(registry, queue);
         }
         self.serve_and_prune(registry, queue, context);
     }
@@ -422,8 +467,14 @@ impl Queues {
         let number = from.u64().ok()?;
         let first = from.u64().ok()?;
         let next = from.u64().ok()?;
-        let is_next = number == self.partition(queue).number && first == backfill.cursor;
-        is_next.then_some((queue, next))
+
+        // The first live copy's id follows the last retained one's, so an outdated entry can begin
+        // where an empty window does.
+        let unfiltered = backfill.unfiltered();
+        let is_within =
+            next <= unfiltered.end || (next == ALL_FILTERED && backfill.source.is_none());
+        let is_next = number == self.partition(queue).number && first == unfiltered.start;
+        (is_next && is_within).then_some((queue, next))
     }
 
     /// Applies the leader's result for one copy: removes the copy if the filter has not selected

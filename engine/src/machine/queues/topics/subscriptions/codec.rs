@@ -5,7 +5,7 @@
 //! subscriber:   position u32 | ended u8 | from retained u8 | drops oldest u8 | temporary u8 | owner, or empty | filter
 //!                 | work due u64 | backfill, if it is loading
 //! backfill:     source sub-queue u8, or 255 while filtering | cursor u64 | next copy id u64
-//!                 | original id max u64 | copy id max u64
+//!                 | original id max u64 | copy id max u64 | window start u64, if there is one
 //! ```
 //!
 //! A subscription's partition finds its topic's by name.
@@ -47,6 +47,9 @@ pub(in crate::machine::queues) fn put_subscriber(out: &mut Vec<u8>, subscriber: 
         out.put_u64(backfill.next_copy_id);
         out.put_u64(backfill.original_id_max);
         out.put_u64(backfill.copy_id_max);
+        if let Some(start) = backfill.window_start {
+            out.put_u64(start);
+        }
     }
 }
 
@@ -93,6 +96,7 @@ impl Queues {
                 next_copy_id: from.u64()?,
                 original_id_max: from.u64()?,
                 copy_id_max: from.u64()?,
+                window_start: if from.left() > 0 { Some(from.u64()?) } else { None },
             });
         }
 

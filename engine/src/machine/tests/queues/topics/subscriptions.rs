@@ -90,8 +90,8 @@ impl Kit {
     /// Does the timers' and the leader's part of all backfills. Each entry is applied twice, as
     /// after a change of leader.
     fn finish_backfills(&mut self) {
-        self.tick(0);
         loop {
+            self.tick(0);
             let Some(entry) = self.next_backfill() else { return };
             (0..2).for_each(|_| _ = self.apply(kind::BACKFILL, &entry));
         }
@@ -388,6 +388,42 @@ fn a_backfill_applies_the_filter_and_keeps_groups() {
     let taken = rows(kit.asks(2, QueueReceive { most: 9, name: &name_of("a", 0), ..RECEIVE }));
     assert_eq!(kit.texts(&taken), "g1 h1");
     assert_eq!(kit.standing_of(&name_of("a", 0)).ready, 1);
+}
+
+#[test]
+fn a_backfill_needs_memory_only_for_a_window_and_the_copies_that_it_keeps() {
+    let (mut kit, rare) = (Kit::topic(RETAINING, ""), &header("x"));
+    kit.verify = Verify::Never;
+    kit.unsubscribe("default");
+    for _ in 0..8 {
+        rows(kit.send(NAME, &[draft("-other"); 999]));
+        kit.sent(Draft { headers: rare, ..draft("-rare") });
+    }
+    let rows_bytes = kit.machine.queue_room().0 * 3 / 2;
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes, ..QueueRoom::UNLIMITED }.encode());
+
+    kit.subscribe("a", Subscription { filter: &prefix_filter("x"), ..FROM_RETAINED });
+    kit.finish_backfills();
+
+    assert_eq!(kit.drain("a"), ["-rare"; 8].join(" "));
+    assert_eq!(kit.fill("ns/t"), None);
+}
+
+#[test]
+fn an_outdated_backfill_entry_is_ignored_in_every_later_window() {
+    let mut kit = Kit::topic(RETAINING, "g1 g2");
+    kit.next_is(Settlement::Ack, 0);
+    kit.subscribe("a", FROM_RETAINED);
+
+    let mut entries = Vec::new();
+    loop {
+        kit.tick(0);
+        let Some(entry) = kit.next_backfill() else { break };
+        entries.push(entry);
+        entries.iter().for_each(|it| _ = kit.apply(kind::BACKFILL, it));
+        kit.restored();
+    }
+    assert_eq!((entries.len(), kit.drain("a")), (2, "g1 g2".into()));
 }
 
 #[test]
