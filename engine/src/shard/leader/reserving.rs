@@ -32,8 +32,8 @@ impl Reserving {
         waits
     }
 
-    /// Notes that a budget has its room. Until the budget is applied, the shard must still keep
-    /// that room, so reports go on.
+    /// Notes that a budget has its room, so that the next one may wait for the whole time. Reports
+    /// go on, because the shard must keep that room until the budget is applied.
     pub fn on_covered(&mut self, now: Time) {
         if let Some(wanted) = &mut self.0 {
             wanted.first_attempt = now;

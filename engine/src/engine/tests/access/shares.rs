@@ -221,8 +221,8 @@ fn sends_beside_stalled_subscription(drops_oldest: bool) -> usize {
     };
     let settings = Subscription { drops_oldest, ..Subscription::DEFAULT };
     subscribe(b"stalled", SubscriptionAction::Set, settings);
-    subscribe(b"default", SubscriptionAction::Delete, settings);
-    assert!(site.node.answers().iter().all(|it| it.code.is_none()));
+    subscribe(b"default", SubscriptionAction::Delete, Subscription::DEFAULT);
+    assert_eq!(site.node.codes(), [None; 3]);
 
     site.shrink(QueueDisk, 70_000);
     let drafts = &bytes_of(&Draft::of(&[0; 1_000]));

@@ -80,10 +80,10 @@ fn set_budget_in_lender(on_full: OnFull) -> Option<Code> {
         (machine.cache_limit(), machine.cache_bytes_max())
     };
     let (_, share) = lender(&cluster);
-    let value = vec![0; share as usize / 32];
+    let value = vec![0; 1_000_000];
     let keys = (0..).map(|number| name("filler", number));
     let keys = keys.filter(|key| wire::name::shard(key.as_bytes(), 2) == BORROWER);
-    for (sequence, key) in (2..80).zip(keys) {
+    for (sequence, key) in (2..110).zip(keys) {
         let put = put_of(SESSION, sequence, key.as_bytes(), &value);
         ask(&mut cluster, BORROWER, CachePut::KIND, &|b| put.encode(b));
     }

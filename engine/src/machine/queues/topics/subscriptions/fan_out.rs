@@ -309,6 +309,7 @@ impl Queues {
         let has_made_room = self.give_way(registry, queue);
         if has_made_room {
             self.update_serving_job(registry, queue);
+            self.refresh_partition(registry, queue);
             return Code::Busy;
         }
 

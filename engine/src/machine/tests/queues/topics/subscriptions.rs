@@ -234,10 +234,12 @@ fn retained_and_expired_messages_are_dropped_before_waiting_ones_and_failed_ones
 }
 
 #[test]
-fn a_listener_with_only_expired_messages_gives_way_to_the_producers() {
+fn a_listener_with_only_retained_and_expired_messages_gives_way_to_the_producers() {
     let mut kit = Kit::topic(ONE, "");
     kit.unsubscribe("default");
-    kit.subscribe("a", Subscription::TEMPORARY);
+    kit.subscribe("a", Subscription { policy: RETAINING, ..Subscription::TEMPORARY });
+    kit.sent(draft("-retained"));
+    assert_eq!(kit.drain("a"), "-retained");
     kit.apply(
         kind::QUEUE_ROOM,
         &QueueRoom { bodies_bytes: 1_000, ..QueueRoom::UNLIMITED }.encode(),
