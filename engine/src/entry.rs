@@ -142,8 +142,8 @@ pub mod kind {
     /// Applies a new subscription's filter to its copies of retained messages, and assigns them to
     /// their groups. The payload is described in `machine/queues/topics/subscriptions/backfill.rs`.
     pub const BACKFILL: Kind = Kind(0x8021);
-    /// Makes a subscription that drops its oldest messages drop some, because a tenant has reached
-    /// its share. Payload: the name of the subscription's partition.
+    /// Makes a subscription that drops its oldest messages drop some, because a tenant or the shard
+    /// lacks room. Payload: the name of the subscription's partition.
     pub const GIVE_WAY: Kind = Kind(0x8022);
 }
 

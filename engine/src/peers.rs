@@ -112,8 +112,8 @@ struct Peer {
 impl Peer {
     /// Records the arrival of a pulse that the peer sent when its clock read `sent_at`.
     fn record_arrival(&mut self, now: Time, sent_at: u64) {
-        // A late pulse from before the peer's reboot can be far ahead of its present clock. Its echo
-        // would keep the peer from measuring any further round trip.
+        // A late pulse from before the peer's reboot can be far ahead of its present clock. Its
+        // echo would keep the peer from measuring any further round trip.
         self.heard.take_if(|(last, at)| sent_at < *last && now.since(*at) > OVERTAKEN_FOR_MAX);
 
         // All engines of a peer send their pulses at the same moments, and the short gaps between

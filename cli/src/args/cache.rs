@@ -215,13 +215,13 @@ pub struct PolicyChange {
     /// not expire together
     #[arg(long, value_parser = millis)]
     pub jitter: Option<u32>,
-    /// Memory budget of the namespace in each shard, such as 16MiB; once set, it can be changed but
-    /// not removed
+    /// Memory budget of the namespace in each shard, such as 16MiB; 0 removes it, but only with
+    /// `--eviction never`
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     pub budget: Option<u64>,
     /// Eviction policy when the budget is full; `auto` uses whichever of `s3fifo` and `lru` has
-    /// more hits; `never` refuses writes that would grow the namespace; all but `s3fifo` need a
-    /// budget
+    /// more hits; `never` refuses writes that would grow the namespace; `lru` and `auto` need a
+    /// budget, except in a Redis database
     #[arg(long, value_parser = choice(&EVICTIONS, eviction))]
     pub eviction: Option<EvictionPolicy>,
 }

@@ -165,7 +165,7 @@ rules! {
     /// keys cannot occupy. A budget alone does not let an unused Redis database evict.
     reserved_budgets: RESERVED_BUDGETS = 24,
     /// A subscription that drops its oldest messages also drops retained and expired ones, never
-    /// one in flight, and gives way when a tenant has reached its share.
+    /// one in flight, and gives way when a tenant or another queue needs its room.
     full_dropping: FULL_DROPPING = 24,
     /// A new backfill has its copies filtered in windows, and not only after the last one.
     backfill_windows: BACKFILL_WINDOWS = 24,

@@ -7,7 +7,7 @@ use crate::ids::SessionId;
 use crate::share::Fill;
 use SharedTable::*;
 use wire::Call;
-use wire::auth::PrincipalId;
+use wire::auth::{PrincipalId, Rights};
 use wire::command::{CacheOp, Command, Configure, LockOp, Op, QueueOp, SessionOp};
 use wire::message::{LockMode, OnFull};
 
@@ -47,10 +47,16 @@ impl Machine {
         }
     }
 
-    /// The name of the subscription's partition that can drop the most of a tenant's usage,
-    /// according to a count of queue memory or disk space.
-    pub fn most_droppable(&self, holder: Holder<'_>, tally: Tally) -> Option<&[u8]> {
-        self.queues.most_droppable(holder.rights, tally)
+    /// Continues an incremental count of the memory or disk space of all queues, to find what
+    /// subscriptions can drop.
+    pub fn count_droppable(&self, table: SharedTable, tally: Tally) -> Tally {
+        self.queues.count_bytes(table, tally, |_| true)
+    }
+
+    /// The name of the subscription's partition that can drop the most, according to a count of
+    /// queue memory or disk space. `rights` are those of the tenant whose usage was counted.
+    pub fn most_droppable(&self, tally: Tally, rights: Option<&Rights>) -> Option<&[u8]> {
+        self.queues.most_droppable(tally, rights)
     }
 
     /// Calls `add` with the amount by which a principal's write would grow each table.

@@ -306,7 +306,7 @@ impl Cache {
     }
 
     /// The eviction policy for a request that names none, if it differs from the present one. A
-    /// Redis database's first write forbids eviction, and so does a budget that precedes that
+    /// Redis database's first write forbids eviction, and so does a policy that precedes that
     /// write. LRU is not the default, so it counts as a request for eviction.
     fn implied_eviction(
         &self,
@@ -315,8 +315,8 @@ impl Cache {
         policy: Policy,
     ) -> Option<EvictionPolicy> {
         let is_unused_database = redis::is_database(name) && self.own_pool(name).is_none();
-        let has_only_budget = policy.bytes_max > 0 && policy.eviction == Eviction::S3Fifo;
-        (registry.rules().reserved_budgets && is_unused_database && has_only_budget)
+        let names_no_eviction = policy != Policy::DEFAULT && policy.eviction == Eviction::S3Fifo;
+        (registry.rules().reserved_budgets && is_unused_database && names_no_eviction)
             .then_some(EvictionPolicy::Never)
     }
 

@@ -63,19 +63,14 @@ impl Queues {
                 is_own(&row.name).then(|| usage(row))
             })
         };
-        let sum_own_bytes = |usage: fn(&Queue) -> u64| {
-            tally.step_with_droppable(self.queues.slots(), |slot| {
-                let row = self.queues.get(QueueId(slot)).filter(|it| is_own(&it.name))?;
-                Some((usage(row), self.droppable_size(row, usage(row))))
-            })
-        };
 
         match table {
             SharedTable::Queues => sum_own_queues(|it| u64::from(it.is_plain())),
             // A partition has three rows, its sub-queues. Count it once, at the live one.
             SharedTable::Partitions => sum_own_queues(|it| u64::from(it.is_live_sub_queue())),
-            SharedTable::QueueMemory => sum_own_bytes(|it| it.memory),
-            SharedTable::QueueDisk => sum_own_bytes(|it| it.counts.bytes),
+            SharedTable::QueueMemory | SharedTable::QueueDisk => {
+                self.count_bytes(table, tally, is_own)
+            }
             SharedTable::TopicChanges => {
                 Tally::complete(self.changes.keys().filter(|it| is_own(it)).count() as u64)
             }
@@ -93,17 +88,32 @@ impl Queues {
         }
     }
 
+    /// Continues a count of the memory or disk space of the queues whose names are `counted`.
+    pub(in crate::machine) fn count_bytes(
+        &self,
+        table: SharedTable,
+        tally: Tally,
+        counted: impl Fn(&[u8]) -> bool,
+    ) -> Tally {
+        tally.step_with_droppable(self.queues.slots(), |slot| {
+            let row = self.queues.get(QueueId(slot)).filter(|it| counted(&it.name))?;
+            let size =
+                if table == SharedTable::QueueMemory { row.memory } else { row.counts.bytes };
+            Some((size, self.droppable_size(row, size)))
+        })
+    }
+
     /// See [`Machine::most_droppable`](crate::machine::Machine::most_droppable).
     pub(in crate::machine) fn most_droppable(
         &self,
-        rights: &Rights,
         tally: Tally,
+        rights: Option<&Rights>,
     ) -> Option<&[u8]> {
         // The slot may have been reused since the count.
         let (_, slot) = tally.most_droppable;
         let live = &self.queues[self.queues.get(QueueId(slot))?.sub_queue(SubQueue::Live)?];
-        let is_own = rights.allows(VERBS_THAT_ADD_USAGE, &live.name);
-        (is_own && live.drops_oldest()).then_some(&live.name)
+        let was_counted = rights.is_none_or(|it| it.allows(VERBS_THAT_ADD_USAGE, &live.name));
+        (was_counted && live.drops_oldest()).then_some(&live.name)
     }
 
     /// Calls `add` with the amount by which a request would grow each shared table. The amount of

@@ -91,7 +91,7 @@ impl Services {
 
     /// Has a subscription's partition drop some of its messages soon.
     pub fn ask_to_give_way(&mut self, replica: &Replica, partition: &[u8]) {
-        self.queues.duties.ask_to_give_way(replica, partition);
+        self.queues.duties.crowding.ask_to_give_way(replica, partition);
     }
 
     /// Like `intercepts`, but for a staged write whose wait for `awaited` has just ended.

@@ -115,7 +115,7 @@ impl Shares {
     ) -> Option<&'a [u8]> {
         let account = self.tables[table as usize].tenants.get_mut(&holder.principal)?;
         let fits_after_dropping = core::mem::take(&mut account.fits_after_dropping);
-        machine.most_droppable(holder, account.tally).filter(|_| fits_after_dropping)
+        machine.most_droppable(account.tally, Some(holder.rights)).filter(|_| fits_after_dropping)
     }
 
     /// Releases the space that applied writes had reserved, because the tables now include it.
@@ -316,8 +316,11 @@ impl Account {
             self.refused_until = (!self.has_room_for(demand)).then_some(until);
 
             let Tally { own, droppable, .. } = self.tally;
-            self.fits_after_dropping =
-                self.refused_until.is_some() && droppable > 0 && demand.fits_with(own - droppable);
+            let used = demand.applied.used.saturating_sub(droppable);
+            let after_dropping = Demand { applied: Fill { used, ..demand.applied }, ..demand };
+            self.fits_after_dropping = self.refused_until.is_some()
+                && droppable > 0
+                && after_dropping.fits_with(own - droppable);
         }
     }
 }

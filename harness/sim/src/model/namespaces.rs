@@ -180,8 +180,8 @@ impl Model {
         let before = self.policies.get(name).map_or(0, |policy| policy.bytes_max);
         let had_pool = self.budgets.divisors.contains_key(name);
         let reserves = self.level >= Level::RESERVED_BUDGETS.0;
-        let has_only_budget = policy.bytes_max > 0 && policy.eviction == Eviction::S3Fifo;
-        let implies_refusal = reserves && is_database(name) && !had_pool && has_only_budget;
+        let names_no_eviction = policy != Policy::DEFAULT && policy.eviction == Eviction::S3Fifo;
+        let implies_refusal = reserves && is_database(name) && !had_pool && names_no_eviction;
         let on_full = on_full.or(implies_refusal.then_some(OnFull::Refuse));
 
         let spare = self.assignable().saturating_sub(self.assigned()) as u64 + before;

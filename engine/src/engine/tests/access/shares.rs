@@ -209,9 +209,8 @@ fn a_tenant_at_its_share_repeats_and_releases_and_then_has_room_again() {
     assert_eq!(site.refusals(), 15);
 }
 
-/// Sends 200 messages as tenant `a` to a topic whose only subscription reads nothing, with room for
-/// about 50. Each is tried twice. Returns the number that were accepted.
-fn sends_beside_stalled_subscription(drops_oldest: bool) -> usize {
+/// Starts a node on which tenant `a` has a topic whose only subscription reads nothing.
+fn site_with_stalled_subscription(drops_oldest: bool) -> Site {
     let (mut site, call, topic) = (site(), CALL, &name(A, 0)[..]);
     site.grow(Partitions, A, 0);
     let mut subscribe = |subscription, how, settings: Subscription<'_>| {
@@ -223,20 +222,49 @@ fn sends_beside_stalled_subscription(drops_oldest: bool) -> usize {
     subscribe(b"stalled", SubscriptionAction::Set, settings);
     subscribe(b"default", SubscriptionAction::Delete, Subscription::DEFAULT);
     assert_eq!(site.node.codes(), [None; 3]);
+    site
+}
 
-    site.shrink(QueueDisk, 70_000);
-    let drafts = &bytes_of(&Draft::of(&[0; 1_000]));
-    let mut is_accepted = || {
-        site.send(A, QueueSend { call, version: 0, name: topic, drafts });
-        site.refusals() == 0
-    };
-    (0..200).filter(|_| is_accepted() || is_accepted()).count()
+impl Site {
+    /// Sends `count` messages of 1,000 bytes, each up to four times while it gets `Busy`. Returns
+    /// the number that were accepted.
+    fn sends(&mut self, client: Client, name: &[u8], count: usize) -> usize {
+        let drafts = &bytes_of(&Draft::of(&[0; 1_000]));
+        let mut attempt = || {
+            self.node.now = self.node.now + Duration::from_millis(20);
+            self.ask(client, QueueSend { call: CALL, version: 0, name, drafts }).code
+        };
+        let mut outcome = || (0..4).map(|_| attempt()).find(|code| *code != BUSY);
+        (0..count).filter(|_| outcome() == Some(None)).count()
+    }
 }
 
 #[test]
 fn a_subscription_that_drops_messages_gives_way_at_its_tenants_share() {
-    assert_eq!(sends_beside_stalled_subscription(true), 200);
-    assert!((45..55).contains(&sends_beside_stalled_subscription(false)));
+    let [dropping, keeping] = [true, false].map(|drops_oldest| {
+        let mut site = site_with_stalled_subscription(drops_oldest);
+        site.shrink(QueueDisk, 70_000);
+        site.sends(A, &name(A, 0), 100)
+    });
+    assert!(dropping == 100 && (45..55).contains(&keeping), "{dropping}, {keeping}");
+}
+
+#[test]
+fn a_subscription_that_drops_messages_gives_way_to_another_queue() {
+    let [dropping, keeping] = [true, false].map(|drops_oldest| {
+        let mut site = site_with_stalled_subscription(drops_oldest);
+        site.node.engine.config.queue_budget.disk_bytes = 70_000;
+        site.node.engine.divide_queue_budget();
+        for _ in 0..30 {
+            site.node.now = site.node.now + Duration::from_millis(100);
+            site.node.answers();
+        }
+        assert_eq!(site.machine().fill_of(QueueDisk).capacity, 70_000);
+
+        site.sends(ADMIN, &name(A, 0), 100);
+        site.sends(ADMIN, b"other", 50)
+    });
+    assert!(dropping == 50 && keeping < 10, "{dropping}, {keeping}");
 }
 
 #[test]

@@ -80,14 +80,16 @@ fn set_budget_in_lender(on_full: OnFull) -> Option<Code> {
         (machine.cache_limit(), machine.cache_bytes_max())
     };
     let (_, share) = lender(&cluster);
-    let value = vec![0; 1_000_000];
+    let value = vec![0; 100_000];
     let keys = (0..).map(|number| name("filler", number));
     let keys = keys.filter(|key| wire::name::shard(key.as_bytes(), 2) == BORROWER);
-    for (sequence, key) in (2..110).zip(keys) {
+    for (sequence, key) in (2..1_000).zip(keys) {
         let put = put_of(SESSION, sequence, key.as_bytes(), &value);
-        ask(&mut cluster, BORROWER, CachePut::KIND, &|b| put.encode(b));
+        let code = ask(&mut cluster, BORROWER, CachePut::KIND, &|b| put.encode(b));
+        assert!(matches!(code, None | Some(Code::StateFull)), "put {sequence}: {code:?}");
     }
-    assert!(lender(&cluster).0 < share / 4, "the shard has lent its room");
+    let (limit, _) = lender(&cluster);
+    assert!(limit < share / 2, "the shard has kept {limit} of {share}");
 
     let budget = Policy { bytes_max: share / 2, ..Policy::DEFAULT }.request(call, b"shop");
     let mut attempts =

@@ -6,7 +6,7 @@ use crate::entry::kind;
 use crate::limits::STAGED_LISTS_PER_ENTRY_MAX;
 use crate::machine::tests::kit::*;
 use crate::machine::{Applied, ShardSettings, View};
-use wire::cache::namespaces::Policy;
+use wire::cache::namespaces::{Policy, read_rows};
 use wire::cache::ops::{Failure, IfValue, Op, Ttl, When};
 use wire::cache::redis::{Epoch, KeyLayout, Phase, Usage};
 use wire::limits::HOLD_IDLE_MS;
@@ -201,6 +201,15 @@ fn a_budget_alone_lets_no_database_evict_whether_it_is_used_or_not() {
         assert_eq!(set_budget(&mut kit, "redis0", Eviction::S3Fifo), done(0));
         assert_eq!(usage(&kit).evicts_s3fifo, 0, "used: {is_used}");
     }
+
+    let mut with_ttl = kit();
+    with_ttl.ask(Policy { ttl_ms: 1, ..Policy::DEFAULT }.request(Call::NONE, b"redis0"));
+    let (kind, ask) =
+        body(CacheNeverEvicting::KIND, |out| CacheNeverEvicting { reserved: 0 }.encode(out));
+    let View::Answer { body: never_evicting, .. } = with_ttl.machine.ask(kind, &ask) else {
+        panic!("no list")
+    };
+    assert_eq!(read_rows(CachePolicies::decode(&never_evicting).unwrap().rows).unwrap().len(), 1);
 
     let mut kit = kit();
     set_budget(&mut kit, "redis0", Eviction::Lru);

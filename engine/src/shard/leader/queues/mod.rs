@@ -2,6 +2,7 @@
 //! pages.
 
 mod cron;
+mod crowding;
 mod deliveries;
 mod lost_pages;
 mod schedules;
@@ -32,7 +33,7 @@ pub struct Queues {
 
 impl Queues {
     pub fn new() -> Queues {
-        Queues { deliveries: Deliveries::default(), duties: QueueDuties::NONE, inquiry: None }
+        Queues { deliveries: Deliveries::default(), duties: QueueDuties::new(), inquiry: None }
     }
 
     /// Refuses an invalid schedule. Also refuses any request that may add messages while too many

@@ -4,13 +4,13 @@
 //! The leader also validates new schedules, and warns of queues that are halted or nearly full.
 
 use super::cron::{self, Ticks};
+use super::crowding::{Crowding, is_nearly_full};
 use crate::effects::Note;
 use crate::entry::kind;
 use crate::ids::Index;
 use crate::level::Level;
 use crate::limits::{
-    ANSWER_PAGES_MAX, FIRINGS_AT_ONCE_MAX, PAGE_BYTES_MAX, PAGE_BYTES_MIN, QUEUE_SHARE_OF_FREE,
-    TICK_LATE_MS_MAX,
+    ANSWER_PAGES_MAX, FIRINGS_AT_ONCE_MAX, PAGE_BYTES_MAX, PAGE_BYTES_MIN, TICK_LATE_MS_MAX,
 };
 use crate::machine::{BackfillTurn, BodyAt, Machine, Phase, QueueRoom, ScheduleTick};
 use crate::shard::clients::caller::Caller;
@@ -55,10 +55,7 @@ pub struct QueueDuties {
     pub needed_page: Option<u64>,
     /// The backfill that was last looked at.
     last_backfill: BackfillTurn,
-    /// The name of a subscription's partition that must drop messages.
-    giving_way: Option<Vec<u8>>,
-    /// The log index of the last entry that makes one do so.
-    gave_way: Index,
+    pub crowding: Crowding,
     /// The latest wall clock time from which a next tick may have been computed. A new leader does
     /// not know it, and checks all schedules.
     latest_ms: u64,
@@ -69,18 +66,19 @@ pub struct QueueDuties {
 }
 
 impl QueueDuties {
-    pub const NONE: QueueDuties = QueueDuties {
-        proposed: Index::ZERO,
-        wake_at: Time::MAX,
-        warn_at: Time::ZERO,
-        needed_page: None,
-        last_backfill: BackfillTurn::FIRST,
-        giving_way: None,
-        gave_way: Index::ZERO,
-        latest_ms: u64::MAX,
-        set_back_since: None,
-        fired_until_ms: 0,
-    };
+    pub fn new() -> QueueDuties {
+        QueueDuties {
+            proposed: Index::ZERO,
+            wake_at: Time::MAX,
+            warn_at: Time::ZERO,
+            needed_page: None,
+            last_backfill: BackfillTurn::FIRST,
+            crowding: Crowding::default(),
+            latest_ms: u64::MAX,
+            set_back_since: None,
+            fired_until_ms: 0,
+        }
+    }
 
     /// Proposes the schedule ticks that are due, and a new queue budget if one is needed. Both are
     /// computed from the applied state. The next loop iteration flushes the entries.
@@ -89,13 +87,6 @@ impl QueueDuties {
         self.wake_at = Time::MAX;
         if cx.replica.state.has_queues() && self.proposed <= cx.replica.applied {
             self.propose_entries(cx, step);
-        }
-    }
-
-    /// Has a subscription's partition drop some of its messages, unless one is about to.
-    pub fn ask_to_give_way(&mut self, replica: &Replica, partition: &[u8]) {
-        if replica.rules().full_dropping && self.gave_way <= replica.applied {
-            self.giving_way = Some(partition.to_vec());
         }
     }
 
@@ -254,8 +245,10 @@ impl QueueDuties {
             entries.push((kind::QUEUE_ROOM, room.encode()));
         }
         self.fire_due_schedules(machine, step, &mut entries);
+        if let Some(partition) = self.crowding.next(machine, step.now) {
+            entries.push((kind::GIVE_WAY, partition));
+        }
         self.advance_backfills(cx.replica, step, &mut entries);
-        entries.extend(self.giving_way.take().map(|partition| (kind::GIVE_WAY, partition)));
 
         // After a proposal, wake at once, so that the next loop iteration flushes it.
         for (kind, payload) in entries {
@@ -265,21 +258,13 @@ impl QueueDuties {
                     self.proposed = index;
                     self.wake_at = step.now;
                     if kind == kind::GIVE_WAY {
-                        self.gave_way = index;
+                        self.crowding.proposed = index;
                     }
                 }
                 None => self.wake_at = self.wake_at.min(step.now + RETRY),
             }
         }
     }
-}
-
-/// True if the queues should be reported as nearly full. A queue refuses pushes once
-/// `used / QUEUE_SHARE_OF_FREE` reaches the free space. This is true from half of the free space,
-/// so that the warning comes first.
-fn is_nearly_full(used: u64, limit: u64) -> bool {
-    let free = limit.saturating_sub(used);
-    2 * used / QUEUE_SHARE_OF_FREE >= free
 }
 
 /// Refuses a schedule that never ticks, or that cannot be parsed at the shard's feature level.

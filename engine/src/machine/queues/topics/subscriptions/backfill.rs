@@ -134,7 +134,7 @@ impl Backfill {
                 self.cursor = self.original_id_max + 1;
             }
 
-            // The live copies took the upper reserved ids, so the retained ones start at the lowest.
+            // The live copies took the upper reserved ids. The retained ones start at the lowest.
             (SubQueue::Live, window_start) => {
                 self.source = Some(SubQueue::Kept);
                 self.cursor = 0;
