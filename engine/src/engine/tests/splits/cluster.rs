@@ -39,6 +39,7 @@ pub struct Cluster {
     nodes: usize,
     engines: u32,
     shards: u32,
+    cache_bytes_max: u64,
     starts: u64,
     running: BTreeMap<Place, Running>,
     files: BTreeMap<Place, Files>,
@@ -65,11 +66,17 @@ impl Cluster {
     /// Starts a cluster, and runs it until every shard has a leader whose state records the shard's
     /// hash range.
     pub fn new(nodes: usize, engines: u32, shards: u32) -> Cluster {
+        Cluster::with_cache(nodes, engines, shards, trio::config_of_node(1).cache_bytes_max)
+    }
+
+    /// Like [`Cluster::new`], with `cache_bytes_max` of cache for each shard.
+    pub fn with_cache(nodes: usize, engines: u32, shards: u32, cache_bytes_max: u64) -> Cluster {
         let mut cluster = Cluster {
             now: Time(1_000_000_000),
             nodes,
             engines,
             shards,
+            cache_bytes_max,
             starts: 0,
             running: BTreeMap::new(),
             files: BTreeMap::new(),
@@ -103,6 +110,7 @@ impl Cluster {
             engine,
             engines: self.engines,
             shards: self.shards,
+            cache_bytes_max: self.cache_bytes_max,
             initial_members: config.initial_members[..self.nodes].to_vec(),
             nodes: self.manifests[node].clone(),
             seed: self.starts,

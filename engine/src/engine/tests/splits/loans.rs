@@ -54,7 +54,7 @@ fn a_write_gets_its_loan_although_the_first_report_is_lost() {
 /// Fills the borrower from the namespace `filler`, until it has borrowed nearly all of the cache.
 /// Then asks the other shard for half of its share as a budget, and returns the final answer.
 fn set_budget_in_lender(on_full: OnFull) -> Option<Code> {
-    let mut cluster = Cluster::new(1, 2, 2);
+    let mut cluster = Cluster::with_cache(1, 2, 2, 1 << 20);
     (0..2_000).for_each(|_| cluster.step());
     let ask = |cluster: &mut Cluster, shard, kind, body: &dyn Fn(&mut Vec<u8>)| {
         let request = cluster.send(GroupId::of_shard(shard), kind, body).unwrap();
@@ -80,10 +80,10 @@ fn set_budget_in_lender(on_full: OnFull) -> Option<Code> {
         (machine.cache_limit(), machine.cache_bytes_max())
     };
     let (_, share) = lender(&cluster);
-    let value = vec![0; 100_000];
+    let value = vec![0; 10_000];
     let keys = (0..).map(|number| name("filler", number));
     let keys = keys.filter(|key| wire::name::shard(key.as_bytes(), 2) == BORROWER);
-    for (sequence, key) in (2..1_000).zip(keys) {
+    for (sequence, key) in (2..250).zip(keys) {
         let put = put_of(SESSION, sequence, key.as_bytes(), &value);
         let code = ask(&mut cluster, BORROWER, CachePut::KIND, &|b| put.encode(b));
         assert!(matches!(code, None | Some(Code::StateFull)), "put {sequence}: {code:?}");
