@@ -6,7 +6,7 @@
 
 use crate::ids::Index;
 use crate::limits::QUEUE_SHARE_OF_FREE;
-use crate::machine::{Machine, SharedTable, Tally};
+use crate::machine::{Machine, Phase, SharedTable, Tally};
 use crate::shard::replica::Replica;
 use crate::share::Fill;
 use crate::time::{Duration, Time};
@@ -14,6 +14,8 @@ use alloc::vec::Vec;
 
 /// The pause after a count that has found too little to drop, for each of its steps.
 const PAUSE_PER_STEP: Duration = Duration::from_millis(10);
+/// The pause after a subscription has dropped nothing. The count is only an estimate.
+const STALLED_PAUSE: Duration = Duration::from_secs(1);
 
 /// The leader's search for a subscription that must give way.
 #[derive(Default)]
@@ -31,6 +33,8 @@ struct Count {
     tally: Tally,
     /// The earliest time of the next step.
     due_at: Time,
+    /// The usage and its droppable part when a subscription was last told to give way.
+    before_drop: Option<(u64, u64)>,
 }
 
 impl Crowding {
@@ -44,11 +48,17 @@ impl Crowding {
     /// Returns the name of a partition that must give way now, if any. A large shard needs several
     /// calls to find it.
     pub fn next(&mut self, machine: &Machine, now: Time) -> Option<Vec<u8>> {
+        let asked = self.asked.take();
+
+        // During a split, the usage includes the other half's queues.
+        if !machine.rules().full_dropping || machine.phase() != Phase::Serving {
+            return None;
+        }
+
         let [memory, disk] = &mut self.counts;
-        let name = (self.asked.take())
+        asked
             .or_else(|| memory.advance(machine, now, SharedTable::QueueMemory))
-            .or_else(|| disk.advance(machine, now, SharedTable::QueueDisk));
-        name.filter(|_| machine.rules().full_dropping)
+            .or_else(|| disk.advance(machine, now, SharedTable::QueueDisk))
     }
 }
 
@@ -67,10 +77,16 @@ impl Count {
         }
 
         let tally = core::mem::take(&mut self.tally);
+        if self.before_drop.take() == Some((used, tally.droppable)) {
+            self.due_at = now + STALLED_PAUSE;
+            return None;
+        }
+
         let holds_too_much = tally.droppable > capacity.saturating_sub(used);
         let name = machine.most_droppable(tally, None).filter(|_| holds_too_much);
-        if name.is_none() {
-            self.due_at = now + PAUSE_PER_STEP * (1 + tally.full_steps());
+        match name {
+            Some(_) => self.before_drop = Some((used, tally.droppable)),
+            None => self.due_at = now + PAUSE_PER_STEP * (1 + tally.full_steps()),
         }
         name.map(Vec::from)
     }
