@@ -67,7 +67,11 @@ impl Count {
     /// count is complete.
     fn advance(&mut self, machine: &Machine, now: Time, table: SharedTable) -> Option<Vec<u8>> {
         let Fill { used, capacity } = machine.fill_of(table);
-        if !is_nearly_full(used, capacity) || now < self.due_at {
+        if !is_nearly_full(used, capacity) {
+            self.before_drop = None;
+            return None;
+        }
+        if now < self.due_at {
             return None;
         }
 
