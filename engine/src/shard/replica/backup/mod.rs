@@ -1,5 +1,5 @@
 //! A shard's snapshot for a backup. The leader starts it, and keeps it while the client reads it: a
-//! small one in memory, and a large one as the shard's [snapshot file](file).
+//! small one in memory, and a large one as the shard's [snapshot file](mod@file).
 //!
 //! # How it works
 //!
