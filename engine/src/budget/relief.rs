@@ -70,7 +70,8 @@ impl Relief {
 
     /// Lowers the limit on the cache, unless that is of no use. Returns the next step.
     fn shrink(&mut self, now: Time, room: &Room) -> Step {
-        let (resident, cache) = (room.host.resident, room.used.cache);
+        let resident = room.host.resident;
+        let cache = room.used.cache;
         let was_useless = self.before_eviction.is_some_and(|(resident_before, cache_before)| {
             let freed = resident_before.saturating_sub(resident);
             freed < cache_before.saturating_sub(cache) / FREED_PART

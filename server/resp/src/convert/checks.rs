@@ -66,7 +66,8 @@ fn lack_of_room(databases: &[Database], to: KeyLayout) -> Option<String> {
     let (budgeted, others): (Vec<_>, Vec<_>) = used.partition(|it| it.total().budget > 0);
 
     let over_budget = budgeted.iter().filter(|_| to == KeyLayout::Single).find_map(|it| {
-        let (number, room) = (it.number, it.by_shard[it.home].capacity);
+        let number = it.number;
+        let room = it.by_shard[it.home].capacity;
         let remedy = format!(
             "raise its budget, which is per shard, with tercet cache namespace set redis{number} --budget"
         );

@@ -44,7 +44,8 @@ pub fn describe_shortage(shortage: Shortage, disk_lacking: u64) -> Option<String
 
 /// Says that the node refuses writes because of its resident memory, if it does.
 fn describe_critical_memory(room: &Room) -> Option<String> {
-    let (resident_mib, budget_mib) = (room.host.resident >> 20, room.host.memory >> 20);
+    let resident_mib = room.host.resident >> 20;
+    let budget_mib = room.host.memory >> 20;
     room.is_critical().then(|| {
         format!(
             "the node has {resident_mib} of its {budget_mib} MiB resident, and accepts no values until it has freed some. If this lasts, delete data, lower the load, or raise --memory"
