@@ -6,11 +6,11 @@
 
 use super::base::Context;
 use super::base::stage::{Awaited, Proposal};
+use super::pressure::Pressure;
 use super::reserving::Reserving;
-use crate::budget::node::Shortage;
 use crate::budget::{CACHE, Demand, Grant, PerResource, RESOURCES};
 use crate::entry::kind;
-use crate::ids::{GroupId, Index, NodeId};
+use crate::ids::{GroupId, Index};
 use crate::machine::Machine;
 use crate::shard::clients::responder::Hint;
 use crate::shard::envelopes::Envelopes;
@@ -19,7 +19,7 @@ use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use crate::time::{Duration, Time};
 use wire::Code;
-use wire::command::{CacheOp, Command, Configure, Op, SessionOp};
+use wire::command::{CacheOp, Command, Configure, Op};
 use wire::peer::BudgetReport;
 
 /// The largest credit, in bytes of requests.
@@ -39,8 +39,6 @@ const WAIT_MAX: Duration = Duration::from_millis(250);
 const REPEAT_EVERY: Duration = Duration::from_millis(50);
 /// The time after which a request for a budget that waits for a loan is retried, in milliseconds.
 const BUDGET_RETRY_MS: u32 = 20;
-/// The interval between new sessions while they are short of room.
-const OPEN_EVERY: Duration = Duration::from_millis(100);
 /// The value of `Borrowing::proposed` while no grant is unapplied.
 const NONE: Index = Index(u64::MAX);
 /// The value of `Borrowing::incoming` while no write is expected to add to any resource.
@@ -50,8 +48,6 @@ const NOTHING_INCOMING: PerResource<u64> = [0; 3];
 pub struct Borrowing {
     /// The bytes of requests that may still pass without inspection.
     credit: i64,
-    /// The earliest time for a new session, while sessions are short of room.
-    open_at: Time,
     /// The index of the grant that is proposed but not applied.
     proposed: Index,
     /// The limits of that grant. A later write is applied under them, so it must wait if they may
@@ -70,6 +66,7 @@ pub struct Borrowing {
     /// or has room.
     denied: PerResource<Option<u64>>,
     reserving: Reserving,
+    pressure: Pressure,
 }
 
 /// A shard's need for a loan, which decides whether its writes wait.
@@ -78,65 +75,6 @@ enum Loan {
     NotNeeded { room_bytes: u64 },
     /// The shard has asked for a loan, and writes wait for it.
     Awaited,
-}
-
-/// The conditions under which some writes are refused as `Busy`.
-struct Pressure {
-    /// A node that stores the shard and is nearly out of memory.
-    critical_node: Option<NodeId>,
-    /// True while large writes are slowed, so that a replica can catch up.
-    is_slowed: bool,
-    /// True while sessions are short of room.
-    lacks_sessions: bool,
-}
-
-impl Pressure {
-    fn of(replica: &Replica, machine: &Machine, step: &Step<'_>) -> Pressure {
-        let mut nodes = replica.storing_nodes(&step.shared.fitness);
-        Pressure {
-            critical_node: nodes.find(|it| step.shared.rooms.is_critical(*it)),
-            is_slowed: step.shared.throttle.rate.is_some(),
-            lacks_sessions: machine.shortage().has(Shortage::SESSIONS),
-        }
-    }
-
-    /// True if any of the conditions applies.
-    fn may_refuse_writes(&self) -> bool {
-        self.critical_node.is_some() || self.is_slowed || self.lacks_sessions
-    }
-
-    /// Refuses a write that carries data as `Busy`, if a node lacks the memory for it or it exceeds
-    /// the slowed rate. Returns true if it was refused.
-    fn refuses_data(
-        &self,
-        machine: &Machine,
-        step: &mut Step<'_>,
-        proposal: &Proposal<'_>,
-        command: &Command<'_>,
-    ) -> bool {
-        // A write that adds nothing, such as the retry of an applied call, needs no more memory.
-        if let Some(node) = self.critical_node
-            && command.carries_data()
-            && !machine.adds_nothing(command)
-        {
-            let text = alloc::format!(
-                "node {node} is close to its memory budget, and nothing was done. Retry, lower the load, or raise --memory"
-            );
-            step.responder().busy(proposal.caller, &text);
-            return true;
-        }
-
-        if !self.is_slowed || !command.carries_data() {
-            return false;
-        }
-        let exceeds_rate = !step.shared.throttle.admits(step.now, proposal.body.len());
-        if exceeds_rate {
-            let text =
-                "large writes are slowed while a replica catches up, and nothing was done. Retry";
-            step.responder().busy(proposal.caller, text);
-        }
-        exceeds_rate
-    }
 }
 
 /// True if the command may write a cache key, or add a message to a queue.
@@ -160,7 +98,6 @@ impl Borrowing {
         let (reported, incoming, denied) = Default::default();
         Borrowing {
             credit: 0,
-            open_at: Time::ZERO,
             proposed: NONE,
             proposed_limits: [u64::MAX; 3],
             reported,
@@ -169,6 +106,7 @@ impl Borrowing {
             waits_until: Time::MAX,
             denied,
             reserving: Reserving::default(),
+            pressure: Pressure::default(),
         }
     }
 
@@ -238,15 +176,14 @@ impl Borrowing {
         // The meta shard does not borrow.
         let State::Data(machine) = &cx.replica.state else { return false };
 
-        let pressure = Pressure::of(cx.replica, machine, step);
-        let is_refused = self.refuses_under_pressure(&pressure, machine, step, proposal, command);
+        let is_refused = self.pressure.refuses(cx.replica, step, proposal, command);
         if is_refused {
             return true;
         }
 
         match self.request_loan_if_needed(cx.replica, machine, step, proposal, command) {
             Loan::NotNeeded { room_bytes } => {
-                self.renew_credit(&pressure, room_bytes);
+                self.renew_credit(cx.replica, step, room_bytes);
                 false
             }
             // All writes of keys or messages wait for the loan, so that they keep their order.
@@ -285,28 +222,6 @@ impl Borrowing {
         Loan::NotNeeded { room_bytes: room_bytes.saturating_sub(pending_bytes) }
     }
 
-    /// Refuses a write as `Busy` if `pressure` rules out its data, or the session that it opens.
-    /// Returns true if it was refused.
-    fn refuses_under_pressure(
-        &mut self,
-        pressure: &Pressure,
-        machine: &Machine,
-        step: &mut Step<'_>,
-        proposal: &Proposal<'_>,
-        command: &Command<'_>,
-    ) -> bool {
-        let is_data_refused = pressure.refuses_data(machine, step, proposal, command);
-        if is_data_refused {
-            true
-        } else if pressure.lacks_sessions
-            && matches!(command.op, Op::Session(SessionOp::Open { .. }))
-        {
-            self.refuses_session(machine, step, proposal)
-        } else {
-            false
-        }
-    }
-
     /// The bytes of unapplied log entries that `incoming` does not include yet. During a wait, it
     /// already includes them.
     fn uncounted_log_bytes(&self, replica: &Replica) -> u64 {
@@ -315,9 +230,9 @@ impl Borrowing {
 
     /// Lets up to `spare_bytes` of requests pass without inspection. There is no credit while the
     /// next write may have to be refused, or while a grant is about to change the limits.
-    fn renew_credit(&mut self, pressure: &Pressure, spare_bytes: u64) {
+    fn renew_credit(&mut self, replica: &Replica, step: &Step<'_>, spare_bytes: u64) {
         let is_grant_unapplied = self.proposed != NONE;
-        self.credit = if pressure.may_refuse_writes() || is_grant_unapplied {
+        self.credit = if self.pressure.is_active(replica, step) || is_grant_unapplied {
             0
         } else {
             spare_bytes.min(CREDIT_BYTES_MAX) as i64
@@ -349,24 +264,6 @@ impl Borrowing {
         let [cache, rows, bodies] = self.incoming;
         self.incoming =
             [cache + pinned_bytes, (rows + pushed_bytes).min(rows_max), bodies + pushed_bytes];
-    }
-
-    /// Refuses a new session as `Busy`, unless [`OPEN_EVERY`] has passed since the last one.
-    fn refuses_session(
-        &mut self,
-        machine: &Machine,
-        step: &mut Step<'_>,
-        proposal: &Proposal<'_>,
-    ) -> bool {
-        if machine.session_ttl(proposal.call.session).is_some() {
-            return false;
-        }
-        if step.now >= self.open_at {
-            self.open_at = step.now + OPEN_EVERY;
-            return false;
-        }
-        step.responder().busy(proposal.caller, &machine.shortage().explain("a node of this shard"));
-        true
     }
 
     /// Makes writes wait for a loan if they need one. Asks for a loan, by reporting the shard's

@@ -18,6 +18,7 @@ mod cache;
 mod lingering;
 mod locks;
 pub(super) mod outbox;
+mod pressure;
 mod principals;
 mod queues;
 mod reads;
