@@ -376,11 +376,15 @@ pub const CYCLE_AGE_MS_MAX: u32 = 1_000;
 pub const ENVELOPES_TURN_BYTES_MAX: usize = 2 << 20;
 /// The maximum number of session ids in one renewal entry.
 pub const RENEWALS_PER_ENTRY_MAX: usize = 4096;
-/// A principal may send releases and renewals at this multiple of its request rate quota.
+/// A principal may send releases and renewals at this multiple of its request rate quota. It may
+/// also retry at this multiple of each rate quota.
 pub const QUOTA_RESERVE_FACTOR: u64 = 4;
-/// The number of releases and renewals per second that a principal may send beyond what
-/// `QUOTA_RESERVE_FACTOR` allows.
+/// The number of releases and renewals per second, and also of retries, that a principal may send
+/// beyond what `QUOTA_RESERVE_FACTOR` allows.
 pub const QUOTA_RESERVE_REQUESTS: u64 = 1_000;
+/// The bytes of retries per second that a principal may send beyond what `QUOTA_RESERVE_FACTOR`
+/// allows.
+pub const QUOTA_RESERVE_BYTES: u64 = 1 << 20;
 /// The longest retry delay suggested to a client that exceeds a rate quota, in milliseconds.
 pub const QUOTA_RETRY_MS_MAX: u32 = 1_000;
 /// The maximum number of table slots that one request scans to count its principal's rows.

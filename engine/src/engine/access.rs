@@ -6,12 +6,12 @@
 //! may use any session.
 
 use super::Engine;
+use super::shards::Shards;
 use crate::effects::Effects;
 use crate::health::WallClock;
 use crate::ids::{ConnId, GroupId, SessionId};
 use crate::shard::Caller;
 use crate::shard::clients::access::{Applicant, Lapsed, Rejection, Sender, TenantId};
-use crate::shard::clients::caller::CallerFlags;
 use crate::shard::clients::rates::Exceeded;
 use crate::shard::clients::responder::{Hint, Limit};
 use crate::shard::state::State;
@@ -21,7 +21,9 @@ use crate::time::Time;
 use alloc::vec::Vec;
 use wire::Code;
 use wire::auth::Credential;
-use wire::command::Command;
+use wire::command::{Command, Op, SessionOp};
+use wire::layout::SHARDS_MAX;
+use wire::request::Facts;
 
 /// The retry delay suggested to a client that has reached its connection quota, in milliseconds.
 const CONNECTION_RETRY_MS: u32 = 500;
@@ -38,6 +40,16 @@ pub(super) struct Greeting<'a> {
     pub version: u8,
     pub credential: &'a Credential,
     pub session: SessionId,
+}
+
+/// A request on an authenticated connection.
+#[derive(Clone, Copy)]
+pub(super) struct TenantRequest<'a> {
+    pub tenant: TenantId,
+    /// The shard that the request's header names, which may not exist.
+    pub shard: u32,
+    pub command: &'a Command<'a>,
+    pub facts: &'a Facts,
 }
 
 impl Engine {
@@ -146,16 +158,17 @@ impl Engine {
         &mut self,
         now: Time,
         caller: &mut Caller,
-        tenant: TenantId,
-        command: &Command<'_>,
-        facts: &wire::request::Facts,
+        request: TenantRequest<'_>,
         effects: &mut Effects,
     ) -> Option<Sender> {
-        let access = &mut self.shared.conns.access;
-        match access.admit(now, tenant, command, facts, caller.bytes) {
-            Ok(charges_reply) => {
-                if charges_reply {
-                    *caller = caller.with(CallerFlags::METERED);
+        let TenantRequest { tenant, shard, command, facts } = request;
+        let conns = &mut self.shared.conns;
+        let is_repeated = || repeats_applied_call(&self.shards, shard, command);
+        match conns.access.admit(now, tenant, command, facts, caller.bytes, is_repeated) {
+            Ok(admitted) => {
+                *caller = caller.with(admitted.flags);
+                if let Some(requests) = admitted.list_requests {
+                    *caller = caller.with(conns.on_list_charged(*caller, requests));
                 }
             }
             Err(exceeded) => {
@@ -168,7 +181,7 @@ impl Engine {
             }
         }
 
-        let tenant = access.tenant(tenant);
+        let tenant = conns.access.tenant(tenant);
         if let Err(denial) = tenant.check(command) {
             self.shared.responder(effects).deny(*caller, &denial);
             return None;
@@ -242,4 +255,20 @@ impl Engine {
             ..access.counts
         }
     }
+}
+
+/// True if this engine's replica of `shard` has applied the command's call, which therefore cannot
+/// run again.
+#[inline(never)]
+fn repeats_applied_call(shards: &Shards, shard: u32, command: &Command<'_>) -> bool {
+    if command.call.is_none() || shard >= SHARDS_MAX {
+        return false;
+    }
+    let Some(at) = shards.position_of(GroupId::of_shard(shard)) else { return false };
+    let State::Data(machine) = shards[at].state() else { return false };
+
+    // A new acquire of a lock that its owner holds adds nothing either, but is a call of its own.
+    // So ask about the call's identity alone, with an operation that names no lock.
+    let identity = Command { op: Op::Session(SessionOp::RenewOwner), ..*command };
+    machine.adds_nothing(&identity)
 }

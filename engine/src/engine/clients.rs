@@ -3,6 +3,7 @@
 mod connected;
 
 use super::Engine;
+use super::access::TenantRequest;
 use super::audited::{target_of, target_of_write};
 use super::layouts::NO_EPOCH;
 use crate::effects::{Effects, ReportWanted};
@@ -172,7 +173,8 @@ impl Engine {
         let sender = if tenant == TenantId::ANONYMOUS {
             Sender::ANONYMOUS
         } else {
-            let guarded = self.authorize(now, &mut caller, tenant, command, facts, effects);
+            let asked = TenantRequest { tenant, shard: header.shard, command, facts };
+            let guarded = self.authorize(now, &mut caller, asked, effects);
             let Some(authenticated) = guarded else { return };
             authenticated
         };

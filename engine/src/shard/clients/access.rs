@@ -12,8 +12,7 @@
 //! - A tenant stays as long as the policy has its principal, so reconnecting does not refill the
 //!   token buckets of its rate quotas.
 
-use super::rates::Class;
-use super::rates::{Exceeded, Rates};
+use super::rates::{Admitted, Charge, Class, Exceeded, Rates, Reply};
 use crate::anonymous::{AnonymousClients, Label};
 use crate::ids::{ConnId, SessionId};
 use crate::share::Fill;
@@ -411,7 +410,8 @@ impl Access {
         }
     }
 
-    /// Charges a request to a tenant's rate quotas. Returns whether the reply must be charged too.
+    /// Charges a request to a tenant's rate quotas. `is_repeated` returns true if the request
+    /// repeats an applied call.
     ///
     /// # Errors
     /// The rate quota that is exhausted.
@@ -423,20 +423,19 @@ impl Access {
         command: &Command<'_>,
         facts: &Facts,
         bytes: u32,
-    ) -> Result<bool, Exceeded> {
+        is_repeated: impl FnOnce() -> bool,
+    ) -> Result<Admitted, Exceeded> {
         let rates = &mut self.tenants[id.0 as usize].rates;
         if !rates.is_limited() {
-            return Ok(false);
+            return Ok(Admitted::FREE);
         }
-
-        let charges_reply = rates.admit(now, Class::of(command, facts), bytes)?;
-        rates.charge_list(now, command);
-        Ok(charges_reply)
+        rates.admit(now, Class::of(command, facts), Charge::of(command, bytes), is_repeated)
     }
 
-    /// Charges a reply's size to a tenant's bytes-per-second quota.
-    pub(super) fn on_reply(&mut self, now: Time, id: TenantId, bytes: usize) {
-        self.tenants[id.0 as usize].rates.on_reply(now, bytes);
+    /// Charges a reply to a tenant's rate quotas, or refunds its request.
+    #[inline]
+    pub(super) fn on_reply(&mut self, now: Time, id: TenantId, reply: &Reply) {
+        self.tenants[id.0 as usize].rates.on_reply(now, reply);
     }
 
     /// Applies a new access policy, and returns the connections to close. The caller must close

@@ -39,8 +39,24 @@ impl CallerFlags {
     pub const METERED: CallerFlags = CallerFlags(2);
     /// The request's outcome goes to the audit log.
     pub const AUDITED: CallerFlags = CallerFlags(4);
-    /// A mask that matches requests with the `METERED` or the `AUDITED` flag.
-    pub const OBSERVED: CallerFlags = CallerFlags(CallerFlags::METERED.0 | CallerFlags::AUDITED.0);
+    /// The request's charge is refunded if the reply asks for a retry.
+    pub const REFUNDABLE: CallerFlags = CallerFlags(8);
+    /// The request was charged to its principal's reserve, and so counted as no ordinary request.
+    pub const RESERVED: CallerFlags = CallerFlags(16);
+    /// The request counted as several requests, and its connection has recorded their number.
+    pub const LISTED: CallerFlags = CallerFlags(32);
+    /// The request repeats an applied call, so its reply is charged as a retry.
+    pub const REPEATED: CallerFlags = CallerFlags(64);
+    /// A mask that matches the requests whose reply is metered or audited, or may cause a refund.
+    pub const OBSERVED: CallerFlags =
+        CallerFlags::METERED.and(CallerFlags::AUDITED).and(CallerFlags::REFUNDABLE);
+
+    /// Returns the union of both sets of flags.
+    #[inline]
+    #[must_use]
+    pub const fn and(self, other: CallerFlags) -> CallerFlags {
+        CallerFlags(self.0 | other.0)
+    }
 }
 
 impl Caller {
@@ -54,7 +70,7 @@ impl Caller {
     #[inline]
     #[must_use]
     pub fn with(self, flags: CallerFlags) -> Caller {
-        Caller { flags: CallerFlags(self.flags.0 | flags.0), ..self }
+        Caller { flags: self.flags.and(flags), ..self }
     }
 
     /// Creates a caller that holds no flow control credit, and whose reply is excluded from

@@ -12,6 +12,7 @@ use super::access::{Access, Applicant, Rejection, ShareLimit, Tenant, TenantId};
 use super::caller::{Caller, CallerFlags};
 use super::followers::Followers;
 use super::latencies::Latencies;
+use super::rates::Reply;
 use super::timings::Timings;
 use super::trail::AuditTrail;
 use crate::anonymous::Label;
@@ -23,6 +24,7 @@ use crate::limits::{
 use crate::share::Fill;
 use crate::time::{Duration, Time};
 use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wire::Code;
 use wire::auth::Policy;
@@ -60,6 +62,18 @@ struct Conn {
     tenant: TenantId,
     /// What a listing of clients shows. An operator's connection has none.
     client: Option<Box<Client>>,
+    /// The unanswered lists whose charge may be refunded, oldest first. The credit bounds their
+    /// number.
+    lists: VecDeque<ChargedList>,
+}
+
+/// A request that a rate quota has counted as several. A [`Caller`] has no room for the number.
+#[derive(Clone, Copy)]
+struct ChargedList {
+    /// The request's id.
+    request: u64,
+    /// The number of requests that it has counted as.
+    requests: u32,
 }
 
 #[derive(Clone)]
@@ -118,6 +132,18 @@ impl Conn {
             &mut self.unanswered
         }
     }
+
+    /// Forgets a request that ends, and returns the number of requests that it has counted as, if
+    /// it is a recorded list.
+    #[inline]
+    fn take_list(&mut self, from: Caller) -> Option<u32> {
+        if !from.has(CallerFlags::LISTED) {
+            return None;
+        }
+
+        let at = self.lists.iter().position(|list| list.request == from.request)?;
+        self.lists.remove(at).map(|list| list.requests)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -161,6 +187,7 @@ impl Conns {
             version,
             tenant: TenantId::ANONYMOUS,
             client: None,
+            lists: VecDeque::new(),
         };
 
         // The table is indexed by the connection's id. Any gap is filled with closed connections.
@@ -256,6 +283,21 @@ impl Conns {
             || fill.admits(1, || own.map(|(_, count)| count as u64).sum())
     }
 
+    /// Records that a list has counted as `requests` requests, so that they can be refunded.
+    /// Returns the flags that its caller must then carry.
+    #[inline(never)]
+    pub fn on_list_charged(&mut self, from: Caller, requests: u32) -> CallerFlags {
+        let Some(conn) = self.get(from.conn) else { return CallerFlags::NONE };
+
+        // A client that reuses the id of an unanswered list could get the wrong list refunded.
+        if conn.lists.iter().any(|list| list.request == from.request) {
+            return CallerFlags::NONE;
+        }
+
+        conn.lists.push_back(ChargedList { request: from.request, requests });
+        CallerFlags::REFUNDABLE.and(CallerFlags::LISTED)
+    }
+
     /// Records a reply in the audit trail and charges it to the tenant, as the caller's flags
     /// require. Called for requests that have a flag in [`CallerFlags::OBSERVED`].
     #[inline(never)]
@@ -263,9 +305,13 @@ impl Conns {
         if to.has(CallerFlags::AUDITED) {
             self.trail.end(to, refusal);
         }
-        let tenant = self.get(to.conn).map(|conn| conn.tenant);
-        if let Some(tenant) = tenant.filter(|_| to.has(CallerFlags::METERED)) {
-            self.access.on_reply(self.latencies.now, tenant, bytes);
+
+        if to.has(CallerFlags::METERED.and(CallerFlags::REFUNDABLE))
+            && let Some(conn) = self.get(to.conn)
+        {
+            let tenant = conn.tenant;
+            let reply = Reply { to, list_requests: conn.take_list(to), refusal, bytes };
+            self.access.on_reply(self.latencies.now, tenant, &reply);
         }
     }
 
@@ -330,6 +376,9 @@ impl Conns {
     /// request's audit and timing records.
     pub fn abandon(&mut self, from: Caller) {
         self.return_credit(from);
+        if let Some(conn) = self.get(from.conn) {
+            conn.take_list(from);
+        }
         if from.has(CallerFlags::AUDITED) {
             self.trail.end(from, Some(Code::Unavailable));
         }

@@ -110,7 +110,7 @@ impl<'a> Responder<'a> {
         let start = out.len();
         wire::frame(out, &Header::new(kind, to.request), body);
 
-        // The call would do nothing for a request that is neither audited nor metered.
+        // The call would do nothing for a request that is not audited, metered or refundable.
         if to.has(CallerFlags::OBSERVED) {
             self.conns.audit_and_meter(to, refusal, out.len() - start);
         }

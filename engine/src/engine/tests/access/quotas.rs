@@ -75,6 +75,112 @@ fn replies_count_towards_the_rate_of_bytes_and_refusals_do_not() {
     assert_eq!((site.ask(A, get).code, site.status().quota_refusals.bytes), (None, 100));
 }
 
+/// The number of puts that tenant `a` may still send now.
+fn puts_left(site: &mut Site) -> usize {
+    (0..100).take_while(|_| site.ask(A, put(b"a/key")).code.is_none()).count()
+}
+
+/// Sends tenant `a`'s request to a shard that does not exist, and returns the error code.
+fn misroute(site: &mut Site, request: Request<'_>) -> Option<Code> {
+    let header = Header { shard: u32::MAX, ..Header::new(request.facts().kind(), 9) };
+    site.input(Input::Frame { conn: conn(A), header, body: &encoded(request) });
+    site.only_answer().code
+}
+
+#[test]
+fn attempts_that_must_be_retried_leave_the_quota_to_other_calls() {
+    let mut more = Vec::new();
+    (1..3).for_each(|_| wire::cache::put_key(&mut more, b"a/key"));
+    let requests: [Request<'_>; 2] = [
+        put_of([A; 16], 1_000, b"a/key", b"value").into(),
+        CacheFetch { key: b"a/key", more: &more }.into(),
+    ];
+    let quotas = [
+        Quota { requests_per_second: 5, ..Quota::default() },
+        Quota { bytes_per_second: 1_000, ..Quota::default() },
+    ];
+
+    for quota in quotas {
+        let mut unused = Site::new();
+        unused.limit("a", quota);
+        let mut site = Site::new();
+        site.limit("a", quota);
+
+        for request in [requests; 50].concat() {
+            assert_eq!(misroute(&mut site, request), Some(Code::WrongShard));
+        }
+        assert_eq!(puts_left(&mut site), puts_left(&mut unused));
+    }
+}
+
+#[test]
+fn an_attempt_that_the_state_machine_refuses_is_refunded_when_it_is_answered() {
+    let mut site = Site::new();
+    site.limit("a", Quota { requests_per_second: 5, ..Quota::default() });
+    let unopened_session = 9;
+
+    for _ in 0..20 {
+        site.send_in(A, unopened_session, put(b"a/key"));
+        assert_eq!(site.only_answer().code, Some(Code::SessionUnknown));
+    }
+    assert_eq!(puts_left(&mut site), 5);
+}
+
+#[test]
+fn provoked_refusals_use_up_the_quota_once_the_allowance_for_retries_is_gone() {
+    let mut site = Site::new();
+    site.limit("a", Quota { requests_per_second: 5, ..Quota::default() });
+
+    let get = CacheGet { key: b"a/key" }.into();
+    let admitted = (0..2_000).take_while(|_| misroute(&mut site, get) != BUSY).count();
+    assert_eq!(admitted, 1_020 + 5);
+}
+
+#[test]
+fn a_call_whose_reply_was_lost_is_charged_once_and_answered_even_at_the_quota() {
+    let mut site = Site::new();
+    site.limit("a", Quota { requests_per_second: 5, ..Quota::default() });
+    site.sequence += 1;
+    let call = put_of([A; 16], site.sequence, b"a/key", b"value");
+    let attempt = |site: &mut Site| {
+        site.send_raw(A, call.into());
+        site.only_answer().token()
+    };
+
+    let version = attempt(&mut site);
+    assert_eq!([(); 20].map(|()| attempt(&mut site)), [version; 20]);
+    assert_eq!(puts_left(&mut site), 4);
+    assert_eq!(attempt(&mut site), version);
+}
+
+#[test]
+fn each_acquire_of_a_lock_that_is_already_held_is_a_call_of_its_own() {
+    let mut site = Site::new();
+    site.limit("a", Quota { requests_per_second: 2, ..Quota::default() });
+    let codes = [(); 3].map(|()| site.ask(A, acquire_in(b"a/lock", 0, 0)).code);
+    assert_eq!(codes, [None, None, BUSY]);
+}
+
+#[test]
+fn a_refused_list_is_not_refunded_the_charge_of_a_longer_one_with_its_request_id() {
+    let key = &b"a/key"[..];
+    let mut site = Site::new();
+    site.limit("a", Quota { requests_per_second: 10, ..Quota::default() });
+
+    let mut ops = Vec::new();
+    (0..6).for_each(|_| Keyed { joins: false, key, op: Op::Add(1) }.write(&mut ops));
+    site.send(A, CacheApply { call: CALL, name: key, ops: &ops });
+
+    let mut more = Vec::new();
+    wire::cache::put_key(&mut more, key);
+    let header = Header { shard: 7, ..Header::new(CacheFetch::KIND, site.node.request) };
+    let body = &encoded(CacheFetch { key, more: &more });
+    site.input(Input::Frame { conn: conn(A), header, body });
+
+    assert_eq!(site.node.codes(), [Some(Code::WrongShard), None]);
+    assert_eq!(puts_left(&mut site), 10 - 6 - 2);
+}
+
 #[test]
 fn a_pipelined_burst_of_acquires_stops_at_the_quota_of_locks() {
     let mut site = Site::new();

@@ -34,7 +34,7 @@ use engine::time::{Duration, Time};
 use policies::{Policies, Window};
 use quotas::Rates;
 use registry::Registry;
-use requests::Received;
+use requests::{Attempt, Received, Series};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::auth::Credential;
 use wire::auth::PrincipalId;
@@ -57,6 +57,10 @@ pub(crate) struct AuthChecker {
     policies: Policies,
     registry: Registry,
     calls: SentCalls,
+    /// The number of shards at bootstrap.
+    initial_shards: u32,
+    /// The highest sequence number of each series of calls that an engine may have proposed.
+    highest_calls: BTreeMap<Series, u64>,
     /// The cache namespaces for which some request has forbidden eviction.
     pinned: BTreeSet<Vec<u8>>,
     engines: BTreeMap<EngineId, Observed>,
@@ -78,6 +82,8 @@ struct Observed {
     asked: BTreeMap<(u32, u64), Received>,
     /// The ids of the requests that arrived in the current event loop iteration.
     arrived: Vec<(u32, u64)>,
+    /// The same requests, in their order of arrival, as the rate quotas see them.
+    attempts: Vec<Attempt>,
     /// The requests that a quota refused in the current iteration.
     over_quota: Vec<Received>,
     rates: BTreeMap<PrincipalId, Rates>,
@@ -106,6 +112,8 @@ struct Scope<'c> {
     policies: &'c mut Policies,
     registry: &'c mut Registry,
     calls: &'c mut SentCalls,
+    initial_shards: u32,
+    highest_calls: &'c mut BTreeMap<Series, u64>,
     pinned: &'c mut BTreeSet<Vec<u8>>,
     cells: &'c mut Coverage,
 }
@@ -118,6 +126,8 @@ impl AuthChecker {
             policies: Policies::new(),
             registry: Registry::new(shards),
             calls: BTreeMap::new(),
+            initial_shards: shards,
+            highest_calls: BTreeMap::new(),
             pinned: BTreeSet::new(),
             engines: BTreeMap::new(),
             cells: Coverage::default(),
@@ -125,9 +135,18 @@ impl AuthChecker {
     }
 
     fn scope(&mut self, now: Time, at: EngineId) -> Scope<'_> {
-        let AuthChecker { names, policies, registry, calls, pinned, engines, cells } = self;
-        let engine = engines.get_mut(&at).expect("the engine has started");
-        Scope { now, engine, names, policies, registry, calls, pinned, cells }
+        Scope {
+            now,
+            engine: self.engines.get_mut(&at).expect("the engine has started"),
+            names: &self.names,
+            policies: &mut self.policies,
+            registry: &mut self.registry,
+            calls: &mut self.calls,
+            initial_shards: self.initial_shards,
+            highest_calls: &mut self.highest_calls,
+            pinned: &mut self.pinned,
+            cells: &mut self.cells,
+        }
     }
 
     /// Checks that an engine learns each policy in time while it can reach the meta shard's leader.
@@ -173,6 +192,7 @@ impl Checker for AuthChecker {
             connections: BTreeMap::new(),
             asked: BTreeMap::new(),
             arrived: Vec::new(),
+            attempts: Vec::new(),
             over_quota: Vec::new(),
             rates: BTreeMap::new(),
             last_named: BTreeMap::new(),
@@ -235,8 +255,8 @@ impl Checker for AuthChecker {
         closes: &[ConnId],
     ) -> Result<(), String> {
         let mut scope = self.scope(now, at);
-        scope.charge_admitted()?;
         scope.check_quota_refusals()?;
+        scope.charge_attempts()?;
         closes.iter().try_for_each(|conn| scope.on_close(*conn))?;
         scope.check_open_connections()
     }
@@ -277,6 +297,8 @@ impl Observed {
     /// reuse their ids.
     fn forget(&mut self, conn: ConnId) -> Option<Connection> {
         self.connections.get(&conn.index).filter(|open| open.id == conn)?;
+        self.allow_refunds(conn);
+
         let arrived = &self.arrived;
         self.asked.retain(|id, _| id.0 != conn.index || arrived.contains(id));
         self.connections.remove(&conn.index)

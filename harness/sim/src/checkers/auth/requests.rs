@@ -1,9 +1,9 @@
 //! Checks each reply against the caller's permissions, sessions and quotas.
 
-use super::quotas::{Rates, is_reserved, weight_of};
+use super::quotas::{Cost, RETRIED, Rates, is_reserved};
 use super::registry::Arrival;
 use super::rules::{Subject, contains, names_shown};
-use super::{AuthChecker, Scope};
+use super::{AuthChecker, Observed, Scope};
 use crate::layout::EngineId;
 use crate::workload::auth::{Id, ONCE, own_session, sessions_of};
 use engine::engine::Engine;
@@ -14,7 +14,7 @@ use std::ops::Range;
 use wire::auth::{Policy, PrincipalId, Quota};
 use wire::frames::Frame;
 use wire::message::*;
-use wire::{Code, HEADER_BYTES, Header, Request};
+use wire::{Call, Code, Header, Request};
 
 /// The error codes that mean that access was denied.
 const DENIALS: [Code; 2] = [Code::NotAllowed, Code::CredentialMissing];
@@ -73,11 +73,64 @@ pub(super) struct Received {
     /// The name of the rate quota ("requests" or "bytes") that may have been exhausted when the
     /// request arrived, if any.
     exhausted: Option<&'static str>,
+    /// The request's position in `Observed::attempts`, during the iteration of its arrival.
+    attempt: Option<usize>,
+}
+
+/// A request that has arrived in the current loop iteration, as the rate quotas see it.
+pub(super) struct Attempt {
+    conn: ConnId,
+    principal: PrincipalId,
+    cost: Cost,
+    /// The call's series and sequence number, if the request is a call.
+    call: Option<(Series, u64)>,
+    /// True if the engine may admit the request although the quota is used up.
+    may_exceed_quota: bool,
+    outcome: Outcome,
+}
+
+/// The calls that are numbered together. The shards that descend from one initial shard count as
+/// one, because a child inherits its parent's calls.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Series {
+    session: Id,
+    initial_shard: u32,
+    is_wait_window: bool,
+}
+
+/// The outcome of an [`Attempt`] within its loop iteration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Unanswered,
+    /// The request got past the access checks, and its reply is final.
+    Served,
+    /// A quota refused the request, so it was not proposed.
+    OverQuota,
+    /// Another error asks for a retry.
+    Retried,
+    /// The request was refused for good, perhaps before the rate quotas were checked.
+    Refused,
 }
 
 impl Received {
     fn request(&self) -> Request<'_> {
         Request::read(self.header.kind, &self.body).expect("tenants send valid requests")
+    }
+
+    fn cost(&self) -> Cost {
+        Cost::of(&self.request(), self.body.len())
+    }
+}
+
+impl Observed {
+    /// Notes that the engine may have refunded the unanswered requests of a connection that has
+    /// ended. Its last replies are not seen.
+    pub(super) fn allow_refunds(&mut self, conn: ConnId) {
+        for asked in self.asked.values().filter(|it| it.conn == conn) {
+            if let Some(rates) = self.rates.get_mut(&asked.principal) {
+                rates.on_possible_refund(asked.cost());
+            }
+        }
     }
 }
 
@@ -118,6 +171,7 @@ impl AuthChecker {
             foreign: Vec::new(),
             is_contested: false,
             exhausted: None,
+            attempt: None,
         };
         let is_own = |(session, principal)| {
             (0..scope.registry.shard_count())
@@ -147,6 +201,7 @@ impl Scope<'_> {
             let connection = self.engine.connections.get(&asked.conn.index);
             asked.principal = connection.and_then(|it| it.principal).unwrap_or(asked.principal);
             self.classify(&mut asked);
+            self.begin_attempt(&mut asked);
             self.engine.asked.insert(id, asked);
         }
     }
@@ -187,50 +242,116 @@ impl Scope<'_> {
             asked.is_contested |=
                 shards.clone().any(|it| self.registry.is_contested(it, session, principal));
         }
-        let rates = self.engine.rates.entry(principal).or_insert_with(|| Rates::new(self.now));
-        rates.advance(self.now, self.policies.subject(*versions.end(), principal).quota());
-        rates.on_traffic(weight_of(&request), HEADER_BYTES + asked.body.len());
-        asked.exhausted = rates.exhausted();
     }
 
-    /// Charges this loop iteration's still unanswered requests to their principals' rate quotas,
-    /// and fails if a quota is exceeded. The engine did not refuse these requests, so they count as
-    /// admitted.
-    pub(super) fn charge_admitted(&mut self) -> Result<(), String> {
+    /// Notes a request's arrival in the model of its principal's rate quotas.
+    fn begin_attempt(&mut self, asked: &mut Received) {
+        let principal = asked.principal;
+        let cost = asked.cost();
+        let quota = self.policies.subject(*self.engine.window.versions.end(), principal).quota();
+
+        let rates = self.engine.rates.entry(principal).or_insert_with(|| Rates::new(self.now));
+        rates.advance(self.now, quota);
+        rates.on_arrival(cost);
+        asked.exhausted = rates.exhausted();
+
+        let request = asked.request();
+        let call = request.call().map(|Call { session, sequence, .. }| {
+            let initial_shard = asked.header.shard % self.initial_shards;
+            let is_wait_window = Call::is_in_wait_window(sequence);
+            (Series { session, initial_shard, is_wait_window }, sequence)
+        });
+
+        // A shard knows a call only if that call, or a later one, may have been proposed.
+        let may_repeat = call.is_some_and(|(series, sequence)| {
+            self.highest_calls.get(&series).is_some_and(|highest| sequence <= *highest)
+        });
+        let may_exceed_quota = may_repeat || is_reserved(request.facts());
+
+        let conn = asked.conn;
+        let outcome = Outcome::Unanswered;
+        let attempt = Attempt { conn, principal, cost, call, may_exceed_quota, outcome };
+        asked.attempt = Some(self.engine.attempts.len());
+        self.engine.attempts.push(attempt);
+    }
+
+    /// Charges this loop iteration's requests to their principals' rate quotas, and fails if a
+    /// quota is exceeded.
+    pub(super) fn charge_attempts(&mut self) -> Result<(), String> {
         for id in std::mem::take(&mut self.engine.arrived) {
-            // A closed connection gets no reply, so it is unknown whether its last requests were
-            // admitted.
-            let is_open = self.engine.connections.contains_key(&id.0);
-            if let Some(asked) = self.engine.asked.remove(&id).filter(|_| is_open) {
-                self.charge(&asked)?;
-                self.engine.asked.insert(id, asked);
+            // `Observed::forget` has left this iteration's requests of a closed connection.
+            if !self.engine.connections.contains_key(&id.0) {
+                self.engine.asked.remove(&id);
+            }
+            if let Some(asked) = self.engine.asked.get_mut(&id) {
+                asked.attempt = None;
             }
         }
-        Ok(())
+
+        self.engine.rates.values_mut().for_each(Rates::end_iteration);
+        std::mem::take(&mut self.engine.attempts).iter().try_for_each(|it| self.charge(it))
     }
 
-    fn charge(&mut self, asked: &Received) -> Result<(), String> {
+    fn charge(&mut self, attempt: &Attempt) -> Result<(), String> {
+        let &Attempt { conn, principal, cost, call, may_exceed_quota, outcome } = attempt;
+        if let Some((series, sequence)) = call.filter(|_| outcome != Outcome::OverQuota) {
+            let highest = self.highest_calls.entry(series).or_default();
+            *highest = sequence.max(*highest);
+        }
+
+        let rates = self.engine.rates.get_mut(&principal).expect("its arrival was noted");
+        let is_retried = matches!(outcome, Outcome::OverQuota | Outcome::Retried);
+        if !is_retried || !rates.must_refund() {
+            rates.on_possible_charge(cost);
+        }
+
+        // The engine did not refuse an unanswered request, unless its connection has closed and
+        // gets no reply.
+        let is_open = self.engine.connections.get(&conn.index).is_some_and(|it| it.id == conn);
+        let is_admitted = outcome == Outcome::Served || (outcome == Outcome::Unanswered && is_open);
+
+        // If the policy has changed in this iteration, the quota that applied is unknown.
         let (first, last) = self.engine.window.versions.clone().into_inner();
-        // Skip requests that do not count against the quota. Also skip iterations in which the
-        // policy changed, because the quota that applied is then unknown.
-        if is_reserved(asked.request().facts()) || first < last {
+        if !is_admitted || may_exceed_quota || first < last {
             return Ok(());
         }
-        let rates = self.engine.rates.get_mut(&asked.principal).expect("it was weighed");
-        let charged = rates.on_admitted(weight_of(&asked.request()), asked.body.len());
-        charged.map_err(|why| format!("principal {} {why}", asked.principal.0))
+        rates.on_admitted(cost).map_err(|why| format!("principal {} {why}", principal.0))
+    }
+
+    /// Records a reply's effect on the model of rate quotas.
+    fn end_attempt(&mut self, asked: &Received, refusal: Option<Refusal>) {
+        let outcome = match refusal {
+            Some(Refusal { is_quota: true, .. }) => Outcome::OverQuota,
+            Some(Refusal { code, .. }) if RETRIED.contains(&code) => Outcome::Retried,
+            Some(Refusal { code, .. }) if DENIALS.contains(&code) => Outcome::Refused,
+            Some(Refusal { code, .. }) if NEUTRAL.contains(&code) => Outcome::Refused,
+            _ => Outcome::Served,
+        };
+
+        if let Some(at) = asked.attempt {
+            self.engine.attempts[at].outcome = outcome;
+        } else if matches!(outcome, Outcome::OverQuota | Outcome::Retried) {
+            let rates = self.engine.rates.get_mut(&asked.principal).expect("it has arrived");
+            rates.on_possible_refund(asked.cost());
+        }
     }
 
     /// Checks the reply to a request.
     pub(super) fn on_reply(&mut self, index: u32, frame: &Frame<'_>) -> Result<(), String> {
+        // A reply that asks for a retry is free.
+        let refusal = refusal_of(frame)?;
+        let is_free = refusal.is_some_and(|it| RETRIED.contains(&it.code));
         let principal = self.engine.connections.get(&index).and_then(|it| it.principal);
         if let Some(rates) = principal.and_then(|it| self.engine.rates.get_mut(&it)) {
-            rates.on_reply(self.now, frame.used);
+            rates.on_reply(self.now, if is_free { 0 } else { frame.used });
         }
+
         let Some(asked) = self.engine.asked.remove(&(index, frame.header.request)) else {
             return Ok(());
         };
-        let (request, refusal) = (asked.request(), refusal_of(frame)?);
+        self.end_attempt(&asked, refusal);
+
+        let request = asked.request();
         let checked = match refusal {
             Some(Refusal { is_quota: true, .. }) => {
                 self.engine.over_quota.push(asked);
@@ -344,9 +465,6 @@ impl Scope<'_> {
     ) -> Result<(), String> {
         let request = asked.request();
         hold!(asked.may_be_allowed, "no policy allowed it");
-        if asked.arrived == self.now {
-            self.charge(asked)?;
-        }
         let shown = names_shown(&request, reply.body, self.names);
         for name in shown.iter().filter(|name| !contains(&asked.body, name)) {
             let is_visible = self.ever(asked, |it| it.sees(&request, name));
