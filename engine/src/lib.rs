@@ -24,6 +24,7 @@ pub mod limits;
 pub mod secret;
 pub mod share;
 pub mod budget;
+mod controller;
 pub mod raft;
 pub mod placement;
 pub mod machine;

@@ -7,19 +7,18 @@
 //! - A log may take the memory that the others leave. Once none is left, the logs above an equal
 //!   share are trimmed.
 //! - An engine with a large state keeps *long* logs, because its snapshots take long to send.
-//! - As long logs fill up, large writes slow down.
+//! - As long logs fill up, the [controller](crate::controller) slows large writes towards the speed
+//!   at which the followers take them.
 
 use crate::limits::{LOG_PINNED_BYTES_MAX, LOG_PINNED_BYTES_MIN, UNCOMMITTED_BYTES_MAX};
 use crate::time::{Duration, Time};
 
-/// The size from which a write is slowed down for a lagging follower, in bytes.
-const LARGE_BYTES: usize = 4 << 10;
-/// Large writes are slowed so that the remaining memory would last for this many seconds.
+/// However slow the followers are, large writes may fill the remaining memory in this many seconds.
 const HEADROOM_SECONDS: u64 = 30;
-/// The lowest rate of large writes, in bytes per second.
-const RATE_MIN: u64 = 1 << 20;
-/// The time by which large writes may be ahead of their rate.
-const BURST: Duration = Duration::from_secs(1);
+/// Large writes leave `1 / GAIN_PART` of the followers' speed unused, so that the lag shrinks.
+const GAIN_PART: u64 = 4;
+/// The shortest period over which the followers' speed is measured.
+const MEASURE_FOR: Duration = Duration::from_millis(250);
 
 /// An engine's memory for logs, and its use.
 pub struct LogBudget {
@@ -58,33 +57,64 @@ impl LogBudget {
         if self.is_long { limit } else { limit.min(LOG_PINNED_BYTES_MAX as u64) }
     }
 
-    /// The bytes per second to which large writes are limited, if running followers lack `lag`
-    /// bytes in total.
-    pub fn rate(&self, lag: u64) -> Option<u64> {
-        (self.is_long && lag > self.bytes / 8)
-            .then(|| (self.bytes.saturating_sub(lag) / HEADROOM_SECONDS).max(RATE_MIN))
+    /// The memory that is left if running followers lack `lag` bytes in total, or `None` if that is
+    /// no reason to slow writes.
+    fn headroom(&self, lag: u64) -> Option<u64> {
+        (self.is_long && lag > self.bytes / 8).then(|| self.bytes.saturating_sub(lag))
     }
 }
 
-/// Holds an engine's large writes to a rate.
+/// The progress of an engine's lagging followers, from which the rate of large writes follows.
 #[derive(Default)]
-pub struct Throttle {
-    /// The limit in bytes per second, if there is one.
-    pub rate: Option<u64>,
-    /// The time up to which the rate has been used.
-    used_until: Time,
+pub struct CatchUp {
+    /// The current period of measurement, while writes are slowed.
+    period: Option<Period>,
+    /// The bytes of log per second that the followers took in the last period.
+    speed: u64,
 }
 
-impl Throttle {
-    /// Counts a write of `bytes`, or returns false if it must be refused.
-    pub fn admits(&mut self, now: Time, bytes: usize) -> bool {
-        let Some(rate) = self.rate.filter(|_| bytes >= LARGE_BYTES) else { return true };
-        if self.used_until > now + BURST {
-            return false;
+struct Period {
+    began_at: Time,
+    /// The lag at that time, plus the bytes written since.
+    owed_bytes: u64,
+}
+
+/// The state of an engine's lagging followers, in bytes of log.
+#[derive(Clone, Copy)]
+pub struct Backlog {
+    /// The bytes that running followers lack in total.
+    pub lag_bytes: u64,
+    /// The bytes of the slowed writes that were admitted since the last backlog.
+    pub written_bytes: u64,
+}
+
+impl CatchUp {
+    /// Returns the bytes per second to which large writes must be limited, if any.
+    pub fn review(&mut self, now: Time, budget: &LogBudget, backlog: Backlog) -> Option<u64> {
+        let Some(headroom) = budget.headroom(backlog.lag_bytes) else {
+            *self = CatchUp::default();
+            return None;
+        };
+
+        self.measure(now, backlog);
+        let behind_followers = self.speed - self.speed / GAIN_PART;
+        Some(behind_followers.max(headroom / HEADROOM_SECONDS))
+    }
+
+    fn measure(&mut self, now: Time, backlog: Backlog) {
+        let next = Period { began_at: now, owed_bytes: backlog.lag_bytes };
+        let Some(period) = &mut self.period else {
+            self.period = Some(next);
+            return;
+        };
+
+        period.owed_bytes += backlog.written_bytes;
+        let elapsed = now.since(period.began_at);
+        if elapsed >= MEASURE_FOR {
+            let taken_bytes = period.owed_bytes.saturating_sub(backlog.lag_bytes);
+            self.speed = taken_bytes * 1_000 / elapsed.as_millis() as u64;
+            *period = next;
         }
-        self.used_until =
-            self.used_until.max(now) + Duration::from_micros(bytes as u64 * 1_000_000 / rate);
-        true
     }
 }
 
@@ -106,19 +136,39 @@ mod tests {
         assert_eq!(limits(10, [50, 1]), [64, 64], "a small state is sent instead");
     }
 
+    /// Writes as much as is allowed, up to 500 MiB/s, for `seconds`. The followers begin with
+    /// `lag_bytes`, and take `speed` bytes per second. Returns the bytes written and the final lag.
+    fn flood(shards: u64, lag_bytes: u64, speed: u64, seconds: u64) -> (u64, u64) {
+        let mut catch_up = CatchUp::default();
+        let mut backlog = Backlog { lag_bytes, written_bytes: 0 };
+        let mut total_bytes = 0;
+
+        for now in (0..seconds * 1_000).map(|ms| Time::ZERO + Duration::from_millis(ms)) {
+            let held = backlog.lag_bytes / shards;
+            let budget = LogBudget::new(256 * MIB, 900 * MIB, (0..shards).map(|_| held));
+            assert!(held <= budget.limit(held), "no log is trimmed");
+
+            let rate = catch_up.review(now, &budget, backlog).unwrap_or(u64::MAX);
+            let written_bytes = rate.min(500 * MIB) / 1_000;
+            let lag_bytes = (backlog.lag_bytes + written_bytes).saturating_sub(speed / 1_000);
+            backlog = Backlog { lag_bytes, written_bytes };
+            total_bytes += written_bytes;
+        }
+        (total_bytes, backlog.lag_bytes)
+    }
+
     #[test]
     fn a_flood_of_large_writes_leaves_a_follower_a_minute_in_any_number_of_shards() {
         for shards in [1, 6, 16] {
-            let (mut throttle, mut lag) = (Throttle::default(), 0);
-            for now in (0..60_000).map(|ms| Time::ZERO + Duration::from_millis(ms)) {
-                let budget =
-                    LogBudget::new(256 * MIB, 900 * MIB, (0..shards).map(|_| lag / shards));
-                assert!(lag / shards <= budget.limit(lag / shards));
-                throttle.rate = budget.rate(lag);
-                assert!(throttle.admits(now, LARGE_BYTES - 1));
-                lag += 500_000 * u64::from(throttle.admits(now, 500_000));
-            }
-            assert!(lag > 200 * MIB, "large writes go on");
+            let (written_bytes, _) = flood(shards, 0, 0, 60);
+            assert!(written_bytes > 200 * MIB, "large writes go on");
         }
+    }
+
+    #[test]
+    fn large_writes_get_most_of_a_followers_speed_while_its_lag_shrinks() {
+        let (written_bytes, lag_bytes) = flood(6, 200 * MIB, 40 * MIB, 4);
+        assert!(written_bytes > 4 * 27 * MIB, "{} MiB/s", written_bytes / 4 / MIB);
+        assert!(lag_bytes < 160 * MIB, "{} MiB", lag_bytes / MIB);
     }
 }

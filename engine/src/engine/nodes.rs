@@ -429,6 +429,9 @@ impl Engine {
         self.broadcast_at = now + LEADS_EVERY;
         self.raise_levels(now, effects);
         self.propagate_settings(now, effects);
+
+        // This comes last, because `propagate_settings` updates this node's own report of its room.
+        self.review_write_rates(now);
     }
 
     /// Sends each peer the following messages. Repeating them makes up for lost ones.

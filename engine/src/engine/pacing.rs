@@ -1,12 +1,16 @@
 //! Decides when the WAL is written, and when snapshots start that free its segments.
 //!
-//! Snapshots race the log for the WAL's remaining space. If they fall behind, the engine pauses
-//! between WAL writes, and spends the pauses on the snapshots. Writers then slow down gradually,
-//! and reads are not delayed. The rule needs no estimate of the state's size or the disk's speed:
-//! the remaining space must last as long as the snapshots have run so far. At a steady rate, no
-//! write waits until half of the space is used.
+//! Snapshots race the log for the WAL's remaining space. Once half of that space is used, the WAL
+//! may grow only at the rate at which the rest lasts as long as the snapshots have run so far. That
+//! rule needs no estimate of the state's size or the disk's speed.
+//!
+//! The [controller](crate::controller) holds clients' data to that rate. It never sees the other
+//! bytes of a WAL write: the padding to a whole page, the entries of other nodes' leaders, and
+//! entries without data. For those bytes, the engine pauses before its next WAL write.
 
 use super::Engine;
+use crate::budget::log::CatchUp;
+use crate::controller::Cause;
 use crate::effects::{Effects, Note, PieceRead};
 use crate::shard::{Shard, Step};
 use crate::time::{Duration, Time};
@@ -28,6 +32,10 @@ pub(super) const FULL_WRITE_EVERY: Duration = Duration::from_millis(20);
 const SNAPSHOTS_MAX: usize = 4;
 /// The growth of the WAL after which the memory for logs is divided again.
 const DIVIDE_EVERY_BYTES: u64 = 1 << 20;
+/// All leaders together may write `1 / CRITICAL_PART` of a node's memory while that is critical.
+/// The node has at least 1/16 left before it is exhausted, and a stored value takes more memory
+/// than its request has bytes.
+const CRITICAL_PART: u64 = 64;
 
 /// The timing of an engine's WAL writes.
 pub(super) struct Pacing {
@@ -39,14 +47,16 @@ pub(super) struct Pacing {
     raise_at: Time,
     /// The start of the last WAL write.
     written_at: Time,
-    /// The size of the last WAL write, in bytes.
-    written_bytes: usize,
+    /// The bytes of the last WAL write that the controller has not counted.
+    uncounted_bytes: u64,
     /// The entries that keep the oldest segment from being freed, if it should be.
     pins: Vec<Pin>,
     /// The segment that is being freed, if any.
     reclaiming: Option<Reclaiming>,
     /// The node's journal, until the WAL uses it.
     offered_journal: Option<JournalId>,
+    /// The progress of the lagging followers.
+    pub catch_up: CatchUp,
 }
 
 /// A WAL segment that is being freed.
@@ -55,6 +65,21 @@ struct Reclaiming {
     segment: u64,
     /// The time at which freeing began.
     since: Time,
+    /// The bytes that were left for client entries at that time.
+    initial_room: u64,
+}
+
+impl Reclaiming {
+    /// The bytes per second at which `room` lasts as long as the snapshots have run so far, or
+    /// `None` until half of the initial room is used.
+    fn rate(&self, now: Time, room: u64) -> Option<u64> {
+        if room >= self.initial_room / 2 {
+            return None;
+        }
+
+        let running_micros = now.since(self.since).as_micros() as u64;
+        room.saturating_mul(1_000_000).checked_div(running_micros)
+    }
 }
 
 impl Pacing {
@@ -64,10 +89,11 @@ impl Pacing {
             mark_at: Time::MAX,
             raise_at: now + RAISE_EVERY,
             written_at: now,
-            written_bytes: 0,
+            uncounted_bytes: 0,
             pins: Vec::new(),
             reclaiming: None,
             offered_journal: None,
+            catch_up: CatchUp::default(),
         }
     }
 
@@ -76,11 +102,9 @@ impl Pacing {
     fn next_write_at(&self, room: Option<u64>) -> Time {
         let at = self.written_at;
         let Some(room) = room else { return at + FULL_WRITE_EVERY };
-        let Some(Reclaiming { since, .. }) = self.reclaiming else { return at };
+        let Some(rate) = self.reclaiming.and_then(|it| it.rate(at, room)) else { return at };
 
-        // Write at the rate at which `room` lasts as long as the snapshots have run so far.
-        let running_nanos = at.since(since).as_nanos() as u64;
-        let nanos = running_nanos.saturating_mul(self.written_bytes as u64) / room.max(1);
+        let nanos = self.uncounted_bytes * 1_000_000_000 / rate.max(1);
         at + Duration::from_nanos(nanos).min(FULL_WRITE_EVERY)
     }
 }
@@ -125,18 +149,54 @@ impl Engine {
         let pins = &mut self.pacing.pins;
         self.shared.wal.reclaim(&mut |pin| pins.push(pin));
         if pins.is_empty() {
-            self.pacing.reclaiming = None;
+            if self.pacing.reclaiming.is_some() {
+                self.end_reclaiming(now);
+            }
             return;
         }
 
-        // Note when freeing began for this segment, because `next_write_at` paces writes by that.
-        let oldest = self.shared.wal.oldest_needed();
-        if self.pacing.reclaiming.is_none_or(|it| it.segment != oldest) {
-            self.pacing.reclaiming = Some(Reclaiming { segment: oldest, since: now });
-        }
-
+        self.limit_wal_growth(now);
         if self.may_start_snapshot() {
             self.release_pins(now, effects);
+        }
+    }
+
+    /// Gives the controller the rate at which the WAL may grow while its oldest segment is freed.
+    fn limit_wal_growth(&mut self, now: Time) {
+        let segment = self.shared.wal.oldest_needed();
+        let room = self.shared.wal.room_left().unwrap_or(0);
+        let begun = self.pacing.reclaiming.filter(|it| it.segment == segment);
+        let reclaiming = begun.unwrap_or(Reclaiming { segment, since: now, initial_room: room });
+
+        self.pacing.reclaiming = Some(reclaiming);
+        self.shared.controller.set_rate(now, Cause::Wal, reclaiming.rate(now, room));
+    }
+
+    #[cold]
+    fn end_reclaiming(&mut self, now: Time) {
+        self.pacing.reclaiming = None;
+        self.shared.controller.set_rate(now, Cause::Wal, None);
+    }
+
+    /// Updates the controller's causes that can change while nothing is written. Called about once
+    /// a second.
+    pub(super) fn review_write_rates(&mut self, now: Time) {
+        if self.shared.controller.is_in_effect(Cause::Lag) {
+            self.divide_log_budget(now);
+        }
+
+        // Any engine of any node may lead a shard that a critical node stores.
+        let rooms = &self.shared.rooms;
+        let leaders = u64::from(self.config.engines) * self.meta.nodes().count().max(1) as u64;
+        let critical = rooms.reports.values().filter(|it| it.is_critical != 0);
+        let critical_memory = critical.map(|it| it.memory_bytes).min();
+        let smallest_memory = || rooms.reports.values().map(|it| it.memory_bytes).min();
+
+        // The allowance must be ready when a node reports that it is critical.
+        let memory = critical_memory.or_else(smallest_memory).unwrap_or(0);
+        self.shared.controller.set_allowance(memory / CRITICAL_PART / leaders);
+        if critical_memory.is_none() {
+            self.shared.controller.on_memory_eased();
         }
     }
 
@@ -310,7 +370,8 @@ impl Engine {
         effects.write = self.shared.wal.seal();
         let Some(write) = &effects.write else { return };
         self.pacing.written_at = now;
-        self.pacing.written_bytes = write.length;
+        let counted_bytes = self.shared.controller.take_admitted_bytes(Cause::Wal);
+        self.pacing.uncounted_bytes = (write.length as u64).saturating_sub(counted_bytes);
 
         // The node's spare disk space, as last measured, limits what its WALs may write before the
         // next measurement. Ask for one once this engine has exceeded its equal share of the limit.
@@ -327,7 +388,7 @@ impl Engine {
         let write_end = write.offset + write.length as u64;
         let reaches_multiple = write_end / DIVIDE_EVERY_BYTES > write.offset / DIVIDE_EVERY_BYTES;
         if reaches_multiple {
-            self.divide_log_budget();
+            self.divide_log_budget(now);
         }
     }
 

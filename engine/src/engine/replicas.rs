@@ -11,7 +11,8 @@
 //!   one, and is never mistaken for it.
 
 use super::{DamagedReplica, Engine, open};
-use crate::budget::log::LogBudget;
+use crate::budget::log::{Backlog, LogBudget};
+use crate::controller::Cause;
 use crate::effects::{Effects, FileJob, Note, PageJob};
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Position};
 use crate::limits::LOG_KEPT_BYTES_MAX;
@@ -151,13 +152,19 @@ impl Engine {
 
     /// Divides the engine's memory for logs among its shards, and sets the rate of large writes.
     #[cold]
-    pub(super) fn divide_log_budget(&mut self) {
+    pub(super) fn divide_log_budget(&mut self, now: Time) {
         let held = |shard: &Shard| shard.raft().log().bytes_after(Index::ZERO);
         let leaders = || self.shards.iter().filter(|it| it.raft().is_leader());
         let state = self.shared.rooms.own.used.state() / u64::from(self.config.engines);
         let budget = LogBudget::new(self.config.log_bytes, state, leaders().map(held));
-        let lag_bytes = leaders().map(|it| it.replica.lag_bytes()).sum();
-        self.shared.throttle.rate = budget.rate(lag_bytes);
+
+        let controller = &mut self.shared.controller;
+        let backlog = Backlog {
+            lag_bytes: leaders().map(|it| it.replica.lag_bytes()).sum(),
+            written_bytes: controller.take_admitted_bytes(Cause::Lag),
+        };
+        let rate = self.pacing.catch_up.review(now, &budget, backlog);
+        controller.set_rate(now, Cause::Lag, rate);
 
         for at in 0..self.shards.len() {
             let held = held(&self.shards[at]);

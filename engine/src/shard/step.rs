@@ -7,7 +7,7 @@ use super::clients::responder::Responder;
 use super::envelopes::Envelopes;
 use super::held::Held;
 use super::rooms::Rooms;
-use crate::budget::log::Throttle;
+use crate::controller::Controller;
 use crate::effects::Effects;
 use crate::health::{Fitness, WallClock};
 use crate::level::Kinds;
@@ -63,8 +63,8 @@ pub struct Shared {
     pub(crate) fitness: Fitness,
     /// The memory and disk of this node and its peers.
     pub(crate) rooms: Rooms,
-    /// The limit on large writes while followers catch up.
-    pub(crate) throttle: Throttle,
+    /// The rates to which writes are slowed.
+    pub(crate) controller: Controller,
     /// True if a follower may be waiting for a snapshot file that has not been started.
     pub(crate) is_snapshot_awaited: bool,
     /// The expiry clock of each of this engine's shards, as its leader last reported it.
@@ -143,7 +143,7 @@ impl Shared {
             links: Links::default(),
             fitness: Fitness::default(),
             rooms: Rooms::default(),
-            throttle: Throttle::default(),
+            controller: Controller::default(),
             is_snapshot_awaited: false,
             readings: Readings::default(),
             held: Held::default(),

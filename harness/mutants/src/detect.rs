@@ -62,6 +62,9 @@ impl Detector {
             Detector::Engine => (
                 Program::EngineTests,
                 &[
+                    "budget::log::tests::",
+                    "controller::tests::",
+                    "engine::tests::access::pressure::",
                     "engine::tests::access::quotas::",
                     "engine::tests::copies::",
                     "engine::tests::lingering::",

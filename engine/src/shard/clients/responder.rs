@@ -11,6 +11,7 @@ use crate::audit::{Event, Outcome};
 use crate::effects::Outbox;
 use crate::ids::{Index, NodeId};
 use crate::level::Level;
+use crate::time::Duration;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -309,6 +310,14 @@ impl Responder<'_> {
     #[cold]
     pub fn busy(&mut self, to: Caller, why: &str) {
         self.error_with(to, Code::Busy, Hint::retry(50), why);
+    }
+
+    /// Refuses a write that exceeds its share of a slowed rate.
+    #[cold]
+    pub fn slow_down(&mut self, to: Caller, why: &str, retry_after: Duration) {
+        let retry_ms = retry_after.as_micros().div_ceil(1_000).try_into().unwrap_or(u32::MAX);
+        assert!(retry_ms > 0, "the client is told when to try again");
+        self.error_with(to, Code::Busy, Hint::retry(retry_ms), why);
     }
 
     /// Refuses a non-administrator's request to raise or remove a quota or budget that another

@@ -20,7 +20,12 @@ fn try_connect(
     codes(trio).pop().expect("the hello is answered")
 }
 
-fn send<'a>(trio: &mut Trio, at: usize, client: Client, request: impl Into<Request<'a>>) {
+pub(super) fn send<'a>(
+    trio: &mut Trio,
+    at: usize,
+    client: Client,
+    request: impl Into<Request<'a>>,
+) {
     let request = request.into();
     let (header, body) = (Header::new(request.facts().kind(), 2), &encoded(request));
     let frame = Input::Frame { conn: conn(client), header, body };
@@ -45,7 +50,12 @@ fn change(trio: &mut Trio, edit: impl FnOnce(&mut Policy)) {
 
 /// Starts three nodes, with the admin and both tenants connected to each.
 fn cluster() -> Trio {
-    let mut trio = Trio::new(60_000);
+    cluster_with(|config| config)
+}
+
+/// Like `cluster`, with each node's configuration adjusted by `config_of`.
+pub(super) fn cluster_with(config_of: impl Fn(EngineConfig) -> EngineConfig) -> Trio {
+    let mut trio = Trio::with(60_000, config_of);
     (0..3).for_each(|at| connect(&mut trio, at, ADMIN, &initial()));
     change(&mut trio, add_tenants);
     for at in 0..3 {

@@ -5,6 +5,7 @@ mod cluster;
 mod credentials;
 mod listings;
 mod ownership;
+mod pressure;
 mod quotas;
 mod rights;
 mod shares;
@@ -121,7 +122,11 @@ impl Answer {
 impl Site {
     /// Starts a node with all four clients connected and their sessions open.
     fn new() -> Site {
-        let mut site = Site::with_admin(config());
+        Site::with(config())
+    }
+
+    fn with(config: EngineConfig) -> Site {
+        let mut site = Site::with_admin(config);
         site.change(add_tenants);
         for (client, credential) in
             [(A, token(A)), (B, token(B)), (ANONYMOUS, Credential::Anonymous)]
