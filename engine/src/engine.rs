@@ -134,6 +134,9 @@ pub struct EngineConfig {
     pub segments_ceiling: Option<u32>,
     /// The cache budget of one shard, in bytes.
     pub cache_bytes_max: u64,
+    /// True if this node has just bootstrapped the cluster with a default `cache_bytes_max`. It then
+    /// has the cache's size follow the nodes' memory.
+    pub has_default_cache: bool,
     /// The memory and disk budget for the queues of the whole node.
     pub queue_budget: QueueBudget,
     /// The memory for the log entries that all of the engine's shards keep for lagging followers,
@@ -330,7 +333,8 @@ impl Engine {
         let opened = open::open(&config, &initial_and_wanted, now, disk, salvage)?;
 
         let notifications = Notifications::new(config.seed);
-        let shared = shared_state(&config, opened.wal);
+        let totals = meta.capacity().totals.clone();
+        let shared = Shared { totals, ..shared_state(&config, opened.wal) };
 
         let mut engine = Engine {
             scrub: Scrub::new(now + config.check_every),

@@ -35,7 +35,7 @@
 //! | 21 | log entries that hold several calls |
 //! | 22 | layouts of the Redis databases, conditions on values, ordered lists, holds; snapshots of version 19 |
 //! | 23 | subscriptions of topics; snapshots of version 20 |
-//! | 24 | a backfill's copy that expires before it is filtered is discarded; a batch must fit across namespaces; a sole voter skips numbers after a crash; the journal for group commit; cordons and pinned leaders; schedules follow a clock that was set back |
+//! | 24 | a backfill's copy that expires before it is filtered is discarded; a batch must fit across namespaces; a sole voter skips numbers after a crash; the journal for group commit; cordons and pinned leaders; schedules follow a clock that was set back; totals of namespaces, and an automatic size of the cache; snapshots of version 21 |
 //!
 //! [`Rules`] names each behaviour that depends on the level.
 //!
@@ -188,6 +188,7 @@ fn since(kind: Kind) -> Option<Level> {
         kind::RUN => Level::RUNS,
         kind::BACKFILL => Level::SUBSCRIPTIONS,
         kind::GIVE_WAY => Level::FULL_DROPPING,
+        kind::AT_SHARE => Level::TOTALS,
         kind::STATE_CHECK => Level::SCALING,
         kind::META_REDIRECT | kind::META_REBALANCE => Level::ZONE_SHARING,
         kind::SHARD_RANGE | kind::SHARD_SETTINGS | kind::SPLIT | kind::SPLIT_TAKE => Level::SCALING,

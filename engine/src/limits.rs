@@ -114,6 +114,9 @@ pub const OWNED_ENTRIES_MAX: usize = 1 << 16;
 pub const OWNED_RECALLS_MAX: usize = 128;
 /// The maximum number of cache namespaces that have a policy.
 pub const NAMESPACES_MAX: usize = 128;
+/// The maximum number of namespaces that a shard lists for the cache or for queues, with those that
+/// only have a total.
+pub const NAMESPACE_ROWS_MAX: usize = 250;
 /// The maximum total size of the keys in one update to a near cache, in bytes.
 pub const NEAR_CACHE_UPDATE_BYTES_MAX: usize = 64 << 10;
 /// The size of one page of listed or changed cache entries, in bytes. A single larger entry may
@@ -389,6 +392,8 @@ pub const QUOTA_RESERVE_BYTES: u64 = 1 << 20;
 pub const QUOTA_RETRY_MS_MAX: u32 = 1_000;
 /// The maximum number of table slots that one request scans to count its principal's rows.
 pub const SHARE_SLOTS_MAX: u32 = 4096;
+/// The maximum number of tenants whose use all shards count at one time.
+pub const TENANTS_COUNTED_MAX: usize = 1024;
 /// The maximum number of denials per second that an engine reports to the audit log. Further ones
 /// are only counted.
 pub const AUDIT_DENIALS_PER_SECOND_MAX: u32 = 10;

@@ -509,15 +509,32 @@ messages! { PEERS:
         /// The shard's group.
         group: u32 = 4,
         /// Numbers of type u64: term, version, settings version and modulus; then limit, floor,
-        /// need and want for each of the cache, queue memory and queue disk.
+        /// need and want for each of the cache, queue memory and queue disk. From feature level 24
+        /// on, the use of namespaces and tenants follows.
         report: bytes = &[0; 128],
     }
 
     /// New limits for the group in the header, from the meta shard's leader.
     0x167 BudgetGrant<'a> {
         /// Numbers of type u64: the sender's term, the reported version, and the limits of the
-        /// cache, queue memory and queue disk.
+        /// cache, queue memory and queue disk. From feature level 24 on, the shard's parts of the
+        /// namespaces' totals follow.
         grant: bytes = &[0; 40],
+    }
+
+    /// The use of the other shards, for the group in the header, from the meta shard's leader. It
+    /// is sent from feature level 24 on.
+    0x170 BudgetStatement<'a> {
+        /// The denied request, a flag that asks for a report, the use and capacity of each
+        /// resource, and the use of the active tenants.
+        statement: bytes = &[0; 61],
+    }
+
+    /// Asks the meta shard's leader to size the cache automatically, unless a setting has been
+    /// changed. The node that chose a new cluster's default size sends it, from feature level 24 on.
+    0x171 SizeAutomatically {
+        /// The sender's id.
+        node: u32 = 1,
     }
 
     /// A replica's hash of its state, sent to the other members of the group. It is used from

@@ -1,4 +1,4 @@
-//! The arguments of `tercet cluster config`, `split` and `resp-layout`.
+//! The arguments of `tercet cluster config`, `limit`, `split` and `resp-layout`.
 
 use clap::{Args as Group, Subcommand, ValueEnum};
 use client::text::parse_duration;
@@ -36,7 +36,8 @@ pub enum Config {
 /// A cluster setting.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Setting {
-    /// Total cache memory of all shards, counting one replica per shard; a split does not change it
+    /// Total cache memory of all shards, counting one replica per shard; a split does not change it.
+    /// With auto, it follows the memory of the nodes
     CacheTotal,
     /// Cache memory per shard; a split halves it
     CacheSize,
@@ -50,6 +51,50 @@ pub enum Setting {
     Replicas,
     /// Preferred zone for leaders; empty for no preference
     LeaderZone,
+}
+
+/// Limit what a namespace holds in all shards together
+///
+/// The cluster moves the room to the shards that need it, so one name can use all of it. The cache
+/// memory is also reserved for the namespace, and the command fails if the cache has no such room. A
+/// lower limit deletes no message, and evicts only from a namespace that allows eviction. Omitted
+/// limits stay as they are, and `tercet usage` shows them. Needs feature level 24.
+#[derive(Group, Debug)]
+#[command(after_help = "Examples:\n  tercet cluster limit shop --cache 64MiB\n  \
+    tercet cluster limit shop --queue-bytes 1GiB --queue-messages 100000\n  \
+    tercet cluster limit shop --cache none")]
+#[command(group(clap::ArgGroup::new("limits").required(true).multiple(true)))]
+pub struct Limit {
+    /// Namespace: the part of a name before its first /
+    pub namespace: String,
+    /// Memory for the namespace's keys, or none
+    #[arg(long, group = "limits", value_name = "SIZE", value_parser = parse_total_size)]
+    pub cache: Option<u64>,
+    /// Size of the namespace's messages, or none
+    #[arg(long, group = "limits", value_name = "SIZE", value_parser = parse_total_size)]
+    pub queue_bytes: Option<u64>,
+    /// Number of the namespace's messages, or none
+    #[arg(long, group = "limits", value_name = "N", value_parser = parse_total_count)]
+    pub queue_messages: Option<u64>,
+}
+
+fn parse_total_size(text: &str) -> Result<u64, String> {
+    parse_total(text, wire::text::size)
+}
+
+fn parse_total_count(text: &str) -> Result<u64, String> {
+    parse_total(text, |it| it.parse().map_err(|_| format!("{it:?} is not a whole number, or none")))
+}
+
+/// Parses a total. 0 stands for `none`, and is refused as input because it reads like a limit.
+fn parse_total(text: &str, number: fn(&str) -> Result<u64, String>) -> Result<u64, String> {
+    if text.eq_ignore_ascii_case("none") {
+        return Ok(0);
+    }
+    match number(text)? {
+        0 => Err("a total must be at least 1. To remove it, pass none".into()),
+        total => Ok(total),
+    }
 }
 
 /// Increase the number of shards while the cluster serves

@@ -505,6 +505,7 @@ pub enum Cluster {
     /// Read and change the cluster's settings while it serves
     #[command(subcommand)]
     Config(growth::Config),
+    Limit(growth::Limit),
     /// Add a node and wait until replicas have moved to it
     ///
     /// Start the node first, with an unused node ID, an empty data directory, and --peers listing

@@ -57,6 +57,9 @@ impl Tool<'_> {
 fn parse(setting: Setting, value: &str) -> Result<Change, String> {
     let number = || value.parse().map_err(|_| format!("{value:?} is not a whole number"));
     Ok(match setting {
+        Setting::CacheTotal | Setting::CacheSize if value.eq_ignore_ascii_case("auto") => {
+            Change::CacheAutomatic
+        }
         Setting::CacheTotal => Change::CacheTotal(wire::text::size(value)?),
         Setting::CacheSize => Change::CacheSize(wire::text::size(value)?),
         Setting::LocksMax => Change::LocksMax(number()?),
@@ -102,7 +105,7 @@ fn value_of(setting: Setting, state: &State) -> (Value, String) {
 }
 
 /// Formats a size in the largest unit in which it is a whole number.
-fn format_size(bytes: u64) -> String {
+pub(super) fn format_size(bytes: u64) -> String {
     let mut units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
     match units.find(|(shift, _)| bytes > 0 && bytes.trailing_zeros() >= *shift) {
         Some((shift, unit)) => format!("{}{unit}", bytes >> shift),

@@ -12,6 +12,7 @@
 mod addresses;
 mod backup;
 mod config;
+mod limit;
 mod cost;
 mod encryption;
 mod join;
@@ -67,6 +68,7 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
         Cluster::Split(split) => tool.split(common, split)?,
         Cluster::RespLayout(command) => tool.resp_layout(command)?,
         Cluster::Config(config) => tool.config(config)?,
+        Cluster::Limit(limit) => tool.limit(limit)?,
         Cluster::AddNode { address, no_wait, timeout } => {
             tool.add(address, Wait::of(*no_wait, *timeout))?
         }

@@ -7,16 +7,19 @@
 //! | `log` | how many entries leaders keep for lagging followers, and when writes slow down for them |
 //! | `plan` | how much of the cache and queue budgets each shard should have |
 //! | [`ledger`] | in which order the shards' limits change, so that no budget is lent twice |
+//! | [`accounts`] | the use and limits of namespaces and tenants, as shards and the ledger exchange them |
 //!
 //! Each limit on state reaches a shard as an entry of its own log, so applying an entry never
 //! depends on local resources.
 
+pub mod accounts;
 pub mod ledger;
 pub(crate) mod log;
 pub mod node;
 mod plan;
 pub(crate) mod relief;
 
+use accounts::{Limits, read_limits, write_limits};
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
 
@@ -40,7 +43,7 @@ pub type PerResource<T> = [T; 3];
 pub struct Demand {
     /// The current limit.
     pub limit: u64,
-    /// The limit that covers what the shard cannot evict.
+    /// The limit that covers what the shard cannot evict, and the writes that wait for room.
     pub floor: u64,
     /// The limit that also lets that data grow.
     pub need: u64,
@@ -52,6 +55,12 @@ impl Demand {
     /// The demand of `used` bytes that cannot be evicted.
     pub fn of_unevictable(limit: u64, used: u64) -> Demand {
         Demand { limit, floor: used, need: used + used / 2, want: 2 * used }
+    }
+
+    /// The lowest limit at which no write is refused. One queue, or one namespace that never evicts,
+    /// must leave some of the limit free.
+    pub fn edge(&self) -> u64 {
+        self.floor + self.need.saturating_sub(self.floor) / 3
     }
 }
 
@@ -71,7 +80,7 @@ pub struct Report {
 }
 
 /// New limits for a shard: the payload of a [`BUDGET`](crate::entry::kind::BUDGET) entry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Grant {
     /// The Raft term of the meta shard's leader that made the grant.
     pub term: u64,
@@ -80,6 +89,8 @@ pub struct Grant {
     pub after: u64,
     /// The new limits, in bytes.
     pub limits: PerResource<u64>,
+    /// The shard's parts of the namespaces' totals. They are encoded only if there are any.
+    pub allowances: Limits,
 }
 
 impl Report {
@@ -94,11 +105,10 @@ impl Report {
         encode([self.term, self.version, self.settings, self.modulus].into_iter().chain(demands))
     }
 
-    /// Decodes a report. Returns `None` if the bytes are too short.
-    pub fn decode(bytes: &[u8]) -> Option<Report> {
-        let from = &mut Reader::new(bytes);
-        let [term, version, settings, modulus] = decode(from)?;
-        let demands = [decode(from)?, decode(from)?, decode(from)?]
+    /// Decodes a report from the front of `from`. Returns `None` if the bytes are too short.
+    pub fn read(from: &mut Reader<'_>) -> Option<Report> {
+        let [term, version, settings, modulus] = take_numbers(from)?;
+        let demands = [take_numbers(from)?, take_numbers(from)?, take_numbers(from)?]
             .map(|[limit, floor, need, want]| Demand { limit, floor, need, want });
         Some(Report { term, version, settings, modulus, demands })
     }
@@ -107,14 +117,26 @@ impl Report {
 impl Grant {
     /// Encodes the fields in order.
     pub fn encode(&self) -> Vec<u8> {
-        encode([self.term, self.after].into_iter().chain(self.limits))
+        let mut out = encode([self.term, self.after].into_iter().chain(self.limits));
+        if !self.allowances.is_empty() {
+            write_limits(&self.allowances, &mut out);
+        }
+        out
     }
 
     /// Decodes a grant. Returns `None` if the bytes are too short.
     pub fn decode(bytes: &[u8]) -> Option<Grant> {
-        let [term, after, limits @ ..] = decode::<5>(&mut Reader::new(bytes))?;
-        Some(Grant { term, after, limits })
+        let from = &mut Reader::new(bytes);
+        let [term, after, limits @ ..] = take_numbers::<5>(from)?;
+        let allowances = if from.is_empty() { Limits::new() } else { read_limits(from)? };
+        Some(Grant { term, after, limits, allowances })
     }
+}
+
+/// The limit on a shard's cache that covers `claimed` bytes of reservations and keys that cannot be
+/// evicted, and the eighth that stays with the other keys.
+pub(crate) fn cache_covering(claimed: u64) -> u64 {
+    claimed.saturating_add(claimed / 7)
 }
 
 /// Returns `value × numerator / denominator`, rounded down, without overflow.
@@ -129,7 +151,7 @@ fn encode(numbers: impl Iterator<Item = u64>) -> Vec<u8> {
     out
 }
 
-fn decode<const N: usize>(from: &mut Reader<'_>) -> Option<[u64; N]> {
+fn take_numbers<const N: usize>(from: &mut Reader<'_>) -> Option<[u64; N]> {
     let mut numbers = [0; N];
     for number in &mut numbers {
         *number = from.u64().ok()?;

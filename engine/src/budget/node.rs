@@ -45,11 +45,20 @@ impl Shortage {
     pub const RECORDS: Shortage = Shortage(8);
     /// The cause is disk space, and not memory.
     pub const DISK: Shortage = Shortage(16);
+    /// Reservations, and keys that cannot be evicted, for one write of a tenant that has used its
+    /// share. No node reports it.
+    pub const SHARE: Shortage = Shortage(32);
 
     /// True if the set has any member of `kinds`.
     #[inline]
     pub fn has(self, kinds: Shortage) -> bool {
         self.0 & kinds.0 != 0
+    }
+
+    /// The set without the members of `kinds`.
+    #[must_use]
+    pub fn without(self, kinds: Shortage) -> Shortage {
+        Shortage(self.0 & !kinds.0)
     }
 
     fn when(self, holds: bool) -> Shortage {

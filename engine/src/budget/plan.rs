@@ -1,86 +1,154 @@
-//! Divides one resource among the shards.
+//! Divides one resource, or one namespace's total, among the shards.
 //!
 //! A shard's *share* is what an even division gives it. Each shard keeps what it cannot evict, and
 //! the rest is handed out in this order:
 //!
-//! 1. 1/16 of each share, so that an idle shard can take its first writes.
-//! 2. Room for data that cannot be evicted: first up to each share, then beyond.
-//! 3. Room for all data, in the same two steps.
-//! 4. What is left of each share.
+//! 1. Room for the writes that wait.
+//! 2. A little for every shard, and up to 1/16 of its share for the keys that it has.
+//! 3. The headroom without which data that cannot be evicted would soon be refused.
+//! 4. 1/16 of each share, so that an idle shard can take its first writes.
+//! 5. Room for that data to grow, and then for all data.
+//! 6. What is left of each share.
 //!
-//! So nothing is lent until some shard wants more than its share.
+//! Steps 3 and 5 first raise each shard up to its share, and then beyond. So nothing is lent until
+//! some shard wants more than its share, and one name can hold the same in any number of shards.
 
 use super::{Demand, scale};
 use alloc::vec::Vec;
 
-/// An idle shard keeps `1 / KEPT_PART` of its share.
+/// An idle shard keeps `1 / KEPT_PART` of its share until another would soon refuse writes.
 const KEPT_PART: u64 = 16;
+/// It then still keeps `1 / LEAST_PART`, for the writes that do not wait for a loan, such as the
+/// ticks of schedules.
+const LEAST_PART: u64 = 256;
 /// A limit is left alone if it is within `1 / TOLERANCE_PART` of its target, so that a steady load
 /// causes no entries. That does not apply while some shard waits for a loan, which may consist of
 /// many such small amounts.
 const TOLERANCE_PART: u64 = 64;
 
-/// A bound on the sum of some shards' limits: a node's budget, or the cluster's.
+/// A bound on the sum of some shards' limits: a node's budget, the cluster's, or a namespace's
+/// total.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bound {
-    /// The highest sum, in bytes.
+    /// The highest sum.
     pub bytes: u64,
     /// The shards that count.
     pub shards: Vec<usize>,
 }
 
+/// One shard's part in a division.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Part {
+    /// The limit that the shard should have in the end.
+    pub target: u64,
+    /// The limit that it should get next.
+    pub next: u64,
+    /// True if it must wait for other shards to give up room.
+    pub awaits_lenders: bool,
+}
+
 impl Bound {
-    fn sum(&self, of_shard: impl Fn(usize) -> u64) -> u64 {
+    pub(super) fn sum(&self, of_shard: impl Fn(usize) -> u64) -> u64 {
         self.shards.iter().map(|shard| of_shard(*shard)).fold(0, u64::saturating_add)
     }
 }
 
-/// Returns the limits that the shards should get next. `held` has the highest limit that each shard
-/// may have now. An increase takes only what no shard holds. `weights` has the relative sizes of
-/// the shards' ranges.
-pub(super) fn next_limits(
+/// Returns each shard's part. `held` has the highest limit that each shard may have now. An
+/// increase takes only what no shard holds. `weights` has the relative sizes of the shards' ranges.
+pub(super) fn divide(
     bounds: &[Bound],
     demands: &[Demand],
     weights: &[u64],
     held: &[u64],
-) -> Vec<u64> {
+) -> Vec<Part> {
     let mut shares = alloc::vec![u64::MAX; demands.len()];
     let mut is_over = alloc::vec![false; demands.len()];
     for bound in bounds {
-        let (weight, sum) = (bound.sum(|shard| weights[shard]), bound.sum(|shard| held[shard]));
+        let weight = bound.sum(|shard| weights[shard]);
+        let sum = bound.sum(|shard| held[shard]);
         for &shard in &bound.shards {
             shares[shard] = shares[shard].min(scale(bound.bytes, weights[shard], weight));
             is_over[shard] |= sum > bound.bytes;
         }
     }
-    let (targets, mut affordable) = (targets(bounds, demands, &shares), held.to_vec());
+
+    let targets = targets(bounds, demands, &shares);
+    let mut affordable = held.to_vec();
+    raise_in_turn(bounds, &mut affordable, |shard| demands[shard].floor.min(targets[shard]));
     raise(bounds, &mut affordable, |shard| targets[shard]);
-    let is_awaited = (0..demands.len()).any(|shard| {
-        targets[shard].saturating_sub(affordable[shard]) > demands[shard].limit / TOLERANCE_PART
-    });
+
+    // A write that waits needs its room exactly.
+    let tolerance = |shard: usize| {
+        let Demand { limit, floor, .. } = demands[shard];
+        if floor > limit { 0 } else { limit / TOLERANCE_PART }
+    };
+    let awaits_lenders = |shard: usize| {
+        // Rounding can leave a unit for each shard unassigned.
+        let unassigned = if affordable[shard] < demands[shard].floor { 0 } else { held.len() };
+        targets[shard].saturating_sub(affordable[shard]) > tolerance(shard).max(unassigned as u64)
+    };
+    let is_awaited = (0..demands.len()).any(awaits_lenders);
 
     Vec::from_iter((0..demands.len()).map(|shard| {
-        let (limit, next) = (demands[shard].limit, targets[shard].min(affordable[shard]));
-        let is_far = next.abs_diff(limit) > limit / TOLERANCE_PART;
+        let limit = demands[shard].limit;
+        let next = targets[shard].min(affordable[shard]);
+        let is_far = next.abs_diff(limit) > tolerance(shard);
         let lends = is_awaited && next < limit;
-        if is_far || lends || next == shares[shard] || is_over[shard] { next } else { limit }
+        let changes = is_far || lends || next == shares[shard] || is_over[shard];
+
+        let next = if changes { next } else { limit };
+        Part { target: targets[shard], next, awaits_lenders: awaits_lenders(shard) }
     }))
 }
 
 fn targets(bounds: &[Bound], demands: &[Demand], shares: &[u64]) -> Vec<u64> {
+    let kept = |shard: usize| shares[shard] / KEPT_PART;
+    let raise_to = |limits: &mut [u64], goal: &dyn Fn(usize) -> u64| {
+        raise(bounds, limits, |shard| goal(shard).min(shares[shard]));
+        raise(bounds, limits, goal);
+    };
+    // Round up, so that small changes of demand leave the result alone.
+    let rounded = |shard: usize, bytes: u64| {
+        let step = kept(shard).max(1);
+        bytes.div_ceil(step).saturating_mul(step)
+    };
+
     let mut limits = Vec::from_iter(demands.iter().map(|it| it.floor.min(it.limit)));
-    raise(bounds, &mut limits, |shard| shares[shard] / KEPT_PART);
-    for goal in [|it: &Demand| it.need, |it: &Demand| it.want] {
-        // Round up, so that small changes of demand leave the result alone.
-        let rounded = |shard: usize| {
-            let step = (shares[shard] / KEPT_PART).max(1);
-            goal(&demands[shard]).div_ceil(step).saturating_mul(step)
-        };
-        raise(bounds, &mut limits, |shard| rounded(shard).min(shares[shard]));
-        raise(bounds, &mut limits, rounded);
-    }
+    raise_in_turn(bounds, &mut limits, |shard| demands[shard].floor);
+    raise(bounds, &mut limits, |shard| {
+        demands[shard].want.clamp(shares[shard] / LEAST_PART, kept(shard))
+    });
+
+    raise_to(&mut limits, &|shard| demands[shard].edge());
+    raise_to(&mut limits, &|shard| demands[shard].floor.midpoint(demands[shard].need));
+    raise(bounds, &mut limits, kept);
+
+    raise_to(&mut limits, &|shard| rounded(shard, demands[shard].need));
+    raise_to(&mut limits, &|shard| rounded(shard, demands[shard].want));
     raise(bounds, &mut limits, |shard| shares[shard]);
     limits
+}
+
+/// Raises one limit after another as far towards its goal as its bounds allow. Unlike [`raise`],
+/// this hands out the last unit.
+fn raise_in_turn(bounds: &[Bound], limits: &mut [u64], goal: impl Fn(usize) -> u64) {
+    if (0..limits.len()).all(|shard| goal(shard) <= limits[shard]) {
+        return;
+    }
+
+    let mut free = Vec::new();
+    let mut bounds_of = alloc::vec![Vec::new(); limits.len()];
+    for (at, bound) in bounds.iter().enumerate() {
+        free.push(bound.bytes.saturating_sub(bound.sum(|shard| limits[shard])));
+        bound.shards.iter().for_each(|shard| bounds_of[*shard].push(at));
+    }
+
+    for (shard, own_bounds) in bounds_of.iter().enumerate() {
+        let lacking = goal(shard).saturating_sub(limits[shard]);
+        let added = own_bounds.iter().map(|at| free[*at]).fold(lacking, u64::min);
+        limits[shard] += added;
+        own_bounds.iter().for_each(|at| free[*at] -= added);
+    }
 }
 
 /// Raises each limit towards its goal. Where a bound has too little room, each of its shards gets
@@ -116,7 +184,7 @@ fn add(bounds: &[Bound], limits: &mut [u64], lacking: &[u64]) {
 mod tests {
     use super::*;
 
-    fn divide(bounds: &[(u64, &[usize])], demands: [Demand; 3]) -> Vec<u64> {
+    fn targets_of(bounds: &[(u64, &[usize])], demands: [Demand; 3]) -> Vec<u64> {
         let bounds = bounds.iter().map(|&(bytes, it)| Bound { bytes, shards: it.to_vec() });
         targets(&Vec::from_iter(bounds), &demands, &[1_600; 3])
     }
@@ -127,17 +195,44 @@ mod tests {
 
     #[test]
     fn evictable_keys_borrow_only_what_is_unused() {
-        assert_eq!(divide(&[ALL], [IDLE; 3]), [1_600; 3]);
-        assert_eq!(divide(&[ALL], [EVICTING; 3]), [1_600; 3]);
-        assert_eq!(divide(&[ALL], [EVICTING, IDLE, IDLE]), [4_600, 100, 100]);
+        assert_eq!(targets_of(&[ALL], [IDLE; 3]), [1_600; 3]);
+        assert_eq!(targets_of(&[ALL], [EVICTING; 3]), [1_600; 3]);
+        assert_eq!(targets_of(&[ALL], [EVICTING, IDLE, IDLE]), [4_600, 100, 100]);
         let half = Demand { want: 800, ..IDLE };
-        assert_eq!(divide(&[ALL], [EVICTING, half, IDLE]), [3_900, 800, 100]);
+        assert_eq!(targets_of(&[ALL], [EVICTING, half, IDLE]), [3_900, 800, 100]);
     }
 
     #[test]
     fn unevictable_data_displaces_only_evictable_keys() {
         let [small, large] = [400, 4_000].map(|used| Demand::of_unevictable(4_000, used));
-        assert_eq!(divide(&[ALL], [large, small, EVICTING]), [4_100, 600, 100]);
+        assert_eq!(targets_of(&[ALL], [large, small, EVICTING]), [4_234, 466, 100]);
+    }
+
+    #[test]
+    fn one_name_can_hold_the_same_in_any_number_of_shards() {
+        const BYTES: u64 = 1 << 34;
+        for shards in [1, 2, 96, 4_096] {
+            let bounds = [Bound { bytes: BYTES, shards: Vec::from_iter(0..shards) }];
+            let mut demands = alloc::vec![Demand::default(); shards];
+            demands[0] = Demand::of_unevictable(BYTES, BYTES / 8 * 7);
+
+            let limits = targets(&bounds, &demands, &alloc::vec![BYTES / shards as u64; shards]);
+            assert!(limits[0] >= BYTES - BYTES / LEAST_PART, "{shards} shards: {}", limits[0]);
+        }
+    }
+
+    #[test]
+    fn a_waiting_write_gets_the_last_unit() {
+        let bounds = [Bound { bytes: 100, shards: Vec::from_iter(0..3) }];
+        let mut demands =
+            [(99, 98), (1, 1), (0, 1)].map(|(it, used)| Demand::of_unevictable(it, used));
+
+        for _lend_then_borrow in 0..2 {
+            let parts = divide(&bounds, &demands, &[1; 3], &demands.map(|it| it.limit));
+            demands.iter_mut().zip(parts).for_each(|(demand, part)| demand.limit = part.next);
+        }
+
+        assert_eq!(demands.map(|it| it.limit), [98, 1, 1]);
     }
 
     #[test]
@@ -148,8 +243,8 @@ mod tests {
 
         for _lend_then_borrow in 0..2 {
             let held = Vec::from_iter(demands.iter().map(|it| it.limit));
-            let limits = next_limits(&bounds, &demands, &[1; 96], &held);
-            demands.iter_mut().zip(limits).for_each(|(demand, limit)| demand.limit = limit);
+            let parts = divide(&bounds, &demands, &[1; 96], &held);
+            demands.iter_mut().zip(parts).for_each(|(demand, part)| demand.limit = part.next);
         }
 
         assert_eq!(demands[0].limit, 3_000);
@@ -157,7 +252,7 @@ mod tests {
 
     #[test]
     fn a_loan_fits_every_node_of_the_borrower() {
-        let limits = divide(&[ALL, (3_200, &[0, 1])], [EVICTING, IDLE, IDLE]);
+        let limits = targets_of(&[ALL, (3_200, &[0, 1])], [EVICTING, IDLE, IDLE]);
         assert_eq!(limits, [3_100, 100, 1_600]);
     }
 }

@@ -258,6 +258,7 @@ impl Engine {
         self.meta = received;
 
         // Update everything that is derived from the state.
+        self.shared.totals = self.meta.capacity().totals.clone();
         if has_new_policy {
             self.on_policy(effects);
         }
@@ -281,6 +282,10 @@ impl Engine {
             // Make `do_periodic_work` run at the end of this iteration. It proposes the new feature
             // level and settings in the shards that this engine leads.
             self.broadcast_at = Time::ZERO;
+        }
+
+        if next.capacity() != self.meta.capacity() {
+            self.plan_budgets_at = Time::ZERO;
         }
 
         // The new state may call for rebalancing, so clear the cached `is_balanced`. Keep it only

@@ -245,6 +245,7 @@ fn config() -> EngineConfig {
         heartbeat: Duration::from_millis(50),
         level_max: Level::NEWEST,
         kinds: Kinds::REAL,
+        has_default_cache: false,
         queue_budget: crate::engine::QueueBudget::AMPLE,
         log_bytes: u64::MAX,
         segments_ceiling: None,

@@ -169,4 +169,7 @@ rules! {
     full_dropping: FULL_DROPPING = 24,
     /// A new backfill has its copies filtered in windows, and not only after the last one.
     backfill_windows: BACKFILL_WINDOWS = 24,
+    /// A namespace can have limits for all shards together, a tenant's share spans the shards, and
+    /// the cache's size can follow the nodes' memory.
+    totals: TOTALS = 24,
 }

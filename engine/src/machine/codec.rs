@@ -53,8 +53,10 @@ pub(super) const VERSION_LENDING: u32 = 18;
 pub(super) const VERSION_HOLDS: u32 = 19;
 /// Adds subscriptions.
 pub(super) const VERSION_SUBSCRIPTIONS: u32 = 20;
+/// The version that adds the allowances of namespaces.
+pub(super) const VERSION_TOTALS: u32 = 21;
 /// The snapshot format version at the newest feature level.
-pub(super) const VERSION: u32 = VERSION_SUBSCRIPTIONS;
+pub(super) const VERSION: u32 = VERSION_TOTALS;
 
 /// The number of skipped slots that count as one row against a slice's work budget.
 const SLOTS_PER_ROW: usize = 16;

@@ -10,7 +10,8 @@
 //!             | nodes u32 | nodes x META_NODE | policy length u32 | policy, both from version 4 on
 //!             | settings and placement (see `growth.rs`), from version 5 on
 //!             | the Redis layout (see `resp_layout.rs`), from version 7 on
-//!             | cordons and pins (see `leadership.rs`), from version 8 on | CRC-32C u32 of all before it
+//!             | cordons and pins (see `leadership.rs`), from version 8 on
+//!             | totals and the automatic size (see `capacity.rs`), from version 9 on | CRC-32C u32 of all before it
 //! ```
 //!
 //! Integers are little-endian. The initial members are recorded at bootstrap. Later changes are
@@ -26,6 +27,7 @@
 //!   policy document is validated only by the leader, before it is proposed, and not when it is
 //!   applied. So a later build may validate differently without changing the meaning of old logs.
 
+mod capacity;
 mod changes;
 mod growth;
 #[cfg(test)]
@@ -34,6 +36,7 @@ mod leadership;
 mod redirects;
 mod resp_layout;
 
+pub use capacity::{Capacity, of_majority};
 pub use changes::{Configured, Refusal, sum_by_node};
 pub use growth::{write_profile, write_split};
 pub use leadership::Leadership;
@@ -75,8 +78,10 @@ const VERSION_PAUSE: u32 = 6;
 const VERSION_RESP_LAYOUT: u32 = 7;
 /// The snapshot format that adds the operator's choices of leaders.
 const VERSION_LEADERSHIP: u32 = 8;
+/// The snapshot format that adds the totals of namespaces, and the automatic size of the cache.
+const VERSION_CAPACITY: u32 = 9;
 /// The newest snapshot format.
-const VERSION: u32 = VERSION_LEADERSHIP;
+const VERSION: u32 = VERSION_CAPACITY;
 /// The maximum length of a node's address, in bytes.
 const ADDRESS_BYTES_MAX: usize = 512;
 
@@ -117,6 +122,7 @@ pub struct Meta {
     growth: Option<Growth>,
     resp_layout: RespLayout,
     leadership: Leadership,
+    capacity: Capacity,
 }
 
 impl Default for Meta {
@@ -139,6 +145,7 @@ impl Meta {
             growth: None,
             resp_layout: RespLayout::default(),
             leadership: Leadership::default(),
+            capacity: Capacity::default(),
         }
     }
 
@@ -228,6 +235,7 @@ impl Meta {
         };
 
         if change == MetaChange::Made {
+            self.size_cache();
             self.epoch += 1;
         }
         Some(Outcome::Done { token: self.epoch })
@@ -464,7 +472,7 @@ impl Meta {
             (Level::SCALING, VERSION_GROWTH),
             (Level::LENDING, VERSION_PAUSE),
             (Level::LAYOUTS, VERSION_RESP_LAYOUT),
-            (Level::CHOSEN_LEADERS, VERSION_LEADERSHIP),
+            (Level::TOTALS, VERSION_CAPACITY),
         ]);
         out.put_u32(version);
         if version >= VERSION_LEVELS {
@@ -492,6 +500,9 @@ impl Meta {
         }
         if version >= VERSION_LEADERSHIP {
             self.leadership.write(out);
+        }
+        if version >= VERSION_CAPACITY {
+            self.capacity.write(out);
         }
 
         let sum = wire::crc::sum(&out[start..]);
@@ -560,6 +571,9 @@ impl Meta {
         }
         if version >= VERSION_LEADERSHIP {
             meta.leadership = Leadership::read(from)?;
+        }
+        if version >= VERSION_CAPACITY {
+            meta.capacity = Capacity::read(from)?;
         }
         Ok(meta)
     }

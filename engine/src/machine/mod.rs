@@ -51,6 +51,7 @@
 //! Exactly-once calls: Ongaro, Consensus: Bridging Theory and Practice, section 6.3. Fencing:
 //! Kleppmann, How to do distributed locking, 2016.
 
+mod accounts;
 mod apply;
 mod context;
 mod collections;
@@ -105,7 +106,7 @@ pub use snapshot::backup::{TOKENS_SKIPPED, Times};
 pub use snapshot::digest::Digest;
 pub use snapshot::restore::{Checksum, Restore, Restored};
 pub use split::{Cut, Phase, ShardSettings, SplitCursor, range_payload};
-pub use tenancy::{Holder, SharedTable, Tally};
+pub use tenancy::{Holder, QueueCount, SharedTable, Tally};
 
 use self::cache::Cache;
 use self::context::ApplyContext;

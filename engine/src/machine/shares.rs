@@ -7,7 +7,7 @@ use crate::ids::SessionId;
 use crate::share::Fill;
 use SharedTable::*;
 use wire::Call;
-use wire::auth::{PrincipalId, Rights};
+use wire::auth::PrincipalId;
 use wire::command::{CacheOp, Command, Configure, LockOp, Op, QueueOp, SessionOp};
 use wire::message::{LockMode, OnFull};
 
@@ -29,7 +29,8 @@ impl Machine {
         }
     }
 
-    /// Continues an incremental count of a tenant's usage of a table.
+    /// Continues an incremental count of a tenant's usage of a table. Queue memory and disk space
+    /// are counted by [`Machine::count_queues`] instead.
     pub fn count(&self, table: SharedTable, holder: Holder<'_>, tally: Tally) -> Tally {
         let registry = &self.registry;
         let Holder { principal, rights } = holder;
@@ -45,18 +46,6 @@ impl Machine {
             CacheNamespaces => Tally::complete(self.cache.managed_budgets(rights).count() as u64),
             CacheBudgets => Tally::complete(self.cache.managed_budgets(rights).sum()),
         }
-    }
-
-    /// Continues an incremental count of the memory or disk space of all queues, to find what
-    /// subscriptions can drop.
-    pub fn count_droppable(&self, table: SharedTable, tally: Tally) -> Tally {
-        self.queues.count_bytes(table, tally, |_| true)
-    }
-
-    /// The name of the subscription's partition that can drop the most, according to a count of
-    /// queue memory or disk space. `rights` are those of the tenant whose usage was counted.
-    pub fn most_droppable(&self, tally: Tally, rights: Option<&Rights>) -> Option<&[u8]> {
-        self.queues.most_droppable(tally, rights)
     }
 
     /// Calls `add` with the amount by which a principal's write would grow each table.

@@ -1,6 +1,7 @@
 //! Types for per-tenant accounting: the shared tables, a count of one tenant's usage, and the
 //! principal that set a quota.
 
+use crate::budget::{PerResource, QUEUE_MEMORY};
 use crate::level::Level;
 use crate::limits::SHARE_SLOTS_MAX;
 use wire::auth::{PrincipalId, Rights};
@@ -45,6 +46,11 @@ pub enum SharedTable {
 impl SharedTable {
     /// The number of tables.
     pub const COUNT: usize = SharedTable::CacheBudgets as usize + 1;
+
+    /// The table of the queues' memory, or of their disk space.
+    pub fn of_queue_resource(resource: usize) -> SharedTable {
+        if resource == QUEUE_MEMORY { SharedTable::QueueMemory } else { SharedTable::QueueDisk }
+    }
 
     /// The estimated memory of a row with its indexes and timers, in bytes. It is 0 for the tables
     /// of the cache and queues, which have their own budgets.
@@ -98,10 +104,6 @@ pub struct Tally {
     pub own: u64,
     /// True once the whole table has been counted.
     pub is_complete: bool,
-    /// The part of `own` that subscriptions can drop.
-    pub droppable: u64,
-    /// The largest part of `droppable` in one queue, and that queue's slot.
-    pub(super) most_droppable: (u64, u32),
     next_slot: u32,
 }
 
@@ -115,23 +117,9 @@ impl Tally {
     /// Counts the next range of slots, in a table with `slots` slots in total. `weigh` returns the
     /// tenant's usage in one slot.
     pub(super) fn step(self, slots: u32, weigh: impl Fn(u32) -> Option<u64>) -> Tally {
-        self.step_with_droppable(slots, |slot| Some((weigh(slot)?, 0)))
-    }
-
-    /// Like [`Tally::step`], but `weigh` also returns the part of the usage that can be dropped.
-    pub(super) fn step_with_droppable(
-        mut self,
-        slots: u32,
-        weigh: impl Fn(u32) -> Option<(u64, u64)>,
-    ) -> Tally {
         let end = slots.min(self.next_slot + SHARE_SLOTS_MAX);
-        for slot in self.next_slot..end {
-            let Some((own, droppable)) = weigh(slot) else { continue };
-            self.own += own;
-            self.droppable += droppable;
-            self.most_droppable = self.most_droppable.max((droppable, slot));
-        }
-        Tally { is_complete: end == slots, next_slot: end, ..self }
+        let own = self.own + (self.next_slot..end).filter_map(weigh).sum::<u64>();
+        Tally { own, is_complete: end == slots, next_slot: end }
     }
 
     /// Returns the number of counting steps so far, ignoring a final step of fewer than
@@ -139,6 +127,21 @@ impl Tally {
     pub fn full_steps(self) -> u32 {
         self.next_slot / SHARE_SLOTS_MAX
     }
+}
+
+/// A count of the memory and disk space of some queues. A large shard is counted in several steps.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct QueueCount {
+    /// The bytes of each resource that are counted so far.
+    pub used: PerResource<u64>,
+    /// The part of `used` that subscriptions can drop.
+    pub droppable: PerResource<u64>,
+    /// The largest part of `droppable` in one queue, and that queue's slot.
+    pub(super) most_droppable: PerResource<(u64, u32)>,
+    /// The number of slots that are counted so far.
+    pub slots: u32,
+    /// True once all queues have been counted.
+    pub is_complete: bool,
 }
 
 /// The principal that set a namespace's quota or budget, provided that no other principal has set

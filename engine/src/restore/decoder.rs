@@ -101,7 +101,11 @@ impl Decoder<'_> {
         // The meta group has no shard number.
         let Some(shard) = self.group.shard() else {
             let meta = Meta::restore(state_of(&self.start)?)?;
-            meta.for_restore(to, shards, members).snapshot(&mut start);
+            let mut restored = meta.for_restore(to, shards, members);
+            if self.restoration.cache_bytes_max != source.cache_bytes_of(shards) {
+                restored.fix_cache_size();
+            }
+            restored.snapshot(&mut start);
             let (level, pages, lost) = Default::default();
             return Ok(RestoredGroup { start, machine: None, level, pages, lost });
         };

@@ -13,6 +13,7 @@ pub use decoder::{Decoder, RestoredGroup};
 use crate::engine::machine_config;
 use crate::ids::{ClusterId, GroupId, NodeId};
 use crate::level::Level;
+use crate::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN};
 use crate::machine::meta::{Meta, Node};
 use crate::machine::{self, BodyPage, Corrupt, PageUse, Times};
 use crate::placement::{Replicas, place};
@@ -104,6 +105,11 @@ impl Source {
     pub fn place(&self, shards: u32, nodes: &[NodeId], replicas: usize) -> Vec<Replicas> {
         let replicas = if self.replicas > 0 { self.replicas as usize } else { replicas };
         place(shards + 1, nodes, replicas, Level::OLDEST)
+    }
+
+    /// The cache budget that each of a new cluster's `shards` has by default, in bytes.
+    pub fn cache_bytes_of(&self, shards: u32) -> u64 {
+        (self.cache_total_bytes / u64::from(shards)).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX)
     }
 
     /// Returns the minimum number of shards in a restored cluster. If the shard count was being

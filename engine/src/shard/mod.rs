@@ -39,6 +39,8 @@ pub use replica::{Replica, balance, checks, moves, salvage, state};
 pub(crate) use replica::{codec, snapshots};
 pub use step::{Shared, Step};
 
+use crate::budget::Grant;
+use crate::budget::accounts::Statement;
 use crate::effects::Note;
 use crate::entry::NOOP_BYTES_MAX;
 use crate::ids::{ConnId, GroupId, Index, NodeId, Position, SessionId, Term};
@@ -59,6 +61,7 @@ use replica::state::State;
 use replica::status::Counters;
 use step::ENTRY_ROOM_BYTES;
 use wire::Code;
+use wire::auth::Policy;
 use wire::command::Command;
 use wire::command::Read;
 use wire::layout::Range;
@@ -398,16 +401,29 @@ impl Shard {
     }
 
     /// Sends the shard's budget report to the meta shard's leader.
-    pub(crate) fn report_budget(&self, now: Time, envelopes: &mut envelopes::Envelopes) {
-        if let Some(leader) = &self.leader {
-            leader.borrowing.report(now, &self.replica, envelopes);
+    pub(crate) fn report_budget(&mut self, step: &mut Step<'_>) {
+        if let Some(leader) = &mut self.leader {
+            leader.admission.report(&mut leader.base.with(&mut self.replica), step);
         }
     }
 
     /// Proposes new limits from the meta shard's leader.
-    pub(crate) fn on_grant(&mut self, step: &mut Step<'_>, grant: &crate::budget::Grant) {
+    pub(crate) fn on_grant(&mut self, step: &mut Step<'_>, grant: Grant) {
         if let Some(leader) = &mut self.leader {
-            leader.borrowing.on_grant(&mut leader.base.with(&mut self.replica), step, grant);
+            leader.admission.on_grant(&mut leader.base.with(&mut self.replica), step, grant);
+        }
+    }
+
+    /// Takes a statement from the meta shard's leader. `policy` has the rights of its tenants.
+    pub(crate) fn on_statement(
+        &mut self,
+        step: &mut Step<'_>,
+        statement: Statement,
+        policy: &Policy,
+    ) {
+        if let Some(leader) = &mut self.leader {
+            let cx = &mut leader.base.with(&mut self.replica);
+            leader.admission.on_statement(cx, step, statement, policy);
         }
     }
 

@@ -7,6 +7,7 @@ use super::clients::responder::Responder;
 use super::envelopes::Envelopes;
 use super::held::Held;
 use super::rooms::Rooms;
+use crate::budget::accounts::Limits;
 use crate::controller::Controller;
 use crate::effects::Effects;
 use crate::health::{Fitness, WallClock};
@@ -19,6 +20,7 @@ use crate::peers::links::Links;
 use crate::raft::{Output, ReadMode};
 use crate::time::Time;
 use crate::wal::Wal;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wire::layout::Layout;
 use wire::message::{QueueRows, ShardLayout};
@@ -87,6 +89,8 @@ pub struct Shared {
     pub may_add_learner: bool,
     /// The memory and disk space for each shard's queues, in an even division.
     pub queue_share: QueueBudget,
+    /// The namespaces' totals, from this engine's copy of the meta shard's state.
+    pub totals: Arc<Limits>,
     /// The interval at which a shard's replicas compare hashes of their state.
     pub check_every: crate::time::Duration,
     /// The last reading of this node's wall clock.
@@ -154,6 +158,7 @@ impl Shared {
             proposed_bytes: 0,
             may_add_learner: false,
             queue_share: QueueBudget::AMPLE,
+            totals: Arc::default(),
             check_every: crate::limits::CHECK_EVERY,
             wall_clock: None,
             majority_clock: None,

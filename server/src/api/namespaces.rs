@@ -34,8 +34,8 @@ pub fn routes() -> Vec<Route> {
             "reset_namespace",
             Access::Engine,
             "Removes the policy of a cache namespace, and keeps its entries. A policy with a \
-             budget cannot be removed. After a failure some shards may still have the policy: \
-             send the request again.",
+             budget cannot be removed: replace it with one that has no budget and never evicts. \
+             After a failure some shards may still have the policy: send the request again.",
             reset,
         ),
         Route::new(

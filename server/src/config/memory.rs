@@ -46,7 +46,7 @@ impl MemoryBudget {
         Ok(MemoryBudget(bytes))
     }
 
-    /// The cache of a new cluster, unless `--cache-size` is set.
+    /// The cache of a new cluster until its size is automatic, unless `--cache-size` is set.
     fn cache(self) -> u64 {
         self.0 / 8
     }

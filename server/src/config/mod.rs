@@ -451,8 +451,8 @@ settings! {
     #[arg(long, env = "TERCET_SEGMENTS_MAX", value_name = "N", help_heading = "Machine")]
     segments_max: u32 = values::number,
     /// The memory budget for cache entries, per shard, of a new cluster.
-    /// `tercet cluster config set` changes it later [default: 1/8 of --memory on the initial member
-    /// with the lowest id, divided among the shards on a node]
+    /// `tercet cluster config set` changes it later [default: automatic, up to half of the
+    /// nodes' --memory]
     #[arg(long, env = "TERCET_CACHE_SIZE", value_name = "BYTES", help_heading = "Machine")]
     cache_size: Bytes,
     /// A backup from which a new cluster starts. Every initial member needs the same file, and
@@ -590,6 +590,8 @@ pub struct Config {
     pub has_segments_max: bool,
     /// The cache budget of one shard of a new cluster, in bytes; `None` derives it from `memory`.
     pub cache_bytes_max: Option<u64>,
+    /// True once this process has bootstrapped a cluster, and has chosen its default cache size.
+    pub has_default_cache: bool,
     /// The backup from which a new cluster starts.
     pub restore_from: Option<PathBuf>,
     /// The age identity file that decrypts it.
@@ -690,6 +692,7 @@ impl Config {
             segments_max: settings.segments_max.unwrap_or(default_segments_max),
             has_segments_max: settings.segments_max.is_some(),
             cache_bytes_max: settings.cache_size.map(|b| b.0),
+            has_default_cache: false,
             restore_from: settings.restore_from,
             restore_identity: settings.restore_identity,
             queue_memory: settings.queue_memory.map(|b| b.0),

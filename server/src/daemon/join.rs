@@ -13,6 +13,7 @@ use crate::http::Port;
 use crate::manifest::CODEC;
 use crate::security::Guard;
 use crate::{console, redis, router};
+use engine::ids::ClusterId;
 use node::bootstrap::{self, JoinError, JoinPlan};
 use node::host::environment;
 use node::mailbox::{CONTROL_MAILBOX_MAX, Inbox, Post, ToControl, mailbox};
@@ -88,6 +89,7 @@ pub(super) fn join(
 
     let restore = Pending::open(&mut config, &dir, stored_manifest.as_ref(), &startup)?;
     let prepared_manifest = prepare(&config, &dir, stored_manifest, restore.as_ref())?;
+    let is_new = prepared_manifest.cluster == ClusterId::NONE;
 
     startup.set("it is contacting its peers to find its cluster");
     let data_address = listener.local_addr().map_err(|e| Failure::Join(JoinError::Listen(e)))?;
@@ -114,6 +116,12 @@ pub(super) fn join(
     if let Some(restore) = restore {
         manifest = restore.finish(&config, &dir, manifest, &startup)?;
     }
+
+    // The initial member with the lowest id chooses the cache's size. A restore has set one.
+    let first_member = manifest.initial_members.iter().min_by_key(|it| it.node);
+    let has_chosen =
+        is_new && first_member.is_some_and(|it| it.incarnation == manifest.incarnation);
+    config.has_default_cache = has_chosen && config.cache_bytes_max.is_none();
 
     super::ignored::warn_of_flags(&config, &manifest);
     startup.set("it reads its write-ahead logs and snapshots");

@@ -151,6 +151,7 @@ pub(super) fn make_config(
         segment_bytes: manifest.segment_bytes,
         segments_max: segment_limits[engine as usize],
         cache_bytes_max: manifest.cache_bytes_max,
+        has_default_cache: config.has_default_cache,
         queue_budget,
         segments_ceiling,
         // The engines share the node's memory for Raft logs equally.

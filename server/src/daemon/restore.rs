@@ -10,7 +10,6 @@ use crate::restore::{Backup, RestoreError, Share, unix_us};
 use engine::cluster::Origin;
 use engine::cluster::restoring;
 use engine::ids::{ClusterId, RestoreMark};
-use engine::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN};
 use engine::restore::Source;
 use node::startup::Startup;
 use node::storage::data_dir::{DataDir, Manifest, new_cluster};
@@ -172,7 +171,5 @@ fn shards_and_cache_size(config: &Config, source: &Source) -> Result<(u32, u64),
         ))));
     }
 
-    let share =
-        (source.cache_total_bytes / u64::from(shards)).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX);
-    Ok((shards, config.cache_bytes_max.unwrap_or(share)))
+    Ok((shards, config.cache_bytes_max.unwrap_or(source.cache_bytes_of(shards))))
 }

@@ -116,6 +116,7 @@ pub(super) fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine 
         heartbeat: Duration::from_millis(50),
         level_max: Level::NEWEST,
         kinds: Kinds::REAL,
+        has_default_cache: false,
         queue_budget: engine::engine::QueueBudget::AMPLE,
         log_bytes: u64::MAX,
         segments_ceiling: None,

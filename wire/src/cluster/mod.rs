@@ -12,9 +12,11 @@
 
 mod cost;
 mod settings;
+mod totals;
 
 pub use cost::{Cost, NodeCost};
 pub use settings::{CACHE_MEMORY_PERCENT_MAX, Change, REPLICAS, Settings};
+pub use totals::{Measure, TOTALS_MAX, Total};
 
 use crate::bytes::{Put, Reader};
 use crate::error::WireError;

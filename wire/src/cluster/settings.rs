@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! settings  version u64 | cache total u64 | locks u32 | queues u32 | waiters u32 | replicas u32 | leader zone text
-//! change    setting u8 | number u64, or text for the leader zone and a refusal
+//! change    setting u8 | number u64, or text for the leader zone and a refusal, or a total
 //! ```
 
-use super::{put_text, take_text};
+use super::{Total, put_text, take_text};
 use crate::bytes::{Put, Reader};
 use crate::cache::redis::{Epoch, KeyLayout};
 use crate::error::WireError;
+use crate::text::Readable;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -76,6 +77,11 @@ pub enum Change {
         /// The node; 0 = hand the group back to the balancer.
         node: u32,
     },
+    /// Makes [`Settings::cache_total_bytes`] follow the nodes' memory, until a size is set again.
+    /// Needs feature level 24.
+    CacheAutomatic,
+    /// Sets or removes a namespace's total. Needs feature level 24.
+    Total(Total),
 }
 
 impl Settings {
@@ -131,6 +137,8 @@ impl Change {
             Change::PinLeader { group, node } => {
                 (13, "pin-leader", u64::from(group) << 32 | u64::from(node))
             }
+            Change::CacheAutomatic => (14, "cache-total", 0),
+            Change::Total(Total { measure, limit, .. }) => (15, measure.name(), limit),
         }
     }
 
@@ -142,6 +150,7 @@ impl Change {
             out.put_u8(setting);
             match change {
                 Change::LeaderZone(text) | Change::RespRefusal(text) => put_text(text, &mut out),
+                Change::Total(total) => total.write(&mut out),
                 _ => out.put_u64(number),
             }
         }
@@ -177,6 +186,8 @@ impl Change {
                     let node = from.u32()?;
                     Change::PinLeader { group: from.u32()?, node }
                 }
+                14 if from.u64()? == 0 => Change::CacheAutomatic,
+                15 => Change::Total(Total::read(&mut from)?),
                 _ => return Err(WireError::Malformed),
             };
             changes.push(change);
@@ -199,6 +210,10 @@ impl fmt::Display for Change {
             Change::RespLayout(layout) => write!(f, "{} = {layout}", self.name()),
             Change::PinLeader { group, node } => {
                 write!(f, "{} of group {group} = {node}", self.name())
+            }
+            Change::CacheAutomatic => write!(f, "{} = auto", self.name()),
+            Change::Total(Total { namespace, limit, .. }) => {
+                write!(f, "{} of \"{}\" = {limit}", self.name(), namespace.readable())
             }
             _ => {
                 let (_, name, number) = self.parts();

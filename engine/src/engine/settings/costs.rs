@@ -1,7 +1,7 @@
 //! Computes what a change to the cluster would cost each node, from the findings of a
 //! [survey](super::survey).
 
-use super::lending::{announced_memory, cache_share, shards_by_node};
+use super::lending::{announced_memory, cache_share, configured_bytes, shards_by_node};
 use super::survey::{Findings, Holder};
 use crate::budget::ledger::Bound;
 use crate::budget::node::state_max;
@@ -146,7 +146,8 @@ impl Engine {
 
         // The new replicas must fit the free memory. If the node's memory size is known, they must
         // also fit its limit on replicated state, which depends on its cache and queue budgets.
-        let budgets_bytes = cache_bytes.saturating_add(self.room_of(node).queue_memory_bytes);
+        let budgets_bytes =
+            configured_bytes(after, cache_bytes, self.room_of(node).queue_memory_bytes);
         let memory_free_bytes = match announced_memory(after, node) {
             Some(memory) => {
                 let left_for_state = state_max(memory, budgets_bytes).saturating_sub(old.memory);

@@ -1,18 +1,22 @@
 //! Carries the shards' budget reports to the meta leader's
-//! [`Ledger`](crate::budget::ledger::Ledger), and its grants back.
+//! [`Ledger`](crate::budget::ledger::Ledger), and its grants and statements back. Also computes the
+//! bounds within which the ledger plans.
 
-use crate::budget::ledger::Bound;
+use crate::budget::accounts::{Details, Statement};
+use crate::budget::ledger::{Bound, Plan, Terms};
 use crate::budget::node::{evicts_at, state_max};
-use crate::budget::{Grant, PerResource, Report};
+use crate::budget::{CACHE, PerResource, QUEUE_DISK, QUEUE_MEMORY, Report};
 use crate::effects::Effects;
 use crate::engine::Engine;
 use crate::health::Ailment;
 use crate::ids::{GroupId, NodeId};
-use crate::machine::meta::Meta;
+use crate::machine::meta::{Meta, of_majority};
+use crate::shard::Step;
 use crate::time::{Duration, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use wire::peer::{BudgetGrant, BudgetReport, NodeRoom};
+use wire::bytes::Reader;
+use wire::peer::{BudgetGrant, BudgetReport, BudgetStatement, NodeRoom};
 
 /// The delay between a report and the next plan, for each shard. It bounds the CPU time that plans
 /// take.
@@ -23,8 +27,11 @@ const CACHE_PART: u64 = 4;
 impl Engine {
     /// Sends the report of each shard that this engine leads.
     pub(super) fn report_budgets(&mut self, now: Time, effects: &mut Effects) {
-        for shard in self.shards.iter() {
-            shard.report_budget(now, &mut self.shared.envelopes);
+        for at in 0..self.shards.len() {
+            if self.shards[at].raft().is_leader() {
+                let step = &mut Step { now, shared: &mut self.shared, effects };
+                self.shards.touch(at).report_budget(step);
+            }
         }
         self.send_envelopes(now, effects);
     }
@@ -35,43 +42,64 @@ impl Engine {
         message: &BudgetReport<'_>,
         effects: &mut Effects,
     ) {
+        let from = &mut Reader::new(message.report);
         let shard = GroupId(message.group).shard().filter(|it| *it < self.meta.target_shards());
-        let Some((shard, report)) = shard.zip(Report::decode(message.report)) else { return };
-        let Some(at) = self.position_of(GroupId::META) else { return };
-        if !self.leads_group(GroupId::META) {
-            return;
-        }
+        let Some((shard, report)) = shard.zip(Report::read(from)) else { return };
+        let Some(at) = self.led_position_of(GroupId::META) else { return };
 
         self.ledger.enter(self.shards[at].raft().term().0);
-        let open = self.ledger.on_report(shard, report);
-        self.send_grants(now, open.map(|grant| (shard, grant)), effects);
+        let open = self.ledger.on_report(shard, report, Details::read(from));
+        let grants = Vec::from_iter(open.map(|grant| (shard, grant)));
+        self.send_plan(now, Plan { grants, statements: Vec::new() }, effects);
 
         self.plan_budgets_at =
             self.plan_budgets_at.min(now + PLAN_DELAY_PER_SHARD * self.meta.layout().count());
     }
 
-    /// Moves budget between the shards, if this engine leads the meta shard.
+    /// Hands a statement to its shard, if this engine leads that.
+    pub(super) fn on_statement(
+        &mut self,
+        now: Time,
+        group: GroupId,
+        message: &BudgetStatement<'_>,
+        effects: &mut Effects,
+    ) {
+        let Some(statement) = Statement::decode(message.statement) else { return };
+        let Some(at) = self.led_position_of(group) else { return };
+
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        self.shards.touch(at).on_statement(step, statement, self.meta.policy());
+    }
+
+    /// Moves room between the shards, if this engine leads the meta shard.
     #[cold]
     pub(in crate::engine) fn plan_budgets(&mut self, now: Time, effects: &mut Effects) {
         self.plan_budgets_at = Time::MAX;
-        if self.leads_group(GroupId::META) && self.meta.has_settings() {
-            let layout = self.meta.layout();
-            let bounds = self.bounds(&self.meta);
-            let grants = self.ledger.plan(layout, self.meta.settings().version, &bounds);
-            self.send_grants(now, grants, effects);
+        let Some(at) = self.led_position_of(GroupId::META) else { return };
+        if !self.meta.has_settings() {
+            return;
         }
+
+        let terms = Terms {
+            layout: self.meta.layout(),
+            settings: self.meta.settings().version,
+            bounds: self.bounds(&self.meta),
+            totals: &self.meta.capacity().totals,
+        };
+        self.ledger.enter(self.shards[at].raft().term().0);
+        let plan = self.ledger.plan(now, &terms);
+        self.send_plan(now, plan, effects);
     }
 
-    fn send_grants(
-        &mut self,
-        now: Time,
-        grants: impl IntoIterator<Item = (u32, Grant)>,
-        effects: &mut Effects,
-    ) {
-        for (shard, grant) in grants {
+    fn send_plan(&mut self, now: Time, plan: Plan, effects: &mut Effects) {
+        let envelopes = &mut self.shared.envelopes;
+        for (shard, grant) in plan.grants {
             let message = BudgetGrant { grant: &grant.encode() };
-            let group = GroupId::of_shard(shard);
-            self.shared.envelopes.put(group, BudgetGrant::KIND, |b| message.encode(b));
+            envelopes.put(GroupId::of_shard(shard), BudgetGrant::KIND, |b| message.encode(b));
+        }
+        for (shard, statement) in plan.statements {
+            let message = BudgetStatement { statement: &statement.encode() };
+            envelopes.put(GroupId::of_shard(shard), BudgetStatement::KIND, |b| message.encode(b));
         }
         self.send_envelopes(now, effects);
     }
@@ -99,38 +127,82 @@ impl Engine {
         // Each node adds a bound on every resource, for the shards that it hosts.
         for (node, shards) in shards_by_node(meta) {
             let room = self.room_of(node);
+            let memory_bytes = self.memory_of(meta, node);
+            let cache_bytes = node_cache_max(meta, &room, memory_bytes, cache_share(meta, &shards));
+            let mut add = |resource: usize, bytes| {
+                bounds[resource].push(Bound { bytes, shards: shards.clone() });
+            };
 
-            // A node reports less than it has announced if its container has shrunk since.
-            let reported = self.shared.rooms.reports.get(&node).map(|it| it.memory_bytes);
-            let known = announced_memory(meta, node).into_iter().chain(reported);
-            let memory_bytes = known.min().unwrap_or(room.memory_bytes);
-            let cache_bytes = node_cache_max(&room, memory_bytes, cache_share(meta, &shards));
-
-            let limits = [cache_bytes, room.queue_memory_bytes, room.queue_disk_bytes];
-            for (resource_bounds, bytes) in bounds.iter_mut().zip(limits) {
-                resource_bounds.push(Bound { bytes, shards: shards.clone() });
+            // Automatic sizes follow the majority. A node that has too little memory for them is
+            // left behind once it is full. A budget for queues that is below the default was chosen.
+            let is_outvoted = self.is_smaller_than_majority(meta, node, &shards);
+            if !is_outvoted {
+                add(CACHE, cache_bytes);
             }
+            if !is_outvoted || room.queue_memory_bytes < memory_bytes / 6 {
+                add(QUEUE_MEMORY, room.queue_memory_bytes);
+            }
+            add(QUEUE_DISK, room.queue_disk_bytes);
         }
 
         bounds
+    }
+
+    /// A node's memory, in bytes. It reports less than it has announced if its container has shrunk
+    /// since.
+    fn memory_of(&self, meta: &Meta, node: NodeId) -> u64 {
+        let reported = self.shared.rooms.reports.get(&node).map(|it| it.memory_bytes);
+        let known = announced_memory(meta, node).into_iter().chain(reported);
+        known.min().unwrap_or(self.room_of(node).memory_bytes)
+    }
+
+    /// True if sizes are automatic, and a majority of the voters of each of a node's `shards` has
+    /// clearly more memory than the node.
+    fn is_smaller_than_majority(&self, meta: &Meta, node: NodeId, shards: &[usize]) -> bool {
+        let Some(placement) = meta.placement().filter(|_| meta.capacity().is_automatic) else {
+            return false;
+        };
+
+        let own = self.memory_of(meta, node);
+        shards.iter().all(|shard| {
+            let voters = placement[shard + 1].nodes.iter().map(|it| self.memory_of(meta, *it));
+            of_majority(voters.collect()).is_some_and(|majority| own < majority - majority / 8)
+        })
+    }
+}
+
+/// The memory that the settings give to a node's cache and queues, in bytes. With automatic sizes,
+/// the two share the larger amount.
+pub(super) fn configured_bytes(meta: &Meta, cache_bytes: u64, queue_bytes: u64) -> u64 {
+    if meta.capacity().is_automatic {
+        cache_bytes.max(queue_bytes)
+    } else {
+        cache_bytes.saturating_add(queue_bytes)
     }
 }
 
 /// The size to which loans may raise a node's cache, in bytes. `room` is the node's last report,
 /// `memory_bytes` its memory size, and `share_bytes` the [`cache_share`] of its shards.
-fn node_cache_max(room: &NodeRoom, memory_bytes: u64, share_bytes: u64) -> u64 {
-    // The cache may have its share or a fixed part of the memory, whichever is larger.
+fn node_cache_max(meta: &Meta, room: &NodeRoom, memory_bytes: u64, share_bytes: u64) -> u64 {
+    // The cache may have its share or a fixed part of the memory, whichever is larger. An automatic
+    // share can be too large for a node whose container has shrunk.
+    let is_automatic = meta.capacity().is_automatic;
+    let share_bytes = if is_automatic { share_bytes.min(memory_bytes / 2) } else { share_bytes };
     let allowed_bytes = share_bytes.max(memory_bytes / CACHE_PART);
 
     // The cache evicts entries once the node's whole replicated state reaches this size.
-    let budgets_bytes = share_bytes.saturating_add(room.queue_memory_bytes);
-    let eviction_bytes = evicts_at(state_max(memory_bytes, budgets_bytes));
+    let state_bytes =
+        state_max(memory_bytes, configured_bytes(meta, share_bytes, room.queue_memory_bytes));
+    let eviction_bytes = evicts_at(state_bytes);
 
     // The node reports how much of that size the cache cannot have now. The rest is available, and
     // counts as at least 1/16 of the size.
     let available_bytes = eviction_bytes.saturating_sub(room.taken_bytes).max(eviction_bytes / 16);
 
-    allowed_bytes.min(available_bytes)
+    // Locks and sessions stop growing at 7/8 of the state's limit. An automatic cache gives way to
+    // them before that, down to 1/8 of the memory.
+    let beside_tables = available_bytes.saturating_sub(state_bytes / 8).max(memory_bytes / 8);
+    allowed_bytes.min(available_bytes).min(if is_automatic { beside_tables } else { u64::MAX })
 }
 
 /// The existing shards that the placement puts on each node.

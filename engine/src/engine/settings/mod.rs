@@ -33,9 +33,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use wire::bytes::Reader;
 use wire::cache::redis::Epoch;
-use wire::cluster::{Profile, Settings};
+use wire::cluster::{Change, Profile, Settings};
 use wire::layout::Layout;
-use wire::peer::NodeProfile;
+use wire::message::ClusterConfigure;
+use wire::peer::{NodeProfile, SizeAutomatically};
 use wire::{Kind, WireError};
 
 /// The delay after which a leader checks whether the entry that it proposed has taken effect.
@@ -91,7 +92,44 @@ impl Engine {
         if self.owes_profile(&self.meta) {
             self.announce_profile(now, effects);
         }
+        if self.config.has_default_cache && self.belongs_to_this_engine(GroupId::META) {
+            self.ask_for_automatic_size(now, effects);
+        }
         self.check_liveness(now, effects);
+    }
+
+    /// Asks the meta leader to make a new cluster's cache automatic, until it has, or until any
+    /// setting has been changed.
+    fn ask_for_automatic_size(&mut self, now: Time, effects: &mut Effects) {
+        if self.meta.settings().version > 0 || self.meta.capacity().is_automatic {
+            self.config.has_default_cache = false;
+        } else if self.meta.has_settings() && self.meta.level().rules().totals {
+            let message = SizeAutomatically { node: self.config.node.0 };
+            self.shared
+                .envelopes
+                .put(GroupId::META, SizeAutomatically::KIND, |b| message.encode(b));
+            self.send_envelopes(now, effects);
+            self.broadcast_at = self.broadcast_at.min(now + ANNOUNCE_RETRY);
+        }
+    }
+
+    /// Makes the cache automatic, if this engine leads the meta shard and no setting has been
+    /// changed, not even by an entry that is still to be applied.
+    fn on_size_automatically(&mut self, now: Time, effects: &mut Effects) {
+        let Some(at) = self.led_position_of(GroupId::META) else { return };
+        let is_applied = self.shards[at].raft().last_index() == self.shards[at].applied();
+        let is_unchanged = self.led_meta().is_some_and(|meta| meta.settings().version == 0);
+        if !is_applied || !is_unchanged {
+            self.broadcast_at = self.broadcast_at.min(now + PROPOSE_RETRY);
+            return;
+        }
+
+        let mut payload = Vec::new();
+        let changes = &Change::encode_all(&[Change::CacheAutomatic]);
+        ClusterConfigure { changes }.encode(&mut payload);
+        self.with_shard(now, GroupId::META, effects, |shard, step| {
+            shard.propose_report(step, ClusterConfigure::KIND, &payload);
+        });
     }
 
     /// Proposes at most one entry in each group that is led here. After a proposal, the next

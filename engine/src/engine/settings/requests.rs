@@ -7,7 +7,8 @@ use crate::engine::Engine;
 use crate::engine::clients::Frame;
 use crate::entry::kind;
 use crate::ids::{GroupId, NodeId};
-use crate::machine::meta::{Meta, Node, Refusal, Standing};
+use crate::limits::NAMESPACES_MAX;
+use crate::machine::meta::{Configured, Meta, Node, Refusal, Standing};
 use crate::placement::Replicas;
 use crate::shard::Caller;
 use crate::shard::clients::responder::Hint;
@@ -17,7 +18,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use wire::Code;
 use wire::bytes::{Put, Reader};
-use wire::cluster::{Change, Cost, Member, Profile, State, Wanted};
+use wire::cluster::{Change, Cost, Measure, Member, Profile, State, Wanted};
 use wire::message::{
     AdminRequest, ClusterConfigure, ClusterCost, ClusterPreview, ClusterState, NodeDrain,
     ZoneMembers,
@@ -289,8 +290,10 @@ impl Engine {
 
     /// Validates changes of the settings, and computes their cost.
     fn review_configure(&self, now: Time, meta: &Meta, changes: &[u8]) -> Result<Cost, Objection> {
-        // Only a higher number of replicas has a cost that can refuse the change.
         let configured = meta.check_configure(changes)?;
+        self.check_reservations(meta, &configured)?;
+
+        // Only a higher number of replicas has a cost that can refuse the change.
         if configured.settings.replicas <= meta.settings().replicas {
             return Ok(Cost::default());
         }
@@ -301,6 +304,44 @@ impl Engine {
         let no_removed_nodes = &[];
         let after = changed(meta, no_removed_nodes, changes)?;
         Ok(self.change_cost(findings, meta, &after))
+    }
+
+    /// Checks that the cache has room for the totals that a change raises, beside the keys that never
+    /// evict and the budgets of each shard.
+    fn check_reservations(&self, meta: &Meta, new: &Configured) -> Result<(), Refusal> {
+        let totals = &*new.capacity.totals;
+        let mut raised = totals.iter().filter(|(account, total)| {
+            account.measure == Measure::CacheBytes
+                && Some(*total) > meta.capacity().totals.get(account)
+        });
+        if raised.clone().next().is_none() {
+            return Ok(());
+        }
+
+        let is_measured = self.ledger.is_complete(meta.layout(), meta.settings().version);
+        let Some(claimed) = self.ledger.cache_claimed_beside(totals).filter(|_| is_measured) else {
+            let text = "not every shard has reported its use of the cache yet. Try again";
+            return Err(Refusal::new(Code::Busy, text.into()));
+        };
+        if !raised.all(|(account, _)| self.ledger.can_count(account)) {
+            let text = format!(
+                "{NAMESPACES_MAX} other cache namespaces have a policy, which is the limit"
+            );
+            return Err(Refusal::new(Code::StateFull, text));
+        }
+
+        let cache = new.settings.cache_total_bytes;
+        let left = (cache - cache / 8).saturating_sub(claimed);
+        let reserved = new.capacity.reserved_bytes();
+        if reserved > left {
+            let text = format!(
+                "the namespaces' totals would reserve {} MiB, but other budgets and keys that never evict leave {} MiB of the cache. Lower the total, delete keys, or raise cache-total",
+                reserved.div_ceil(1 << 20),
+                left >> 20
+            );
+            return Err(Refusal::new(Code::Unaffordable, text));
+        }
+        Ok(())
     }
 
     /// Computes the cost that a preview asks for: that of a split, of a joining node, or else of

@@ -6,7 +6,7 @@
 //! and lets a list of operations delete keys while its puts fail. A node that alone is full does
 //! not count: it is left behind (`shard/replica/lag.rs`).
 
-use super::lending::{cache_share, shards_by_node};
+use super::lending::{cache_share, configured_bytes, shards_by_node};
 use crate::budget::node::{Footprint, Measurement, Room, Shortage};
 use crate::effects::{Effects, Note};
 use crate::engine::Engine;
@@ -140,7 +140,7 @@ impl Engine {
         let placement = shards_by_node(&self.meta);
         let shards_here = placement.get(&self.config.node);
         let cache_bytes = shards_here.map_or(0, |shards| cache_share(&self.meta, shards));
-        cache_bytes.saturating_add(self.own_room().queue_memory_bytes)
+        configured_bytes(&self.meta, cache_bytes, self.own_room().queue_memory_bytes)
     }
 
     pub(super) fn own_room(&self) -> NodeRoom {

@@ -15,8 +15,8 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use wire::peer::{
-    BudgetGrant, BudgetReport, MoveBlocked, NodeHeadroom, NodeProfile, NodeRoom, ShardHolder,
-    ShardUsage, UsageAsk,
+    BudgetGrant, BudgetReport, BudgetStatement, MoveBlocked, NodeHeadroom, NodeProfile, NodeRoom,
+    ShardHolder, ShardUsage, SizeAutomatically, UsageAsk,
 };
 use wire::{Code, Header, Kind, WireError};
 
@@ -203,6 +203,8 @@ impl Engine {
                 | NodeRoom::KIND
                 | BudgetReport::KIND
                 | BudgetGrant::KIND
+                | BudgetStatement::KIND
+                | SizeAutomatically::KIND
         )
     }
 
@@ -236,10 +238,15 @@ impl Engine {
             (BudgetGrant::KIND, _) => {
                 if let Some(grant) = Grant::decode(BudgetGrant::view(body)?.grant) {
                     self.with_shard(now, GroupId(header.shard), effects, |shard, step| {
-                        shard.on_grant(step, &grant)
+                        shard.on_grant(step, grant)
                     });
                 }
             }
+            (BudgetStatement::KIND, _) => {
+                let group = GroupId(header.shard);
+                self.on_statement(now, group, &BudgetStatement::view(body)?, effects);
+            }
+            (SizeAutomatically::KIND, _) => self.on_size_automatically(now, effects),
             // `ShardUsage` is the only other kind that `is_settings_message` accepts.
             _ => self.on_shard_usage(ShardUsage::view(body)?),
         }

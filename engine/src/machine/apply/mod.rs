@@ -145,7 +145,12 @@ impl Machine {
         context: &mut ApplyContext<'_>,
     ) -> Applied {
         match kind {
-            kind::NOOP | kind::MEMBERS => Applied::Nothing,
+            kind::MEMBERS => Applied::Nothing,
+            // The last leader may have been deposed between two `AT_SHARE` entries.
+            kind::NOOP => {
+                self.set_at_share(&[]);
+                Applied::Nothing
+            }
             kind::TICK => {
                 self.cache.advance_holds(&mut self.registry);
                 Applied::Nothing
@@ -230,6 +235,7 @@ impl Machine {
                 let shortage = Reader::new(payload).u8().map_or(Shortage::NONE, Shortage);
                 self.set_shortage(shortage);
             }
+            kind::AT_SHARE => self.set_at_share(payload),
             kind::SCHEDULE_FIRE => {
                 if let Some(tick) = ScheduleTick::decode(payload) {
                     self.queues.fire_schedule(&mut self.registry, tick, context);

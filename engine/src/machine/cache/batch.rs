@@ -29,7 +29,7 @@ impl Cache {
         let pool = self.pool_of_write(key);
         taken.resize(self.pools.len(), 0);
         taken[pool] += (key.len() + value_bytes) as u64 + ENTRY_OVERHEAD_BYTES;
-        taken[pool] <= self.pools[pool].bytes_max
+        taken[pool] <= self.pools[pool].write_bytes_max
     }
 
     /// Checks that a write would succeed now, counting the cache growth that the batch's `earlier`

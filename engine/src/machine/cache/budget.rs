@@ -25,8 +25,8 @@
 use super::entry::cost::Charge;
 use super::namespaces::COMMON_PART;
 use super::{Cache, Pool};
-use crate::budget::Demand;
 use crate::budget::node::Shortage;
+use crate::budget::{Demand, cache_covering};
 use crate::level::Level;
 use crate::machine::sessions::SessionRegistry;
 use alloc::collections::BTreeMap;
@@ -234,8 +234,7 @@ impl Cache {
     /// evicts.
     pub(in crate::machine) fn demand(&self, more: u64) -> Demand {
         let more = more + self.holds.growth().bytes;
-        let with_common = |claimed: u64| claimed + claimed / (COMMON_PART - 1);
-        let sum = |claim: &dyn Fn(&Pool) -> u64| with_common(self.pools.iter().map(claim).sum());
+        let sum = |claim: &dyn Fn(&Pool) -> u64| cache_covering(self.pools.iter().map(claim).sum());
 
         // A Redis database has no pool before its first write.
         let first = if self.pools.iter().all(|pool| pool.evicts) { more } else { 0 };
@@ -349,12 +348,17 @@ impl Cache {
         self.entries.len() + needed.total.entries as usize > self.entries_max
     }
 
-    /// True if the shard's nodes are short of room for data, or `pool` refuses the needed bytes.
+    /// True if the shard's nodes are short of room for data, the writer may claim no more of the
+    /// cache, or `pool` refuses the needed bytes.
     #[inline]
     fn lacks_bytes(&self, registry: &SessionRegistry, pool: usize, needed: &RoomNeeded) -> bool {
         let &RoomNeeded { total, claimed_by_others } = needed;
+        let pool = &self.pools[pool];
         registry.shortage.has(Shortage::DATA)
-            || self.refuses(&self.pools[pool], total.bytes, claimed_by_others, registry.level())
+            || (registry.shortage.has(Shortage::SHARE)
+                && !pool.evicts
+                && pool.claim(total.bytes) > pool.claim(0))
+            || self.refuses(pool, total.bytes, claimed_by_others, registry.level())
     }
 
     /// The bytes that a write adds to its entry's cost, not counting a timer. `length` is the new

@@ -157,6 +157,7 @@ impl Cache {
             if from.left() > 0 { Setter(PrincipalId(from.u32()?)) } else { Setter::OTHERS };
         let divisor = if from.left() > 0 { from.u32()? } else { 1 };
         let is_auto = from.left() > 0 && from.u8()? > 0;
+        let allowance = if from.left() > 0 { Some(from.u64()?) } else { None };
 
         self.add_namespace(Namespace {
             name,
@@ -169,6 +170,7 @@ impl Cache {
             pooled_above,
             adopts,
             divisor,
+            allowance,
             reads: HitCounts::default(),
         });
         Ok(Part::Last)
@@ -185,7 +187,8 @@ pub(super) fn put_namespace(out: &mut Vec<u8>, namespace: &Namespace) {
 
     // An optional field is also written if a later one is, because a reader finds each field by its
     // position.
-    let writes_divisor = namespace.divisor > 1 || namespace.is_auto;
+    let writes_auto = namespace.is_auto || namespace.allowance.is_some();
+    let writes_divisor = namespace.divisor > 1 || writes_auto;
     let writes_setter = namespace.setter != Setter::OTHERS || writes_divisor;
     let writes_on_full = namespace.on_full != OnFull::Evict || namespace.adopts || writes_setter;
 
@@ -199,8 +202,11 @@ pub(super) fn put_namespace(out: &mut Vec<u8>, namespace: &Namespace) {
     if writes_divisor {
         out.put_u32(namespace.divisor);
     }
-    if namespace.is_auto {
-        out.put_u8(1);
+    if writes_auto {
+        out.put_u8(namespace.is_auto.into());
+    }
+    if let Some(allowance) = namespace.allowance {
+        out.put_u64(allowance);
     }
 }
 

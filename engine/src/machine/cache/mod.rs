@@ -38,6 +38,7 @@ pub(super) mod replacement;
 pub(super) mod budget;
 mod shadow;
 mod show;
+mod allowances;
 mod batch;
 pub(super) mod prefetch;
 
@@ -202,8 +203,12 @@ struct Pool {
     /// replicated.
     expired: u64,
     evicted: u64,
-    /// The limit on one write, in bytes. With a reservation, it also limits the whole pool.
+    /// The limit on a pool with a reservation, in bytes.
     bytes_max: u64,
+    /// The limit on one write, in bytes.
+    write_bytes_max: u64,
+    /// The highest limit that a namespace's budget permits the pool, whatever its allowance.
+    cap: u64,
     /// The bytes that a namespace's budget reserves for this pool, or `None` if the pool has no
     /// budget.
     reserved: Option<u64>,
@@ -240,6 +245,8 @@ impl Pool {
             expired: 0,
             evicted: 0,
             bytes_max,
+            write_bytes_max: bytes_max,
+            cap: u64::MAX,
             reserved: None,
             limit: bytes_max,
             owed_bytes: 0,

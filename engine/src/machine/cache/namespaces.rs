@@ -15,9 +15,11 @@
 
 use super::compat::writes_evict;
 use super::{COMMON, Cache, HitCounts, Pool, entry_deadline};
+use crate::budget::accounts::UNLIMITED;
+use crate::budget::node::Shortage;
 use crate::budget::scale;
 use crate::level::Level;
-use crate::limits::NAMESPACES_MAX;
+use crate::limits::{NAMESPACE_ROWS_MAX, NAMESPACES_MAX};
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::collections::table::{Row, Table};
 use crate::machine::sessions::SessionRegistry;
@@ -57,6 +59,8 @@ pub(super) struct Namespace {
     /// The number by which splits have divided the budget since it was set. Keys with one hash tag
     /// stay in one shard, so the pool may still grow to the undivided budget.
     pub divisor: u32,
+    /// The shard's part of the namespace's total, in bytes.
+    pub allowance: Option<u64>,
     pub reads: HitCounts,
 }
 
@@ -65,12 +69,18 @@ pub(super) struct Namespace {
 struct Inherited {
     setter: Setter,
     divisor: u32,
+    allowance: Option<u64>,
     reads: HitCounts,
 }
 
 impl Default for Inherited {
     fn default() -> Inherited {
-        Inherited { setter: Setter::NOBODY, divisor: 1, reads: HitCounts::default() }
+        Inherited {
+            setter: Setter::NOBODY,
+            divisor: 1,
+            allowance: None,
+            reads: HitCounts::default(),
+        }
     }
 }
 
@@ -109,7 +119,7 @@ impl Namespace {
         // A changed budget has not been divided by any split.
         let divisor = if self.policy.bytes_max == new_policy.bytes_max { self.divisor } else { 1 };
 
-        Inherited { setter, divisor, reads: self.reads }
+        Inherited { setter, divisor, allowance: self.allowance, reads: self.reads }
     }
 }
 
@@ -179,10 +189,10 @@ impl Cache {
         mode
     }
 
-    /// The budget, in bytes, of the pool that a write of this key would go to.
+    /// The limit on one write of this key, in bytes.
     #[inline]
     pub(super) fn budget_of(&self, key: &[u8]) -> u64 {
-        self.pools[self.pool_of_write(key)].bytes_max
+        self.pools[self.pool_of_write(key)].write_bytes_max
     }
 
     /// The index of the pool that a write of this key would go to. A write gives its entry a
@@ -263,7 +273,7 @@ impl Cache {
         if let Err(code) = self.validate_policy(name, policy, eviction, found, forces_pool) {
             return Outcome::refused(code);
         }
-        if registry.rules().reserved_budgets && self.lacks_claim(name, policy, self.limit) > 0 {
+        if registry.rules().reserved_budgets && self.lacks_claim(registry, name, policy) {
             return Outcome::refused(Code::BudgetUnfit);
         }
 
@@ -294,6 +304,7 @@ impl Cache {
                 pooled_above,
                 adopts,
                 divisor: inherited.divisor,
+                allowance: inherited.allowance,
                 reads: inherited.reads,
             });
         }
@@ -301,7 +312,7 @@ impl Cache {
         // A namespace's budget is taken from the common pool, so both budgets may have changed.
         self.on_budget_changed(registry, COMMON);
         self.on_budget_changed(registry, pool);
-        assert!(self.namespaces.len() <= NAMESPACES_MAX, "namespaces are bounded");
+        assert!(self.namespaces.len() <= NAMESPACE_ROWS_MAX, "namespaces are bounded");
         Outcome::Done { token: 0 }
     }
 
@@ -325,23 +336,55 @@ impl Cache {
         namespace.has_own_pool().then(|| &self.pools[namespace.pool])
     }
 
-    /// The bytes that a new policy adds to the pools' claims, if a shard with this `limit` has no
-    /// room for them. Otherwise 0, and also if no loan would make the policy valid.
-    pub(in crate::machine) fn lacks_claim(&self, name: &[u8], policy: Policy, limit: u64) -> u64 {
+    /// The bytes that a new policy adds to the pools' claims. It is 0 if no loan would make the
+    /// policy valid.
+    pub(in crate::machine) fn added_claim(&self, name: &[u8], policy: Policy) -> u64 {
         let old_budget = self.namespace_budget(name).map_or(0, |(bytes, _)| bytes);
         let raises = old_budget.saturating_add(1)..=self.budget_max_replacing(old_budget);
         if !raises.contains(&policy.bytes_max) || self.is_absent(name) {
             return 0;
         }
 
-        let reserved = policy.bytes_max * if self.is_doubled { 2 } else { 1 };
-        let added = reserved.saturating_sub(self.own_pool(name).map_or(0, |it| it.claim(0)));
+        let budget = policy.bytes_max * if self.is_doubled { 2 } else { 1 };
+        let reserved = budget.min(self.balance(name).and_then(|it| it.allowance).unwrap_or(budget));
+        reserved.saturating_sub(self.own_pool(name).map_or(0, |it| it.claim(0)))
+    }
+
+    /// True if the shard's limit, or the writer's share, has no room for what a new policy claims.
+    fn lacks_claim(&self, registry: &SessionRegistry, name: &[u8], policy: Policy) -> bool {
+        let added = self.added_claim(name, policy);
         let claimed: u64 = self.pools.iter().map(|it| it.claim(0)).sum();
-        if claimed + added > limit - limit / COMMON_PART { added } else { 0 }
+        let is_lent = claimed + added > self.limit - self.limit / COMMON_PART;
+        added > 0 && (is_lent || registry.shortage.has(Shortage::SHARE))
+    }
+
+    /// Gives a namespace a pool of its own, and keeps its policy. A Redis database does not evict.
+    pub(super) fn add_pool(&mut self, registry: &SessionRegistry, name: &[u8]) {
+        let old_row = self.namespaces.find(name).map(|slot| self.take_namespace(slot));
+        let PoolChoice { pool, pooled_above } = self.choose_pool(registry, old_row.as_ref(), true);
+        let policy = old_row.as_ref().map_or(Policy::DEFAULT, |it| it.policy);
+        let since = old_row.as_ref().map_or(Elapsed::ZERO, |it| it.since);
+        let Inherited { setter, divisor, allowance, reads } =
+            old_row.map(|old| old.into_inherited(policy)).unwrap_or_default();
+
+        self.add_namespace(Namespace {
+            name: name.into(),
+            policy,
+            setter,
+            on_full: if redis::is_database(name) { OnFull::Refuse } else { OnFull::Evict },
+            is_auto: false,
+            since,
+            pool,
+            pooled_above,
+            adopts: pooled_above > 0,
+            divisor,
+            allowance,
+            reads,
+        });
     }
 
     /// True for a Redis database whose keys are all in another shard.
-    fn is_absent(&self, name: &[u8]) -> bool {
+    pub(super) fn is_absent(&self, name: &[u8]) -> bool {
         redis::number_of(name).is_some_and(|database| self.absent_databases >> database & 1 == 1)
     }
 
@@ -400,14 +443,6 @@ impl Cache {
         let outcome =
             self.configure(registry, name, policy, Some(EvictionPolicy::Never), Setter::NOBODY);
         outcome == Outcome::Done { token: 0 }
-    }
-
-    /// True if a write of this key may add an entry that cannot be evicted.
-    pub(in crate::machine) fn may_pin(&self, key: &[u8]) -> bool {
-        match self.pool_of_write(key) {
-            COMMON => redis::is_database(name::namespace(key)),
-            pool => !self.pools[pool].evicts,
-        }
     }
 
     /// The largest namespace that never evicts, and the limit on the whole cache below which it
@@ -543,7 +578,7 @@ impl Cache {
 
     /// Derives the pools' budgets from the shard's budget and the namespace policies. If the sum of
     /// the namespaces' budgets exceeds its limit, each is scaled down in proportion.
-    fn size_pools(&mut self) {
+    pub(super) fn size_pools(&mut self) {
         let sizing = Sizing {
             total_max: self.assignable(),
             total_requested: self.assigned(),
@@ -559,9 +594,20 @@ impl Cache {
             let pool = &mut self.pools[namespace.pool];
             pool.reserved = sizing.reservation(namespace, set_aside);
             pool.bytes_max = sizing.growth_limit(namespace, granted);
+            pool.write_bytes_max = pool.bytes_max;
+            pool.cap = if namespace.has_budget() { pool.bytes_max } else { u64::MAX };
+
+            // A pool that never evicts is merely full if a value exceeds its allowance.
+            if let Some(allowance) = namespace.allowance.filter(|it| *it != UNLIMITED) {
+                pool.bytes_max = allowance.min(pool.cap);
+                pool.reserved = Some(pool.bytes_max);
+                pool.write_bytes_max = if pool.evicts { pool.bytes_max } else { pool.cap };
+            }
         }
 
-        self.pools[COMMON].bytes_max = left_for_common.saturating_mul(sizing.doubling);
+        let common = &mut self.pools[COMMON];
+        common.bytes_max = left_for_common.saturating_mul(sizing.doubling);
+        common.write_bytes_max = common.bytes_max;
     }
 
     /// Sets the shard's share. Nothing is evicted here: the leader evicts the excess later, except
@@ -627,4 +673,5 @@ fn evicts(on_full: OnFull) -> bool {
     on_full == OnFull::Evict
 }
 
-const _: () = assert!(NAMESPACES_MAX <= u8::MAX as usize);
+const _: () = assert!(NAMESPACES_MAX + wire::cluster::TOTALS_MAX <= NAMESPACE_ROWS_MAX);
+const _: () = assert!(NAMESPACE_ROWS_MAX < u8::MAX as usize);

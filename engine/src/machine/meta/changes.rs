@@ -3,7 +3,7 @@
 //! The checks here need only the replicated state. The leader runs them before it proposes a
 //! change, to explain a refusal, and each replica runs them again when it applies the change.
 
-use super::{Leadership, Meta, MetaChange, RespLayout};
+use super::{Capacity, Leadership, Meta, MetaChange, RespLayout};
 use crate::ids::NodeId;
 use crate::level::Level;
 use crate::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, CACHE_MEMORY_PERCENT_MAX};
@@ -37,6 +37,8 @@ pub struct Configured {
     pub resp_layout: RespLayout,
     /// The operator's new choices of leaders.
     pub leadership: Leadership,
+    /// The operator's new choices on room.
+    pub capacity: Capacity,
 }
 
 impl Refusal {
@@ -155,15 +157,18 @@ impl Meta {
             Refusal::new(Code::BadMessage, "a setting is malformed, or unknown to this node".into())
         })?;
 
-        // Apply the changes to copies. Each concerns the Redis layout, the leaders or a setting.
+        // Apply the changes to copies. Each concerns the Redis layout, the leaders, room or a
+        // setting.
         let old = &self.settings;
         let mut new = self.settings.clone();
         let mut resp_layout = self.resp_layout.clone();
         let mut leadership = self.leadership.clone();
+        let mut capacity = self.capacity.clone();
         for change in &changes {
             let is_layout_change = self.change_resp_layout(&mut resp_layout, change)?;
             let is_leader_change = self.change_leadership(&mut leadership, change)?;
-            if !is_layout_change && !is_leader_change {
+            let is_capacity_change = self.change_capacity(&mut capacity, change)?;
+            if !is_layout_change && !is_leader_change && !is_capacity_change {
                 set(&mut new, change, self.target_shards().into())
                     .map_err(|text| Refusal::new(Code::SettingInvalid, text))?;
             }
@@ -178,7 +183,8 @@ impl Meta {
             placement = placement::rebalance(old_placement, &self.candidates(), &new);
         }
 
-        let configured = Configured { settings: new, placement, resp_layout, leadership };
+        self.check_totals(&new, &capacity)?;
+        let configured = Configured { settings: new, placement, resp_layout, leadership, capacity };
         self.check_cache(old_placement, &configured)?;
         Ok(configured)
     }
@@ -202,16 +208,17 @@ impl Meta {
 
     /// Applies a `ClusterConfigure`.
     pub(super) fn configure(&mut self, changes: &[u8]) -> Result<MetaChange, Code> {
-        let Configured { settings, placement, resp_layout, leadership } =
+        let Configured { settings, placement, resp_layout, leadership, capacity } =
             self.check_configure(changes).map_err(|refusal| refusal.code)?;
 
-        // The choices of leaders are no settings: they reach no shard's log.
-        let has_new_leaders = leadership != self.leadership;
+        // The choices of leaders and on room are no settings, which each shard logs.
+        let has_new_choices = leadership != self.leadership || capacity != self.capacity;
         self.leadership = leadership;
+        self.capacity = capacity;
 
         let is_new = settings != self.settings || resp_layout != self.resp_layout;
         let Some(growth) = self.growth.as_mut().filter(|_| is_new) else {
-            return Ok(if has_new_leaders { MetaChange::Made } else { MetaChange::None });
+            return Ok(if has_new_choices { MetaChange::Made } else { MetaChange::None });
         };
 
         assert_eq!(placement.len(), growth.placement.len(), "no setting adds or removes a group");
@@ -272,6 +279,11 @@ impl Meta {
 
     /// Checks that no node's share of the cache would grow past the node's memory allowance.
     fn check_cache(&self, before: &[Replicas], after: &Configured) -> Result<(), Refusal> {
+        // An automatic size follows the new placement.
+        if after.capacity.is_automatic {
+            return Ok(());
+        }
+
         let per_shard = |it: &Settings| it.cache_total_bytes / u64::from(self.target_shards());
         let had = sum_by_node(before, |_| per_shard(&self.settings));
 

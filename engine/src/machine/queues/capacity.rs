@@ -9,8 +9,8 @@
 use super::{Queue, Queues};
 use crate::budget::node::Shortage;
 use crate::limits::{
-    DELIVERY_SHARE_OF_FREE, NAMESPACES_MAX, PAGE_BYTES_MAX, QUEUE_IN_FLIGHT_MIN,
-    QUEUE_SHARE_OF_FREE,
+    DELIVERY_SHARE_OF_FREE, NAMESPACE_ROWS_MAX, NAMESPACES_MAX, PAGE_BYTES_MAX,
+    QUEUE_IN_FLIGHT_MIN, QUEUE_SHARE_OF_FREE,
 };
 use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::machine::tenancy::Setter;
@@ -78,6 +78,9 @@ pub(super) struct QuotaRow {
     pub(super) setter: Setter,
     pub(super) messages: u64,
     pub(super) bytes: u64,
+    /// The shard's parts of the namespace's totals.
+    pub(super) messages_allowed: Option<u64>,
+    pub(super) bytes_allowed: Option<u64>,
 }
 
 /// The number and total size of the messages that one send or batch of writes pushes.
@@ -211,10 +214,7 @@ impl Queues {
             return Err(Code::TopicUnknown);
         }
 
-        let count = pushed.count as u64;
-        if namespace.messages + count > quota.messages_max
-            || namespace.bytes + pushed.bytes > quota.bytes_max
-        {
+        if namespace.lacks_room_for(pushed.count as u64, pushed.bytes) {
             return Err(target.when_full(Code::NamespaceFull));
         }
         Ok(())
@@ -345,6 +345,11 @@ impl Queues {
                 row.quota = quota;
                 row.setter = next_setter(row.setter);
             }
+            (Ok(at), None) if self.quotas[at].has_allowance() => {
+                let row = &mut self.quotas[at];
+                row.quota = Quota::NONE;
+                row.setter = Setter::NOBODY;
+            }
             (Ok(at), None) => {
                 self.quotas.remove(at);
                 self.recount_quotas();
@@ -356,9 +361,9 @@ impl Queues {
                     return Err(Code::StateFull);
                 }
 
-                let name = request.namespace.into();
                 let setter = next_setter(Setter::NOBODY);
-                self.quotas.insert(at, QuotaRow { name, quota, setter, messages: 0, bytes: 0 });
+                self.quotas
+                    .insert(at, QuotaRow { quota, setter, ..QuotaRow::new(request.namespace) });
                 self.recount_quotas();
             }
             (Err(_), None) => {}
@@ -368,8 +373,8 @@ impl Queues {
 
     /// Recomputes each queue's quota index and each quota's usage, after a quota was added or
     /// removed.
-    fn recount_quotas(&mut self) {
-        assert!(self.quotas.len() <= NAMESPACES_MAX, "quotas are few");
+    pub(super) fn recount_quotas(&mut self) {
+        assert!(self.quotas.len() <= NAMESPACE_ROWS_MAX, "quotas are few");
 
         for row in &mut self.quotas {
             row.messages = 0;

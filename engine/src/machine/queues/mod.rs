@@ -37,6 +37,7 @@
 
 mod by_id;
 mod messages;
+mod allowances;
 pub(super) mod bodies;
 mod produce;
 pub(super) mod delivery;

@@ -4,9 +4,12 @@
 use super::NO_POLICY;
 use super::capacity::{HANDLE_BYTES, MEMO_BYTES, SCHEDULE_BYTES};
 use super::{Queue, Queues};
-use crate::limits::{NAMESPACES_MAX, SCHEDULES_MAX, SHARD_PARTITIONS_MAX, TOPIC_CHANGES_MAX};
+use crate::budget::{QUEUE_DISK, QUEUE_MEMORY};
+use crate::limits::{
+    NAMESPACES_MAX, SCHEDULES_MAX, SHARD_PARTITIONS_MAX, SHARE_SLOTS_MAX, TOPIC_CHANGES_MAX,
+};
 use crate::machine::sessions::QueueId;
-use crate::machine::tenancy::{SharedTable, Tally};
+use crate::machine::tenancy::{QueueCount, SharedTable, Tally};
 use crate::share::Fill;
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
 use wire::command::QueueOp;
@@ -19,6 +22,11 @@ use wire::queues::{PolicyAction, SubQueue, SubscriptionAction};
 /// The permissions with which a tenant can increase a queue's usage.
 const VERBS_THAT_ADD_USAGE: Verbs =
     Verbs::of(&[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage]);
+
+/// True if a queue counts for the tenant with `rights`. Without a tenant, every queue counts.
+fn is_counted(rights: Option<&Rights>, name: &[u8]) -> bool {
+    rights.is_none_or(|it| it.allows(VERBS_THAT_ADD_USAGE, name))
+}
 
 impl Queue {
     /// False for each of a partition's three sub-queues.
@@ -68,9 +76,6 @@ impl Queues {
             SharedTable::Queues => sum_own_queues(|it| u64::from(it.is_plain())),
             // A partition has three rows, its sub-queues. Count it once, at the live one.
             SharedTable::Partitions => sum_own_queues(|it| u64::from(it.is_live_sub_queue())),
-            SharedTable::QueueMemory | SharedTable::QueueDisk => {
-                self.count_bytes(table, tally, is_own)
-            }
             SharedTable::TopicChanges => {
                 Tally::complete(self.changes.keys().filter(|it| is_own(it)).count() as u64)
             }
@@ -84,36 +89,43 @@ impl Queues {
                     self.quotas.iter().map(|it| Need { verbs, scope: Scope::Namespace(&it.name) });
                 Tally::complete(needs.filter(|need| rights.meets(*need)).count() as u64)
             }
-            _ => unreachable!("{table:?} is not about queues"),
+            _ => unreachable!("{table:?} is no table of the queues' rows"),
         }
     }
 
-    /// Continues a count of the memory or disk space of the queues whose names are `counted`.
+    /// See [`Machine::count_queues`](crate::machine::Machine::count_queues).
     pub(in crate::machine) fn count_bytes(
         &self,
-        table: SharedTable,
-        tally: Tally,
-        counted: impl Fn(&[u8]) -> bool,
-    ) -> Tally {
-        tally.step_with_droppable(self.queues.slots(), |slot| {
-            let row = self.queues.get(QueueId(slot)).filter(|it| counted(&it.name))?;
-            let size =
-                if table == SharedTable::QueueMemory { row.memory } else { row.counts.bytes };
-            Some((size, self.droppable_size(row, size)))
-        })
+        mut count: QueueCount,
+        rights: Option<&Rights>,
+    ) -> QueueCount {
+        let end = self.queues.slots().min(count.slots + SHARE_SLOTS_MAX);
+        for slot in count.slots..end {
+            let row = self.queues.get(QueueId(slot));
+            let Some(row) = row.filter(|it| is_counted(rights, &it.name)) else { continue };
+
+            for (resource, size) in [(QUEUE_MEMORY, row.memory), (QUEUE_DISK, row.counts.bytes)] {
+                let droppable = self.droppable_size(row, size);
+                count.used[resource] += size;
+                count.droppable[resource] += droppable;
+                count.most_droppable[resource] =
+                    count.most_droppable[resource].max((droppable, slot));
+            }
+        }
+        QueueCount { is_complete: end == self.queues.slots(), slots: end, ..count }
     }
 
     /// See [`Machine::most_droppable`](crate::machine::Machine::most_droppable).
     pub(in crate::machine) fn most_droppable(
         &self,
-        tally: Tally,
+        count: &QueueCount,
+        resource: usize,
         rights: Option<&Rights>,
     ) -> Option<&[u8]> {
         // The slot may have been reused since the count.
-        let (_, slot) = tally.most_droppable;
+        let (_, slot) = count.most_droppable[resource];
         let live = &self.queues[self.queues.get(QueueId(slot))?.sub_queue(SubQueue::Live)?];
-        let was_counted = rights.is_none_or(|it| it.allows(VERBS_THAT_ADD_USAGE, &live.name));
-        (was_counted && live.drops_oldest()).then_some(&live.name)
+        (is_counted(rights, &live.name) && live.drops_oldest()).then_some(&live.name)
     }
 
     /// Calls `add` with the amount by which a request would grow each shared table. The amount of

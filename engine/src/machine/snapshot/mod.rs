@@ -60,8 +60,8 @@ use super::codec::{
     Corrupt, Part, RowReader, VERSION_CLAIMS, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS,
     VERSION_HOLDS, VERSION_LENDING, VERSION_LEVELS, VERSION_LOCKS, VERSION_OLDEST, VERSION_OUTAGES,
     VERSION_OUTBOX, VERSION_OWNED, VERSION_PRINCIPALS, VERSION_REMOVALS, VERSION_RUNS,
-    VERSION_SPLITS, VERSION_SUBSCRIPTIONS, VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row,
-    end_row, put_bytes, put_count,
+    VERSION_SPLITS, VERSION_SUBSCRIPTIONS, VERSION_TOPICS, VERSION_TOTALS, VERSION_TRANSACTIONS,
+    begin_row, end_row, put_bytes, put_count,
 };
 use super::collections::slice::{Slice, SliceProgress};
 use super::queues::QueueTable;
@@ -331,5 +331,6 @@ fn version(level: Level) -> u32 {
         (Level::LENDING, VERSION_LENDING),
         (Level::LAYOUTS, VERSION_HOLDS),
         (Level::SUBSCRIPTIONS, VERSION_SUBSCRIPTIONS),
+        (Level::TOTALS, VERSION_TOTALS),
     ])
 }

@@ -12,7 +12,6 @@ use crate::budget::{CACHE, Demand, Grant, PerResource, RESOURCES, Report, scale}
 use crate::machine::codec::{Corrupt, RowReader};
 use alloc::vec::Vec;
 use wire::bytes::Put;
-use wire::command::Configure;
 
 /// The state that [grants](Grant) change.
 pub(in crate::machine) struct Allotment {
@@ -68,11 +67,9 @@ impl Machine {
         ]
     }
 
-    /// The bytes that a namespace's new policy would claim, if a cache of `limit` bytes lacks the
-    /// room for them. Otherwise 0.
-    pub fn lacks_claim(&self, change: &Configure<'_>, limit: u64) -> u64 {
-        let reserves = self.rules().reserved_budgets;
-        if reserves { self.cache.lacks_claim(change.namespace, change.policy, limit) } else { 0 }
+    /// The number of times that the shard's limits have changed.
+    pub fn budget_version(&self) -> u64 {
+        self.allotment.version
     }
 
     /// The report for the meta shard's leader, or `None` while the shard accepts no grant.
@@ -104,11 +101,15 @@ impl Machine {
         let floors = self.demands([0; 3]).map(|it| it.floor.min(it.limit));
         self.allotment.term = grant.term;
         self.set_limits(RESOURCES.map(|it| grant.limits[it].max(floors[it])));
+        if self.rules().totals {
+            self.set_allowances(&grant.allowances);
+        }
     }
 
     /// Ends a split, during which both halves had the parent's limits. Each keeps half of them, or
     /// as much as its data needs.
     pub(super) fn end_split(&mut self) {
+        self.halve_allowances();
         let mut demands = self.demands([0; 3]);
         self.enter(Phase::Serving);
         self.begin_compaction();
@@ -156,9 +157,10 @@ impl Machine {
         self.queues.shortage = shortage;
     }
 
-    /// True if a write of this key may add data that cannot be evicted.
-    pub fn may_pin(&self, key: &[u8]) -> bool {
-        self.cache.may_pin(key)
+    /// Applies an [`AT_SHARE`](crate::entry::kind::AT_SHARE) entry.
+    pub(in crate::machine) fn set_at_share(&mut self, payload: &[u8]) {
+        let of_nodes = self.shortage().without(Shortage::SHARE);
+        self.set_shortage(if payload == [1] { of_nodes | Shortage::SHARE } else { of_nodes });
     }
 
     /// For each resource and for [`SHARE_OF_CACHE`](crate::budget::SHARE_OF_CACHE): the limit below

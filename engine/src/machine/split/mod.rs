@@ -369,6 +369,7 @@ impl Machine {
 
         self.split = SplitState::default();
         self.allotment.on_restored();
+        self.lift_allowances();
         self.set_shortage(Shortage::NONE);
         self.enter(Phase::Serving);
         assert!(self.registry.range().is_none(), "a restored shard owns all that it has");

@@ -53,6 +53,8 @@ pub enum ShareLimit {
     /// An ordinary principal. It is restricted to its share of each resource, and must respect
     /// limits that others have set.
     Restricted,
+    /// Like `Restricted`, for one write that may claim no more of the cache.
+    Reached,
     /// An administrator, or a client without a credential.
     Unrestricted,
 }

@@ -12,8 +12,8 @@
 //!   applied entry or a confirmed read.
 //! - A leader that is deposed answers every caller that still waits.
 
+mod admission;
 pub(super) mod base;
-mod borrowing;
 mod cache;
 mod lingering;
 mod locks;
@@ -22,7 +22,6 @@ mod pressure;
 mod principals;
 mod queues;
 mod reads;
-mod reserving;
 mod runs;
 mod services;
 mod shares;
@@ -36,10 +35,10 @@ use super::replica::status::Counters;
 use super::step::Step;
 use crate::machine::Completion;
 use crate::time::Time;
+use admission::Admission;
 use alloc::vec::Vec;
 use base::Base;
 use base::stage::Awaited;
-use borrowing::Borrowing;
 use outbox::Outbox;
 use principals::Principals;
 use runs::Run;
@@ -53,7 +52,7 @@ pub(super) struct Leader {
     pub outbox: Outbox,
     pub watches: Watches,
     pub services: Services,
-    pub borrowing: Borrowing,
+    pub admission: Admission,
     principals: Principals,
     shares: Shares,
     run: Run,
@@ -78,7 +77,7 @@ impl Leader {
             outbox: Outbox::default(),
             watches: Watches::new(replica.machine_config.secret),
             services: Services::new(replica, step.now, counters),
-            borrowing: Borrowing::new(),
+            admission: Admission::new(),
             principals: Principals::new(replica),
             shares: Shares::default(),
             run: Run::NONE,
@@ -110,11 +109,12 @@ impl Leader {
             self.propose_staged(replica, step, awaited);
         }
 
-        // Propose the writes that waited for a loan from other shards, if that wait is over.
-        if self.borrowing.wake_at <= step.now {
-            let is_released = self.borrowing.on_timer(replica, step);
+        // Decide on the writes that waited for room, if that wait is over.
+        if self.admission.wake_at <= step.now {
+            let is_released = self.admission.on_timer(&mut self.base.with(replica), step);
             if is_released {
                 self.propose_staged(replica, step, Awaited::Loan);
+                self.admission.on_wait_ended(&mut self.base.with(replica), step);
             }
         }
 
@@ -144,7 +144,7 @@ impl Leader {
     pub fn on_batch_applied(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         self.base.with(replica).review_outage(step);
         self.services.on_batch_applied(replica);
-        self.borrowing.on_batch_applied(replica, step);
+        self.admission.on_batch_applied(&mut self.base.with(replica), step);
     }
 
     /// Serves watches and reads from the applied state, and runs the services' periodic work.
@@ -173,7 +173,7 @@ impl Leader {
     /// Returns the time at which the leader's next timer is due.
     #[inline]
     pub fn wake_at(&self, replica: &Replica) -> Time {
-        let at = self.base.wake_at(replica).min(self.watches.wake_at()).min(self.borrowing.wake_at);
+        let at = self.base.wake_at(replica).min(self.watches.wake_at()).min(self.admission.wake_at);
         at.min(self.outbox.wake_at())
             .min(self.services.wake_at(replica))
             .min(self.lingering_ends_at)

@@ -89,11 +89,6 @@ impl Services {
             || self.near_caches.awaits_invalidation(cx, step, proposal, command)
     }
 
-    /// Has a subscription's partition drop some of its messages soon.
-    pub fn ask_to_give_way(&mut self, replica: &Replica, partition: &[u8]) {
-        self.queues.duties.crowding.ask_to_give_way(replica, partition);
-    }
-
     /// Like `intercepts`, but for a staged write whose wait for `awaited` has just ended.
     pub fn intercepts_again(
         &mut self,

@@ -13,8 +13,8 @@
 //! refuse stays in force. So if a count takes N steps, the tenant can exceed its share by N writes.
 //! It can never use the part of the table that is reserved for administrators.
 //!
-//! If subscriptions that drop their oldest messages hold enough of a tenant's usage, the largest
-//! gives way, so that the retry of a refused write passes.
+//! Shards lend memory and disk space to each other, so the shares of those span all shards, and are
+//! part of [`admission`](super::admission).
 
 use crate::ids::Index;
 use crate::machine::{Holder, Machine, SharedTable, Tally};
@@ -74,8 +74,6 @@ struct Account {
     /// While the tenant is at its share: the time until which its writes are refused without
     /// counting its rows again. It stays set after that time, until a new count completes.
     refused_until: Option<Time>,
-    /// True if the last count has refused a write for which dropping messages would make room.
-    fits_after_dropping: bool,
 }
 
 impl Shares {
@@ -102,20 +100,6 @@ impl Shares {
             self.tables[table as usize].reserved -= amount;
         }
         if replica.state.machine().adds_nothing(write.command) { Ok(()) } else { Err(full_table) }
-    }
-
-    /// Returns the name of a subscription's partition that should drop messages, after `table` had
-    /// no room for a tenant's write. Each count yields one at most.
-    #[cold]
-    pub fn take_subscription_to_drop<'a>(
-        &mut self,
-        machine: &'a Machine,
-        holder: Holder<'_>,
-        table: SharedTable,
-    ) -> Option<&'a [u8]> {
-        let account = self.tables[table as usize].tenants.get_mut(&holder.principal)?;
-        let fits_after_dropping = core::mem::take(&mut account.fits_after_dropping);
-        machine.most_droppable(account.tally, Some(holder.rights)).filter(|_| fits_after_dropping)
     }
 
     /// Releases the space that applied writes had reserved, because the tables now include it.
@@ -150,7 +134,8 @@ impl Shares {
         // `growth` reports every table and cannot be stopped, so skip the tables after an error.
         let mut result = Ok(());
         machine.growth(write.holder.principal, write.command, &mut |table, amount| {
-            if amount > 0 && result.is_ok() {
+            let is_lent = matches!(table, SharedTable::QueueMemory | SharedTable::QueueDisk);
+            if amount > 0 && !is_lent && result.is_ok() {
                 let wanted = Reservation { index: write_index, table, amount };
                 result = self.reserve_if_within_share(now, machine, write, wanted, fill_of(table));
             }
@@ -244,7 +229,6 @@ impl Account {
             used_before: demand.applied.used,
             added: demand.reserved,
             refused_until: None,
-            fits_after_dropping: false,
         }
     }
 
@@ -314,13 +298,6 @@ impl Account {
         if self.tally.is_complete {
             let until = now + REFUSAL_PER_STEP * self.tally.full_steps();
             self.refused_until = (!self.has_room_for(demand)).then_some(until);
-
-            let Tally { own, droppable, .. } = self.tally;
-            let used = demand.applied.used.saturating_sub(droppable);
-            let after_dropping = Demand { applied: Fill { used, ..demand.applied }, ..demand };
-            self.fits_after_dropping = self.refused_until.is_some()
-                && droppable > 0
-                && after_dropping.fits_with(own - droppable);
         }
     }
 }

@@ -2,20 +2,20 @@
 //! applied.
 
 use super::Leader;
+use super::admission::Verdict;
 use super::base::deferred::Wanted;
 use super::base::stage::{Awaited, Proposal};
 use super::principals::Refusal;
 use super::shares::Write;
-use crate::budget::node::Shortage;
+use crate::entry::kind;
 use crate::ids::Index;
 use crate::machine::{Applied, Completion, Holder, Outcome, SharedTable, Wake};
-use crate::shard::clients::access::ShareLimit;
+use crate::shard::clients::access::{Sender, ShareLimit};
 use crate::shard::clients::caller::{CallId, Caller};
 use crate::shard::clients::responder::Hint;
 use crate::shard::clients::timings::Timings;
 use crate::shard::replica::Replica;
-use crate::shard::replica::state::State;
-use crate::shard::step::{Shared, Step};
+use crate::shard::step::Step;
 use crate::share::Fill;
 use wire::Code;
 use wire::auth::rules::TOPIC_SUBSCRIBED;
@@ -70,12 +70,12 @@ impl Leader {
             return step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
 
-        // The write may have to wait for a loan from other shards, or for a service. Whichever
-        // of them stages or refuses the write is responsible for its reply.
-        let is_delayed =
-            self.borrowing.delays(&mut self.base.with(replica), step, proposal, command);
-        if is_delayed {
-            return;
+        // The write may have to wait for room, or for a service. Whichever of them stages or refuses
+        // the write is responsible for its reply.
+        match self.admission.admit(&mut self.base.with(replica), step, proposal, command) {
+            Verdict::Admitted => {}
+            Verdict::AtShare => return self.on_write_at_share(replica, step, proposal, command),
+            Verdict::Intercepted => return,
         }
         let is_intercepted =
             self.services.intercepts(&mut self.base.with(replica), step, proposal, command);
@@ -89,12 +89,42 @@ impl Leader {
 
         // A proposed write is answered when its entry is applied.
         let is_proposed = self.propose(replica, step, proposal, command);
-        if is_proposed {
+        if !is_proposed {
+            self.on_unproposed(replica, step, proposal);
+        }
+    }
+
+    /// Continues with an admitted write whose tenant has used its share of the cache.
+    #[cold]
+    fn on_write_at_share(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) {
+        let proposal = &at_share(proposal);
+        let is_intercepted =
+            self.services.intercepts(&mut self.base.with(replica), step, proposal, command);
+        if is_intercepted {
             return;
         }
 
-        // The proposal was refused. A leadership transfer is worth waiting for. After any other
-        // cause, such as a full WAL, the client must retry.
+        let is_proposed = self.propose_at_share(replica, step, proposal, command);
+        if !is_proposed {
+            self.on_unproposed(replica, step, proposal);
+        }
+    }
+
+    /// Handles a refused proposal. A leadership transfer is worth waiting for. After any other
+    /// cause, such as a full WAL, the client must retry.
+    #[cold]
+    fn on_unproposed(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+    ) {
         if replica.raft.is_transferring() {
             return self.base.with(replica).hold_back(step, Awaited::Transfer, proposal);
         }
@@ -168,19 +198,36 @@ impl Leader {
         if opens_gateway_session(step, proposal, command) {
             return Ok(());
         }
+        self.admission.charge_tenant(proposal);
 
         let rights = &step.shared.conns.tenant_of(proposal.caller.conn).rights;
         let holder = Holder { principal: proposal.sender.principal, rights };
         let fill_of = |table| attainable_fill(replica, step, table);
-        let admitted = self.shares.admit(step.now, replica, &Write { holder, command }, fill_of);
+        self.shares.admit(step.now, replica, &Write { holder, command }, fill_of)
+    }
 
-        if let Err(table) = admitted
-            && let Some(name) =
-                self.shares.take_subscription_to_drop(replica.state.machine(), holder, table)
-        {
-            self.services.ask_to_give_way(replica, name);
+    /// Proposes a write between two [`AT_SHARE`](kind::AT_SHARE) entries, so that the state machine
+    /// refuses only the parts of it that claim more of the cache.
+    #[cold]
+    fn propose_at_share(
+        &mut self,
+        replica: &mut Replica,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) -> bool {
+        // The leader's own entries have a reserve, so the last one fits if the write does.
+        if !step.has_room(proposal.body.len()) {
+            return false;
         }
-        admitted
+        let opened = self.base.with(replica).propose_own(step, kind::AT_SHARE, &[1]);
+        if opened.is_none() {
+            return false;
+        }
+
+        let is_proposed = self.propose(replica, step, proposal, command);
+        self.base.with(replica).propose_own(step, kind::AT_SHARE, &[0]);
+        is_proposed
     }
 
     /// Proposes a write. Returns false, without replying to the client, if the WAL has no room or
@@ -254,8 +301,18 @@ impl Leader {
                 continue;
             }
 
-            // The write may have to wait again, for a leadership transfer or for a service.
             let cx = &mut self.base.with(replica);
+            let verdict = match awaited {
+                Awaited::Loan => self.admission.admit_after_wait(cx, step, proposal, command),
+                _ => Verdict::Admitted,
+            };
+            let proposal = match verdict {
+                Verdict::Admitted => proposal,
+                Verdict::AtShare => &at_share(proposal),
+                Verdict::Intercepted => continue,
+            };
+
+            // The write may have to wait again, for a leadership transfer or for a service.
             if cx.replica.raft.is_transferring() {
                 cx.hold_back(step, Awaited::Transfer, proposal);
                 continue;
@@ -268,7 +325,9 @@ impl Leader {
 
             // Once one write is refused for lack of room, refuse all later ones so that none
             // overtakes it.
-            if has_room {
+            if has_room && proposal.sender.share_limit == ShareLimit::Reached {
+                has_room = self.propose_at_share(replica, step, proposal, command);
+            } else if has_room {
                 has_room = self.propose(replica, step, proposal, command);
             }
             if !has_room {
@@ -329,6 +388,12 @@ impl Leader {
             Applied::Done(Outcome::Done { token }) => {
                 step.responder().done(caller, token, replica.applied)
             }
+            Applied::Done(Outcome::Refused { code, detail: None }) if is_for_lack_of_room(code) => {
+                match self.admission.explain(replica, step, (caller, call), code) {
+                    Some(text) => step.responder().explain(caller, code, &text),
+                    None => step.responder().error(caller, code, Hint::NONE),
+                }
+            }
             Applied::Done(outcome) => self.answer(replica, step, caller, outcome),
             Applied::Waiting => {
                 // A retry replaces the earlier request, which gets no reply.
@@ -353,12 +418,6 @@ impl Leader {
         let messages = match outcome {
             // These outcomes have no message bodies, so they are answered at once.
             Outcome::Done { token } => return responder.done(caller, token, replica.applied),
-            Outcome::Refused {
-                code: code @ (Code::StateFull | Code::QueueMemory | Code::QueueDisk),
-                detail: None,
-            } => {
-                return refuse_as_full(replica, step, caller, code);
-            }
             Outcome::Refused { code, detail: None } => {
                 // Suggest a quick retry after `Busy`. The request conflicted with an operation that
                 // the state machine finishes within a few more entries.
@@ -403,21 +462,13 @@ fn attainable_fill(replica: &Replica, step: &Step<'_>, table: SharedTable) -> Fi
 }
 
 /// The capacity that a table can really have. It is at most what this node's memory holds, so that
-/// one tenant cannot cause a shortage for all. It includes budget that the shard has lent, which a
-/// write must be able to recall.
+/// one tenant cannot cause a shortage for all.
 fn attainable(step: &Step<'_>, table: SharedTable, fill: Fill) -> Fill {
     let room = &step.shared.rooms.own;
-    let share = step.shared.queue_share;
     let used = match table {
         SharedTable::Locks | SharedTable::Grants => room.used.locks,
         SharedTable::RecentSessions => room.used.sessions,
         SharedTable::Records => room.used.records,
-        SharedTable::QueueMemory => {
-            return Fill { capacity: fill.capacity.max(share.rows_bytes), ..fill };
-        }
-        SharedTable::QueueDisk => {
-            return Fill { capacity: fill.capacity.max(share.disk_bytes), ..fill };
-        }
         _ => return fill,
     };
 
@@ -425,19 +476,15 @@ fn attainable(step: &Step<'_>, table: SharedTable, fill: Fill) -> Fill {
     Fill { capacity: fill.capacity.min(fill.used + rows), ..fill }
 }
 
-/// Sends a refusal for lack of room. During a shortage, its text names the node and the budget.
-#[cold]
-fn refuse_as_full(replica: &Replica, step: &mut Step<'_>, caller: Caller, code: Code) {
-    let shortage =
-        if let State::Data(it) = &replica.state { it.shortage() } else { Shortage::NONE };
-    if shortage == Shortage::NONE || (code != Code::StateFull && !shortage.has(Shortage::DATA)) {
-        return step.responder().error(caller, code, Hint::NONE);
-    }
+fn is_for_lack_of_room(code: Code) -> bool {
+    use Code::*;
+    matches!(code, StateFull | QueueMemory | QueueDisk | NamespaceFull | OverBudget | BudgetUnfit)
+}
 
-    let Shared { fitness, rooms, .. } = &*step.shared;
-    let node = replica.storing_nodes(fitness).find(|node| rooms.shortage(*node) == shortage);
-    let name = node.map_or("a node of this shard".into(), |node| alloc::format!("node {node}"));
-    step.responder().explain(caller, code, &shortage.explain(&name));
+/// Marks the write of a tenant that has used its share of the cache.
+fn at_share<'a>(proposal: &Proposal<'a>) -> Proposal<'a> {
+    let sender = Sender { share_limit: ShareLimit::Reached, ..proposal.sender };
+    Proposal { sender, ..*proposal }
 }
 
 /// Refuses to widen a subscription's filter for a caller who may not create subscriptions. Returns

@@ -3,10 +3,12 @@
 //! - A shard never lends what it cannot evict, and no write takes that past the shard's limit. Only
 //!   adding a TTL may.
 //! - No increase takes the sum of the committed limits past the cluster's budget.
+//! - Nor does one take the sum of a namespace's allowances past its total.
 
 use super::Checker;
 use crate::model::Model;
 use crate::{Coverage, KnownFault};
+use engine::budget::accounts::Limits;
 use engine::budget::{CACHE, PerResource, QUEUE_DISK, RESOURCES, Report};
 use engine::entry::{Entry, kind};
 use engine::time::Time;
@@ -50,7 +52,7 @@ pub(crate) struct BudgetChecker {
     budget: u64,
     /// True if every node has a replica of every shard. The budget for message bodies is that of
     /// each node, so otherwise the shards may together have more.
-    is_fully_replicated: bool,
+    pub is_fully_replicated: bool,
     /// The newest committed limits of each shard.
     reports: BTreeMap<u32, Report>,
     /// The number of splits since each shard last accepted a grant.
@@ -60,6 +62,12 @@ pub(crate) struct BudgetChecker {
     unplanned: BTreeMap<u32, PerResource<u64>>,
     /// The claims of each shard after its last entry.
     claims: BTreeMap<u32, Claims>,
+    /// The highest total that each namespace may have.
+    pub totals: Limits,
+    /// The newest committed allowances of each shard.
+    allowances: BTreeMap<u32, Limits>,
+    /// True once a shard has split while it had an allowance, which both halves may then keep.
+    has_split_allowance: bool,
     pub cells: Coverage,
     pub known_faults: BTreeSet<KnownFault>,
 }
@@ -140,6 +148,25 @@ impl BudgetChecker {
         }
     }
 
+    /// Checks the allowances that an entry has raised in a shard.
+    fn check_allowances(&mut self, model: &Model) -> Result<(), String> {
+        let balances = model.shadow().balances().into_iter();
+        let after: Limits =
+            balances.filter_map(|(account, it)| Some((account, it.limit()?))).collect();
+        let before = self.allowances.insert(model.range.shard, after.clone()).unwrap_or_default();
+
+        for (account, allowance) in after.iter().filter(|_| !self.has_split_allowance) {
+            let has_risen = before.get(account).is_some_and(|before| allowance > before);
+            let all = Vec::from_iter(self.allowances.values().filter_map(|it| it.get(account)));
+            let sum: u64 = all.iter().copied().sum();
+            hold!(
+                !has_risen || sum <= self.totals[account],
+                "the total of {account:?} was lent twice: {all:?}"
+            );
+        }
+        Ok(())
+    }
+
     /// Each half of a split may keep up to its parent's whole limit, while a grant still arrives
     /// that was planned without the split. So a half that has accepted no grant yet counts with
     /// half of its limit.
@@ -172,6 +199,9 @@ impl Checker for BudgetChecker {
             return Ok(());
         }
 
+        if entry.header.kind == kind::BUDGET {
+            self.check_allowances(model)?;
+        }
         for resource in [CACHE, QUEUE_DISK] {
             self.check_change(excuses, resource, &before, &report)?;
             let is_bounded = resource == CACHE || self.is_fully_replicated;
@@ -189,5 +219,9 @@ impl Checker for BudgetChecker {
 
     fn on_split(&mut self, parent: u32, _: Layout) {
         *self.splits.entry(parent).or_default() += 1;
+        if self.allowances.get(&parent).is_some_and(|it| !it.is_empty()) {
+            self.has_split_allowance = true;
+            self.cells.add("tight", "a total across a split");
+        }
     }
 }

@@ -18,6 +18,7 @@ pub(crate) mod history;
 pub(crate) mod invariants;
 pub(crate) mod linearizability;
 pub(crate) mod outbox;
+pub(crate) mod refusals;
 mod runs;
 mod shadows;
 pub(crate) mod specs;

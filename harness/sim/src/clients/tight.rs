@@ -4,7 +4,6 @@
 //! effect, and a removal that was refused.
 
 use super::sends::encode;
-use crate::workload::names::{TIGHT, TIGHT_PINNED};
 use std::ops::Range;
 use wire::Header;
 use wire::layout::Layout;
@@ -24,7 +23,7 @@ const FOREVER_MS: u32 = 600_000;
 /// The id of the first worker's session is this byte, repeated.
 const FIRST_SESSION: u8 = 0x70;
 /// The same for the sessions of their administrators.
-const FIRST_ADMINISTRATOR_SESSION: u8 = 0x78;
+const FIRST_ADMINISTRATOR_SESSION: u8 = 0x80;
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 const RESEND_AFTER: Duration = Duration::from_millis(300);
 
@@ -84,6 +83,12 @@ pub(crate) struct Worker {
     /// The number of items at which the worker turns back, if it was not refused before.
     pub items_max: usize,
     pub calls: u64,
+    pub namespace: &'static str,
+    /// The error of the last write that was refused for lack of room, until it is taken.
+    pub refusal: Option<Code>,
+    /// True if the worker gives a write up when its tenant has used its share. That is safe only
+    /// while no attempt can be late.
+    pub heeds_share: bool,
     /// The id of the first attempt of the current call, and of the last attempt so far.
     attempts: Range<u64>,
     prefix: String,
@@ -95,8 +100,7 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    pub fn new(id: u8, service: Service, seed: u64) -> Worker {
-        let namespace = if service == Service::Pinned { TIGHT_PINNED } else { TIGHT };
+    pub fn new(id: u8, service: Service, namespace: &'static str, seed: u64) -> Worker {
         let prefix = format!("{namespace}/{{{seed:x}}}");
         let rng = Random::new(seed);
         let (items, action, aim) = (VecDeque::new(), Some(Action::Open), Aim::Rest);
@@ -106,6 +110,9 @@ impl Worker {
             aim,
             items_max: 0,
             calls: 1,
+            namespace,
+            refusal: None,
+            heeds_share: false,
             attempts: 1..1,
             prefix,
             items,
@@ -143,7 +150,9 @@ impl Worker {
 
         let error = Error::decode(body).ok().filter(|_| header.kind == Error::KIND);
         let code = error.and_then(|it| Code::from_number(it.code));
-        if matches!(
+        let is_at_share = self.heeds_share
+            && error.is_some_and(|it| it.text.starts_with(b"this principal has used its share"));
+        let is_retried = matches!(
             code,
             Some(
                 Code::NotLeader
@@ -153,7 +162,8 @@ impl Worker {
                     | Code::LevelTooLow
                     | Code::UnknownKind
             )
-        ) {
+        );
+        if is_retried && !(is_at_share && code == Some(Code::Busy)) {
             self.send_at = now + RETRY_AFTER;
             return Ok(());
         }
@@ -228,7 +238,17 @@ impl Worker {
                 self.added += 1;
             }
             // Keep pressing for a while, so that a limit is tested under faults.
-            (Action::Add(_), Some(Code::StateFull | Code::QueueMemory | Code::QueueDisk)) => {
+            (
+                Action::Add(_),
+                Some(
+                    Code::StateFull
+                    | Code::QueueMemory
+                    | Code::QueueDisk
+                    | Code::NamespaceFull
+                    | Code::Busy,
+                ),
+            ) => {
+                self.refusal = code;
                 if self.aim == Aim::Fill || self.rng.u32(..20) == 0 {
                     self.turn_back();
                 }
@@ -269,7 +289,7 @@ impl Worker {
                 SessionOpen { session, ttl_ms: FOREVER_MS }.into()
             }
             (Action::Pin, _) => {
-                Policy::DEFAULT.request_with(OnFull::Refuse, call, TIGHT_PINNED.as_bytes()).into()
+                Policy::DEFAULT.request_with(OnFull::Refuse, call, self.namespace.as_bytes()).into()
             }
             (Action::Pop(_), _) => {
                 QueuePop { call, wait_ms: 0, visibility_ms: FOREVER_MS, name }.into()

@@ -173,6 +173,7 @@ impl Nodes {
             segment_bytes: SEGMENT_BYTES as u64,
             segments_max: 64,
             cache_bytes_max: 64 << 20,
+            has_default_cache: false,
             queue_budget: QueueBudget::AMPLE,
             log_bytes: u64::MAX,
             segments_ceiling: None,

@@ -90,6 +90,9 @@ impl Model {
 
     pub(super) fn take_budget(&mut self, payload: &[u8]) {
         let grant = Grant::decode(payload).expect("a leader made it");
+        if !grant.allowances.is_empty() {
+            self.share_room();
+        }
         if grant.after == self.loan.version
             && grant.term >= self.loan.term
             && !self.growth.is_splitting

@@ -71,6 +71,11 @@ impl Model {
         }
     }
 
+    /// Notes that another feature's namespace may have reserved room in the cache.
+    pub(super) fn share_room(&mut self) {
+        self.sharing.is_room_shared = true;
+    }
+
     /// True if the model cannot compute the room in the shard's cache.
     pub fn is_room_shared(&self) -> bool {
         self.sharing.is_room_shared

@@ -195,6 +195,7 @@ const GATEWAYS: &[(&str, &[&str])] = &[
 const TIGHT: &[(&str, &[&str])] = &[
     ("tight", &["a shortage of disk", "a shortage of memory", "locks that stop growing"]),
     ("tight", &["a loan across a split", "a loan across a change of leader", "a paused split"]),
+    ("tight", &["a tenant at its share", "a namespace at its total", "a total across a split"]),
     (
         "tight",
         &[

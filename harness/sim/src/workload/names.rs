@@ -12,6 +12,13 @@ pub(crate) const GATEWAYS: &str = "http";
 pub(crate) const TIGHT: &str = "tight";
 /// The namespace in which the workers of a tight run forbid eviction.
 pub(crate) const TIGHT_PINNED: &str = "tight-pinned";
+/// The principal that takes all the room that it can at the end of a tight run, in the two
+/// namespaces above.
+pub(crate) const HOG: &str = "hog";
+/// The principal that must be served beside the hog, and its namespace for messages.
+pub(crate) const BYSTANDER: &str = "bystander";
+/// The bystander's namespace for keys that never evict.
+pub(crate) const BYSTANDER_PINNED: &str = "bystander-pinned";
 
 /// Returns the namespaces of a feature's clients. They are also the rights of those clients when
 /// they are a tenant.
@@ -25,7 +32,7 @@ pub(crate) fn namespaces(feature: Feature) -> &'static [&'static str] {
         Feature::Gateways => &[GATEWAYS],
         Feature::Auth => &[TENANTS[0], TENANTS[1], TENANTS[2], TENANTS[3], SCRIPTS],
         Feature::Redis => &["redis7"],
-        Feature::Tight => &[TIGHT, TIGHT_PINNED],
+        Feature::Tight => &[TIGHT, TIGHT_PINNED, BYSTANDER, BYSTANDER_PINNED],
         Feature::NearCaches | Feature::Subscriptions | Feature::Splits | Feature::Upgrades => &[],
     }
 }

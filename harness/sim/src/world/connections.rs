@@ -73,13 +73,13 @@ impl World {
     }
 
     /// The input with which a connection begins. A tenant's has the credential of its feature's
-    /// principal.
+    /// principal, unless it has one of its own.
     fn opening(&self, conn: ConnId) -> Incoming {
         let Some(sender) = self.sender_of(conn.index).filter(|sender| sender.is_tenant) else {
             return Incoming::Opened(conn);
         };
-        let credential =
-            Credential::Named { name: sender.feature.name().into(), expires_unix_ms: u64::MAX };
+        let name = super::workloads::own_principal(conn.index).unwrap_or(sender.feature.name());
+        let credential = Credential::Named { name: name.into(), expires_unix_ms: u64::MAX };
         Incoming::OpenedAs { conn, request: HELLO, credential }
     }
 

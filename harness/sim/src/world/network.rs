@@ -10,7 +10,7 @@ use crate::layout::EngineId;
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 use wire::limits::PEER_FRAME_BYTES_MAX;
-use wire::peer::{BudgetGrant, BudgetReport, Fragment, Probe};
+use wire::peer::{BudgetGrant, BudgetReport, BudgetStatement, Fragment, Probe};
 
 /// During the fault phase, one in this many probes and budget messages is delayed, so that later
 /// frames overtake it.
@@ -51,8 +51,10 @@ impl World {
         self.invariants.on_frame(from, to.node, &frame)?;
 
         let kind = frame.header.kind;
-        let may_be_late = [Probe::KIND, BudgetReport::KIND, BudgetGrant::KIND].contains(&kind)
-            && self.is_faulty();
+        let may_be_late =
+            [Probe::KIND, BudgetReport::KIND, BudgetGrant::KIND, BudgetStatement::KIND]
+                .contains(&kind)
+                && self.is_faulty();
         let copies = match self.network.u32(..100) {
             0 if self.is_faulty() => 0,
             x if x <= self.conditions.double_percent && self.is_faulty() => 2,

@@ -549,6 +549,7 @@ impl World {
             // A WAL that has grown keeps its size.
             segments_max: self.conditions.segments_max.max(self.slot(at).disk.segment_count()),
             cache_bytes_max: self.conditions.cache_bytes_max,
+            has_default_cache: false,
             queue_budget: self.paging.memory,
             log_bytes: u64::MAX,
             segments_ceiling: self.conditions.segments_ceiling,

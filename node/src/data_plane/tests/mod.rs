@@ -116,6 +116,7 @@ impl TestCluster {
             heartbeat: Duration::from_millis(30),
             level_max: Level::NEWEST,
             kinds: Kinds::REAL,
+            has_default_cache: false,
             queue_budget: engine::engine::QueueBudget::AMPLE,
             log_bytes: u64::MAX,
             segments_ceiling: None,

@@ -98,7 +98,7 @@ fn restore(machine: &Machine) -> Machine {
         Machine::restore(machine_config(cluster, cache_bytes_max, secret), &bytes).unwrap();
     restored.verify();
     restored.snapshot(&mut again);
-    assert_eq!((wire::bytes::u32_at(&bytes, 4), &bytes), (20, &again));
+    assert_eq!((wire::bytes::u32_at(&bytes, 4), &bytes), (21, &again));
     restored
 }
 

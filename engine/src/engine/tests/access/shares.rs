@@ -128,6 +128,11 @@ impl Site {
 
     fn shrink(&mut self, table: SharedTable, capacity: u64) {
         self.node.engine.shared.conns.access.small_table = Some((table, capacity));
+
+        // The leader notices the new capacity of these at its next report.
+        if matches!(table, QueueMemory | QueueDisk) {
+            self.node.pass(Duration::from_millis(1_100));
+        }
     }
 
     /// Ends the event loop iteration, and returns the number of requests refused because their
@@ -231,8 +236,9 @@ impl Site {
     fn sends(&mut self, client: Client, name: &[u8], count: usize) -> usize {
         let drafts = &bytes_of(&Draft::of(&[0; 1_000]));
         let mut attempt = || {
-            self.node.now = self.node.now + Duration::from_millis(20);
-            self.ask(client, QueueSend { call: CALL, version: 0, name, drafts }).code
+            self.send(client, QueueSend { call: CALL, version: 0, name, drafts });
+            self.node.pass(Duration::from_millis(20));
+            self.only_answer().code
         };
         let mut outcome = || (0..4).map(|_| attempt()).find(|code| *code != BUSY);
         (0..count).filter(|_| outcome() == Some(None)).count()

@@ -40,6 +40,8 @@ pub struct Cluster {
     engines: u32,
     shards: u32,
     cache_bytes_max: u64,
+    /// Changes the configuration of the node with this index.
+    adjust: fn(usize, &mut EngineConfig),
     starts: u64,
     running: BTreeMap<Place, Running>,
     files: BTreeMap<Place, Files>,
@@ -71,12 +73,33 @@ impl Cluster {
 
     /// Like [`Cluster::new`], with `cache_bytes_max` of cache for each shard.
     pub fn with_cache(nodes: usize, engines: u32, shards: u32, cache_bytes_max: u64) -> Cluster {
+        Cluster::boot(nodes, engines, shards, cache_bytes_max, |_, _| {})
+    }
+
+    /// Like [`Cluster::new`], where `adjust` changes the configuration of each node.
+    pub fn adjusted(
+        nodes: usize,
+        engines: u32,
+        shards: u32,
+        adjust: fn(usize, &mut EngineConfig),
+    ) -> Cluster {
+        Cluster::boot(nodes, engines, shards, trio::config_of_node(1).cache_bytes_max, adjust)
+    }
+
+    fn boot(
+        nodes: usize,
+        engines: u32,
+        shards: u32,
+        cache_bytes_max: u64,
+        adjust: fn(usize, &mut EngineConfig),
+    ) -> Cluster {
         let mut cluster = Cluster {
             now: Time(1_000_000_000),
             nodes,
             engines,
             shards,
             cache_bytes_max,
+            adjust,
             starts: 0,
             running: BTreeMap::new(),
             files: BTreeMap::new(),
@@ -106,6 +129,7 @@ impl Cluster {
     fn config(&self, (node, engine): Place) -> EngineConfig {
         let mut config = trio::config_of_node(node as u32 + 1);
         config.incarnation.0[0] += u8::from(self.wiped.contains(&node));
+        (self.adjust)(node, &mut config);
         EngineConfig {
             engine,
             engines: self.engines,

@@ -92,10 +92,7 @@ fn set_budget_in_lender(on_full: OnFull) -> Option<Code> {
     assert!(limit < share / 2, "the shard has kept {limit} of {share}");
 
     let budget = Policy { bytes_max: share / 2, ..Policy::DEFAULT }.request(call, b"shop");
-    let mut attempts =
-        (0..500).map(|_| ask(&mut cluster, 0, CacheConfigure::KIND, &|b| budget.encode(b)));
-    assert_eq!(attempts.next(), Some(Some(Code::Busy)));
-    attempts.find(|code| *code != Some(Code::Busy)).expect("the wait ends")
+    ask(&mut cluster, 0, CacheConfigure::KIND, &|b| budget.encode(b))
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod load;
 mod loans;
 mod memory;
 mod pages;
+mod totals;
 
 use super::*;
 use crate::machine::Phase;

@@ -4,7 +4,7 @@
 use super::{QueueTable, RUN_MARKER};
 use crate::machine::codec::{
     Corrupt, Part, RowReader, VERSION_CLAIMS, VERSION_OUTAGES, VERSION_SUBSCRIPTIONS,
-    VERSION_TOPICS,
+    VERSION_TOPICS, VERSION_TOTALS,
 };
 use crate::machine::collections::slab::NIL;
 use crate::machine::queues::bodies::BodyAt;
@@ -113,16 +113,19 @@ impl Queues {
 
         // The quotas fill the rest of the row. Their usage is counted as the messages are loaded.
         while from.left() > 0 {
-            self.quotas.push(QuotaRow {
-                name: from.bytes()?.into(),
-                quota: from.row()?,
-                setter: match from.version >= VERSION_CLAIMS {
-                    true => Setter(PrincipalId(from.u32()?)),
-                    false => Setter::OTHERS,
-                },
-                messages: 0,
-                bytes: 0,
-            });
+            let mut row = QuotaRow::new(from.bytes()?);
+            row.quota = from.row()?;
+            row.setter = match from.version >= VERSION_CLAIMS {
+                true => Setter(PrincipalId(from.u32()?)),
+                false => Setter::OTHERS,
+            };
+            if from.version >= VERSION_TOTALS {
+                for allowance in [&mut row.messages_allowed, &mut row.bytes_allowed] {
+                    let is_set: bool = from.row()?;
+                    *allowance = is_set.then_some(from.u64()?);
+                }
+            }
+            self.quotas.push(row);
         }
         Ok(())
     }

@@ -52,6 +52,12 @@ impl Queues {
                 let Setter(principal) = row.setter;
                 out.put_u32(principal.0);
             }
+            if registry.rules().totals {
+                for allowance in [row.messages_allowed, row.bytes_allowed] {
+                    out.put_u8(allowance.is_some().into());
+                    out.put_u64(allowance.unwrap_or(0));
+                }
+            }
         }
 
         Some(out)

@@ -44,8 +44,8 @@ pub enum Awaited {
     /// The write waits until eviction has freed enough space in the cache. See
     /// [`evictions`](crate::shard::leader::cache::evictions).
     Room,
-    /// The write waits for budget that other shards may lend. See
-    /// [`borrowing`](crate::shard::leader::borrowing).
+    /// The write waits for room that other shards may lend, or that is being freed. See
+    /// [`admission`](crate::shard::leader::admission).
     Loan,
     /// The write waits to share the commit of another. See
     /// [`lingering`](crate::shard::leader::lingering).

@@ -2,7 +2,6 @@
 //! pages.
 
 mod cron;
-mod crowding;
 mod deliveries;
 mod lost_pages;
 mod schedules;

@@ -4,7 +4,6 @@
 //! The leader also validates new schedules, and warns of queues that are halted or nearly full.
 
 use super::cron::{self, Ticks};
-use super::crowding::{Crowding, is_nearly_full};
 use crate::effects::Note;
 use crate::entry::kind;
 use crate::ids::Index;
@@ -15,6 +14,7 @@ use crate::limits::{
 use crate::machine::{BackfillTurn, BodyAt, Machine, Phase, QueueRoom, ScheduleTick};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
+use crate::shard::leader::admission::is_nearly_full;
 use crate::shard::leader::base::Context;
 use crate::shard::replica::Replica;
 use crate::shard::step::{QueueBudget, Step};
@@ -55,7 +55,6 @@ pub struct QueueDuties {
     pub needed_page: Option<u64>,
     /// The backfill that was last looked at.
     last_backfill: BackfillTurn,
-    pub crowding: Crowding,
     /// The latest wall clock time from which a next tick may have been computed. A new leader does
     /// not know it, and checks all schedules.
     latest_ms: u64,
@@ -73,7 +72,6 @@ impl QueueDuties {
             warn_at: Time::ZERO,
             needed_page: None,
             last_backfill: BackfillTurn::FIRST,
-            crowding: Crowding::default(),
             latest_ms: u64::MAX,
             set_back_since: None,
             fired_until_ms: 0,
@@ -245,9 +243,6 @@ impl QueueDuties {
             entries.push((kind::QUEUE_ROOM, room.encode()));
         }
         self.fire_due_schedules(machine, step, &mut entries);
-        if let Some(partition) = self.crowding.next(machine, step.now) {
-            entries.push((kind::GIVE_WAY, partition));
-        }
         self.advance_backfills(cx.replica, step, &mut entries);
 
         // After a proposal, wake at once, so that the next loop iteration flushes it.
@@ -257,9 +252,6 @@ impl QueueDuties {
                 Some(index) => {
                     self.proposed = index;
                     self.wake_at = step.now;
-                    if kind == kind::GIVE_WAY {
-                        self.crowding.proposed = index;
-                    }
                 }
                 None => self.wake_at = self.wake_at.min(step.now + RETRY),
             }

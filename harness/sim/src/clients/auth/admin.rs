@@ -8,7 +8,7 @@
 use super::Shared;
 use super::links::{Place, Route};
 use crate::workload::auth::{GREEDY, GREEN, INTRUDER, RED, TENANTS};
-use crate::workload::names::namespaces;
+use crate::workload::names::{BYSTANDER, BYSTANDER_PINNED, HOG, TIGHT, TIGHT_PINNED, namespaces};
 use crate::{Feature, Features};
 use engine::ids::GroupId;
 use engine::time::Time;
@@ -118,6 +118,12 @@ impl Admin {
             principal.quota = Quota::default();
             principal.roles.push(UNRESTRICTED.into());
         }
+
+        // These two begin only now, and keep their shares.
+        if self.features.has(Feature::Tight) {
+            tenant(&mut policy, HOG, &[TIGHT, TIGHT_PINNED]);
+            tenant(&mut policy, BYSTANDER, &[BYSTANDER, BYSTANDER_PINNED]);
+        }
         policy
     }
 }
@@ -126,13 +132,15 @@ pub(super) fn are_limits_lifted(policy: &Policy) -> bool {
     policy.role(UNRESTRICTED).is_some()
 }
 
-/// Returns the principal of a feature's clients. A missing one is created, with all rights on the
-/// feature's namespaces.
+/// Returns the principal of a feature's clients.
 fn principal_of(policy: &mut Policy, feature: Feature) -> &mut Principal {
-    let name = feature.name();
+    tenant(policy, feature.name(), namespaces(feature))
+}
+
+/// Returns a principal. A missing one is created, with all rights on its namespaces.
+fn tenant<'a>(policy: &'a mut Policy, name: &str, namespaces: &[&str]) -> &'a mut Principal {
     if policy.named(name).is_none() {
-        let permissions =
-            namespaces(feature).iter().flat_map(|namespace| own_permissions(namespace, None));
+        let permissions = namespaces.iter().flat_map(|namespace| own_permissions(namespace, None));
         policy.set_role(name, permissions.collect());
         policy.add_principal(name).expect("the name is free").roles.push(name.into());
     }

@@ -77,6 +77,7 @@ impl World {
             check_every: Duration::from_secs(2),
             level_max: Level::NEWEST,
             kinds: Kinds::REAL,
+            has_default_cache: false,
             queue_budget: QueueBudget { pages_bytes: 0, ..QueueBudget::AMPLE },
             log_bytes: u64::MAX,
             ..base.clone()

@@ -12,6 +12,8 @@ mod tenants;
 mod tight;
 mod topics;
 
+pub(super) use tight::own_principal;
+
 use super::World;
 use super::events::Event;
 use crate::checkers::activity::Sender;

@@ -2,7 +2,7 @@
 //!
 //! Such a subscription drops messages while it exceeds its own capacity. It also *gives way* when
 //! its topic has reached its share of the shard, or when the leader tells it to
-//! (`shard/leader/queues/crowding.rs`).
+//! (`shard/leader/admission/dropping.rs`).
 //!
 //! Its *history* goes first: the retained messages, and then the dead letters that have expired.
 //! Waiting messages follow. Messages in flight and failed dead letters are never dropped.

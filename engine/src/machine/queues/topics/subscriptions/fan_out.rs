@@ -8,7 +8,7 @@ use crate::budget::node::Shortage;
 use crate::limits::QUEUE_SHARE_OF_FREE;
 use crate::machine::collections::slab::NIL;
 use crate::machine::queues::bodies::BodyAt;
-use crate::machine::queues::capacity::{QuotaRow, Refusal};
+use crate::machine::queues::capacity::Refusal;
 use crate::machine::queues::messages::MessageHandle;
 use crate::machine::queues::{Pushed, Queue, Queues};
 use crate::machine::sessions::{QueueId, SessionRegistry};
@@ -142,7 +142,6 @@ impl Queues {
         load: impl Fn(usize) -> Pushed,
     ) -> Result<(), Refusal> {
         let Some(at) = self.queues[topic].quota else { return Ok(()) };
-        let QuotaRow { quota, messages: used_messages, bytes: used_bytes, .. } = &self.quotas[at];
 
         // Each copy counts towards the quota, except those of temporary subscriptions.
         let mut new_messages = 0;
@@ -156,9 +155,7 @@ impl Queues {
         }
 
         // A send that adds nothing to the count passes, even if the quota is already exceeded.
-        let exceeds_quota = used_messages + new_messages > quota.messages_max
-            || used_bytes + new_bytes > quota.bytes_max;
-        if new_messages > 0 && exceeds_quota {
+        if new_messages > 0 && self.quotas[at].lacks_room_for(new_messages, new_bytes) {
             return Err(self.when_full(topic, Code::NamespaceFull).into());
         }
         Ok(())

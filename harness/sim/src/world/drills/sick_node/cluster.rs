@@ -382,6 +382,7 @@ fn config_of(base: &EngineConfig, node: u32, seed: u64) -> EngineConfig {
         segments_max: 6,
         segments_ceiling: None,
         cache_bytes_max: 64 << 20,
+        has_default_cache: false,
         queue_budget: QueueBudget::AMPLE,
         ..base.clone()
     }

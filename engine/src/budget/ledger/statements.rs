@@ -1,0 +1,185 @@
+//! Answers the shards' reports with what the other shards use, and denies the requests for which
+//! there is no room.
+//!
+//! A denial lets a shard refuse writes for good, so it must be true. It is sent only if the shard
+//! expects no loan, every shard has reported since the request arrived, every active tenant is
+//! counted, and no shard is freeing room.
+
+use super::{Bound, Ledger, Record};
+use crate::budget::accounts::{Details, Statement, TenantUse};
+use crate::budget::{PerResource, RESOURCES, scale};
+use crate::limits::TENANTS_COUNTED_MAX;
+use crate::share::Fill;
+use crate::time::{Duration, Time};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use wire::auth::PrincipalId;
+
+/// The time after which a shard that has not answered is asked for a report again.
+const POLL_AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// A shard that has not reported still gets a statement once a use has changed by `1 / CHANGE_PART`
+/// of the free room.
+const CHANGE_PART: u64 = 32;
+
+/// The state of the ledger's exchange with one shard. Reports are numbered as they arrive.
+#[derive(Default)]
+pub(super) struct Correspondence {
+    /// The number of the shard's last report.
+    reported: u64,
+    /// The shard's open request, and the number of the report that first had it.
+    request: Option<(u64, u64)>,
+    /// True until the last report is answered.
+    is_answer_due: bool,
+    /// The time at which the shard was asked for a report that has not arrived.
+    polled_at: Option<Time>,
+    last_statement: Option<Statement>,
+}
+
+/// The use of one resource in all shards of a bound.
+struct Sums {
+    fill: Fill,
+    tenants: BTreeMap<PrincipalId, u64>,
+}
+
+impl Correspondence {
+    pub(super) fn on_report(&mut self, number: u64, request: u64) {
+        self.reported = number;
+        self.is_answer_due = true;
+        self.polled_at = None;
+
+        let same = self.request.filter(|(known, _)| *known == request);
+        self.request = (request > 0).then(|| same.unwrap_or((request, number)));
+    }
+}
+
+impl Ledger {
+    /// Returns the statements that are due. `expects_more` says for each shard whether one of its
+    /// limits is about to rise.
+    pub(super) fn statements(
+        &mut self,
+        now: Time,
+        bounds: &PerResource<Vec<Bound>>,
+        expects_more: &[bool],
+    ) -> Vec<(u32, Statement)> {
+        let all: Option<Vec<_>> = self.records.values().map(|it| it.details.as_ref()).collect();
+        let Some(details) = all else { return Vec::new() };
+
+        let active = active_tenants(&details);
+        let statements = uses_elsewhere(bounds, &details, &active);
+        let has_counts = Vec::from_iter(details.iter().map(|shard| {
+            active.keys().all(|it| shard.tenants.get(it).is_some_and(|it| it.is_counted))
+        }));
+        let is_conclusive = !has_counts.contains(&false) && !details.iter().any(|it| it.is_freeing);
+
+        let deniable = |(record, expects_more): (&Record, &bool)| {
+            record.correspondence.request.filter(|_| !expects_more && record.open.is_none())
+        };
+        let requests = Vec::from_iter(self.records.values().zip(expects_more).map(deniable));
+        let newest_request = requests.iter().flatten().map(|(_, number)| *number).max();
+        let oldest_report = self.records.values().map(|it| it.correspondence.reported).min();
+
+        let mut due = Vec::new();
+        for ((&shard, record), mut statement) in self.records.iter_mut().zip(statements) {
+            let own = &mut record.correspondence;
+            let is_outdated = Some(own.reported) < newest_request || !has_counts[shard as usize];
+            let may_poll = own.polled_at.is_none_or(|at| now >= at + POLL_AGAIN_AFTER);
+            statement.wants_report = is_outdated && may_poll;
+            if statement.wants_report {
+                own.polled_at = Some(now);
+            }
+
+            let request = requests[shard as usize];
+            let denied =
+                request.filter(|(_, number)| is_conclusive && Some(*number) <= oldest_report);
+            statement.denied = denied.map_or(0, |(request, _)| request);
+            if denied.is_some() {
+                own.request = None;
+            }
+
+            let is_news = own.last_statement.as_ref().is_none_or(|it| differs(it, &statement));
+            if own.is_answer_due || is_news || statement.wants_report || denied.is_some() {
+                own.is_answer_due = false;
+                own.last_statement = Some(statement.clone());
+                due.push((shard, statement));
+            }
+        }
+        due
+    }
+}
+
+/// The tenants that are active in any shard, without their bytes.
+fn active_tenants(details: &[&Details]) -> BTreeMap<PrincipalId, TenantUse> {
+    let rows = details.iter().flat_map(|shard| &shard.tenants);
+    let active = BTreeSet::from_iter(rows.filter(|(_, it)| it.is_active).map(|(id, _)| *id));
+
+    let summed = active.into_iter().take(TENANTS_COUNTED_MAX).map(|principal| {
+        let mut sum = TenantUse { is_counted: true, is_active: true, ..TenantUse::default() };
+        for shard in details {
+            let own = shard.tenants.get(&principal).copied().unwrap_or_default();
+            sum.is_counted &= own.is_counted;
+            sum.lacking = RESOURCES.map(|it| sum.lacking[it].max(own.lacking[it]));
+        }
+        (principal, sum)
+    });
+    summed.collect()
+}
+
+/// A tenant's use in one shard. Until the shard has counted it, all data there may be the tenant's.
+fn use_of(shard: &Details, principal: PrincipalId, resource: usize) -> u64 {
+    let counted = shard.tenants.get(&principal).filter(|it| it.is_counted);
+    counted.map_or(shard.used[resource], |it| it.bytes[resource])
+}
+
+/// Returns each shard's statement, with only the figures filled in.
+fn uses_elsewhere(
+    bounds: &PerResource<Vec<Bound>>,
+    details: &[&Details],
+    active: &BTreeMap<PrincipalId, TenantUse>,
+) -> Vec<Statement> {
+    let elsewhere = [Fill::UNLIMITED; 3];
+    let blank = Statement { denied: 0, wants_report: false, elsewhere, tenants: active.clone() };
+    let mut statements = alloc::vec![blank; details.len()];
+
+    for resource in RESOURCES {
+        let mut sums = Vec::from_iter(bounds[resource].iter().map(|bound| {
+            let used = bound.sum(|shard| details[shard].used[resource]);
+            let own = |id: &PrincipalId| (*id, bound.sum(|it| use_of(details[it], *id, resource)));
+            let fill = Fill { used, capacity: bound.bytes };
+            (bound, Sums { fill, tenants: active.keys().map(own).collect() })
+        }));
+
+        // The fullest bound of a shard comes last, and so decides.
+        sums.sort_by_key(|(_, it)| scale(it.fill.used, 1 << 20, it.fill.capacity));
+        for (bound, Sums { fill, tenants }) in &sums {
+            for &shard in &bound.shards {
+                let statement = &mut statements[shard];
+                let used = fill.used - details[shard].used[resource];
+                statement.elsewhere[resource] = Fill { used, ..*fill };
+                for (principal, tenant) in &mut statement.tenants {
+                    let here = use_of(details[shard], *principal, resource);
+                    tenant.bytes[resource] = tenants[principal] - here;
+                }
+            }
+        }
+    }
+    statements
+}
+
+/// True if a shard that still has the `old` statement could misjudge a tenant's share.
+fn differs(old: &Statement, new: &Statement) -> bool {
+    let is_far = |resource: usize, before: u64, after: u64| {
+        let Fill { used, capacity } = new.elsewhere[resource];
+        before.abs_diff(after) > capacity.saturating_sub(used) / CHANGE_PART
+    };
+    let has_new_fill = RESOURCES.into_iter().any(|it| {
+        let [before, after] = [old, new].map(|statement| statement.elsewhere[it]);
+        is_far(it, before.used, after.used) || is_far(it, before.capacity, after.capacity)
+    });
+
+    let has_changed = |(principal, after): (&PrincipalId, &TenantUse)| {
+        let Some(before) = old.tenants.get(principal) else { return true };
+        before.is_counted != after.is_counted
+            || RESOURCES.into_iter().any(|it| is_far(it, before.bytes[it], after.bytes[it]))
+    };
+    has_new_fill || new.tenants.iter().any(has_changed)
+}

@@ -1,0 +1,257 @@
+//! Limits that hold for all shards together, and sizes that follow the nodes' memory.
+
+use super::*;
+use crate::budget::accounts::Account;
+use wire::cache::namespaces::Policy;
+use wire::cluster::{Change, Measure, Total};
+use wire::message::{CacheSetPolicy, ClusterConfigure, OnFull, QueuePush};
+
+const MIB: u64 = 1 << 20;
+
+/// A cluster in whose every shard one session is open.
+struct Site {
+    cluster: Cluster,
+    sequence: u64,
+}
+
+impl Site {
+    fn new(mut cluster: Cluster) -> Site {
+        (0..2_000).for_each(|_| cluster.step());
+        let mut site = Site { cluster, sequence: 0 };
+
+        let open = SessionOpen { session: SESSION, ttl_ms: 600_000 };
+        for shard in 0..site.shards() {
+            let answer = site.ask(GroupId::of_shard(shard), SessionOpen::KIND, &|b| open.encode(b));
+            assert_eq!(answer.code, None);
+        }
+        site
+    }
+
+    fn shards(&self) -> u32 {
+        self.cluster.layout().count()
+    }
+
+    fn run(&mut self, ms: u32) {
+        (0..ms).for_each(|_| self.cluster.step());
+    }
+
+    /// Sends a request until its answer is not `Busy`.
+    fn ask(&mut self, group: GroupId, kind: Kind, body: &dyn Fn(&mut Vec<u8>)) -> Answer {
+        for _attempt in 0..100 {
+            let request = self.cluster.send(group, kind, body).expect("the group has a leader");
+            while !self.cluster.answers.contains_key(&request) {
+                self.cluster.step();
+            }
+
+            let answer = self.cluster.answers.remove(&request).unwrap();
+            if answer.code != Some(Code::Busy) {
+                return answer;
+            }
+            self.run(20);
+        }
+        panic!("the request stays busy");
+    }
+
+    fn call(&mut self) -> Call {
+        self.sequence += 1;
+        Call { session: SESSION, sequence: self.sequence, answered_below: self.sequence }
+    }
+
+    fn group_of(&self, name: &str) -> GroupId {
+        GroupId::of_shard(self.cluster.layout().shard(name.as_bytes()))
+    }
+
+    fn configure(&mut self, change: Change) -> Option<Code> {
+        let changes = &Change::encode_all(&[change]);
+        let request = ClusterConfigure { changes };
+        let code = self.ask(GroupId::META, ClusterConfigure::KIND, &|b| request.encode(b)).code;
+        self.run(100);
+        code
+    }
+
+    fn limit(&mut self, namespace: &str, measure: Measure, limit: u64) -> Option<Code> {
+        self.configure(Change::Total(Total { namespace: namespace.into(), measure, limit }))
+    }
+
+    fn forbid_eviction(&mut self, namespace: &str) {
+        for shard in 0..self.shards() {
+            let pin =
+                Policy::DEFAULT.request_with(OnFull::Refuse, self.call(), namespace.as_bytes());
+            let answer =
+                self.ask(GroupId::of_shard(shard), CacheSetPolicy::KIND, &|b| pin.encode(b));
+            assert_eq!(answer.code, None);
+        }
+    }
+
+    fn push(&mut self, queue: &str) -> Answer {
+        let push =
+            QueuePush { call: self.call(), priority: 0, name: queue.as_bytes(), payload: b"x" };
+        self.ask(self.group_of(queue), QueuePush::KIND, &|b| push.encode(b))
+    }
+
+    fn put(&mut self, key: &str) -> Option<Code> {
+        let sequence = self.call().sequence;
+        let put = put_of(SESSION, sequence, key.as_bytes(), &[0; 30_000]);
+        self.ask(self.group_of(key), CachePut::KIND, &|b| put.encode(b)).code
+    }
+
+    /// Puts keys that begin with `prefix` until one is refused, and returns their number.
+    fn fill(&mut self, prefix: &str) -> usize {
+        (0..1_000).take_while(|number| self.put(&format!("{prefix}{number}")).is_none()).count()
+    }
+
+    fn used(&self, namespace: &str, measure: Measure) -> u64 {
+        let account = Account::new(namespace.as_bytes(), measure);
+        let leaders =
+            (0..self.shards()).filter_map(|it| self.cluster.leader(GroupId::of_shard(it)));
+        leaders.filter_map(|it| Some(it.state().machine().balances().get(&account)?.used)).sum()
+    }
+
+    fn cache_total(&self) -> u64 {
+        self.cluster.engines().next().unwrap().nodes().settings().cache_total_bytes
+    }
+}
+
+#[test]
+fn a_namespace_takes_exactly_its_total_in_one_queue_or_in_many() {
+    for (shards, queues) in [(1, 1), (6, 1), (6, 20)] {
+        let mut site = Site::new(Cluster::new(1, 1, shards));
+        assert_eq!(site.limit("shop", Measure::QueueMessages, 50), None);
+
+        let answers = Vec::from_iter((0..60).map(|it| site.push(&format!("shop/{}", it % queues))));
+        let (taken, refused) = answers.split_at(50);
+        assert!(taken.iter().all(|it| it.code.is_none()), "{shards} shards, {queues} queues");
+        assert!(refused.iter().all(|it| it.code == Some(Code::NamespaceFull)));
+
+        let text = refused[0].body.escape_ascii().to_string();
+        assert!(text.contains("may hold 50 messages in total"), "{text}");
+        assert_eq!(site.push("other/0").code, None);
+    }
+}
+
+#[test]
+fn a_total_counts_the_messages_that_precede_it_and_ends_when_it_is_removed() {
+    let mut site = Site::new(Cluster::new(1, 1, 4));
+    (0..30).for_each(|_| assert_eq!(site.push("shop/old").code, None));
+
+    assert_eq!(site.limit("shop", Measure::QueueMessages, 20), None);
+    assert!((0..8).all(|it| site.push(&format!("shop/{it}")).code == Some(Code::NamespaceFull)));
+    assert_eq!(site.used("shop", Measure::QueueMessages), 30);
+
+    assert_eq!(site.limit("shop", Measure::QueueMessages, 0), None);
+    assert_eq!(site.push("shop/old").code, None);
+}
+
+#[test]
+fn a_total_outlasts_a_split_and_a_restart() {
+    let mut load = Load::new(Cluster::new(1, 1, 2));
+    let changes = &Change::encode_all(&[Change::Total(Total {
+        namespace: b"shop".into(),
+        measure: Measure::QueueMessages,
+        limit: 40,
+    })]);
+    load.cluster
+        .send(GroupId::META, ClusterConfigure::KIND, |b| ClusterConfigure { changes }.encode(b));
+    (0..2_000).for_each(|_| load.cluster.step());
+    load.split(4);
+    load.until("the split ends", |it| it.engines().all(|it| it.nodes().splitting().is_none()));
+
+    let mut cluster = load.cluster;
+    cluster.crash(0);
+    cluster.start(0);
+    let mut site = Site::new(cluster);
+    site.sequence = 1 << 20;
+    let taken = (0..50).filter(|it| site.push(&format!("shop/{it}")).code.is_none()).count();
+    assert_eq!(taken, 40);
+}
+
+#[test]
+fn a_total_of_the_cache_is_reserved_and_one_hash_tag_can_use_it() {
+    let mut site = Site::new(Cluster::with_cache(1, 1, 4, MIB));
+    site.forbid_eviction("shop");
+    site.forbid_eviction("filler");
+    assert_eq!(site.limit("shop", Measure::CacheBytes, 2 * MIB), None);
+
+    assert!(site.fill("filler/") > 30);
+    site.fill("shop/{one}");
+    let used = site.used("shop", Measure::CacheBytes);
+    assert!((2 * MIB - 50_000..=2 * MIB).contains(&used), "{used}");
+}
+
+#[test]
+fn a_total_is_refused_if_keys_that_never_evict_have_its_room() {
+    let mut site = Site::new(Cluster::with_cache(1, 1, 4, MIB));
+    site.forbid_eviction("filler");
+    site.fill("filler/");
+    site.run(1_100);
+
+    assert_eq!(site.limit("shop", Measure::CacheBytes, MIB), Some(Code::Unaffordable));
+    assert_eq!(
+        site.limit("filler", Measure::CacheBytes, 13 * MIB / 4),
+        None,
+        "its own keys count once"
+    );
+}
+
+#[test]
+fn a_namespace_that_evicts_stays_within_its_total() {
+    let mut site = Site::new(Cluster::with_cache(1, 1, 4, MIB));
+    assert_eq!(site.limit("pages", Measure::CacheBytes, MIB), None);
+
+    (0..100).for_each(|number| assert_eq!(site.put(&format!("pages/{{one}}{number}")), None));
+    site.run(2_000);
+    let used = site.used("pages", Measure::CacheBytes);
+    assert!((MIB * 3 / 4..=MIB).contains(&used), "{used}");
+}
+
+#[test]
+fn a_write_at_the_limit_is_busy_while_a_lender_cannot_answer() {
+    let mut site = Site::new(Cluster::with_cache(1, 2, 2, MIB));
+    site.forbid_eviction("filler");
+    site.cluster.across_loss = 1;
+
+    // Shard 1 runs on another engine than the meta shard.
+    let keys = (0..).map(|number| format!("filler/{number}"));
+    let mut keys = keys.filter(|key| wire::name::shard(key.as_bytes(), 2) == 1).take(60);
+    let refusal = keys.find_map(|key| {
+        let put = put_of(SESSION, site.call().sequence, key.as_bytes(), &[0; 30_000]);
+        let request = site.cluster.send(GroupId::of_shard(1), CachePut::KIND, |b| put.encode(b))?;
+        site.run(300);
+        site.cluster.answers.remove(&request).unwrap().code
+    });
+    assert_eq!(refusal, Some(Code::Busy));
+
+    site.cluster.across_loss = 0;
+    assert_eq!(site.put(&keys.next().unwrap()), None);
+}
+
+/// Three nodes with 256 MiB, 1 GiB and 2 GiB of memory.
+fn with_unequal_memory(node: usize, config: &mut EngineConfig) {
+    config.profile.memory_bytes = [256 * MIB, 1_024 * MIB, 2_048 * MIB][node];
+}
+
+#[test]
+fn a_new_clusters_cache_is_half_of_the_majoritys_memory_until_a_size_is_set() {
+    let mut site = Site::new(Cluster::adjusted(3, 1, 2, |node, config| {
+        with_unequal_memory(node, config);
+        config.has_default_cache = node == 0;
+    }));
+    assert_eq!(site.cache_total(), 512 * MIB);
+
+    let leaders = (0..2).map(|it| site.cluster.leader(GroupId::of_shard(it)).unwrap());
+    let limits: u64 = leaders.map(|it| it.state().machine().cache_limit()).sum();
+    assert_eq!(limits, 512 * MIB, "the smallest node does not lower the limits");
+
+    assert_eq!(site.configure(Change::CacheTotal(100 * MIB)), None);
+    site.run(2_000);
+    assert_eq!(site.cache_total(), 100 * MIB);
+}
+
+#[test]
+fn another_cluster_keeps_its_size_until_its_operator_chooses_the_automatic_one() {
+    let mut site = Site::new(Cluster::adjusted(3, 1, 2, with_unequal_memory));
+    assert_eq!(site.cache_total(), 128 * MIB);
+
+    assert_eq!(site.configure(Change::CacheAutomatic), None);
+    assert_eq!(site.cache_total(), 512 * MIB);
+}

@@ -1,0 +1,173 @@
+//! The shard's part of the [accounts](crate::budget::accounts) of namespaces and tenants: their use,
+//! the allowances that grants set, and what a write would add.
+
+use super::Machine;
+use super::tenancy::QueueCount;
+use crate::budget::accounts::{Account, Balance, Details, Limits, UNLIMITED};
+use crate::budget::{PerResource, cache_covering};
+use crate::limits::NAMESPACES_MAX;
+use alloc::collections::BTreeMap;
+use wire::auth::Rights;
+use wire::cluster::Measure;
+use wire::command::{CacheOp, Command, Op};
+use wire::name;
+
+/// The assumed cost of a cache entry beyond its key and value, in bytes.
+const ENTRY_EXTRA_BYTES: u64 = 192;
+
+impl Machine {
+    /// The shard's figures for its report. The leader adds what only it knows.
+    pub fn budget_details(&self) -> Details {
+        Details {
+            used: self.pinned(),
+            has_all_namespaces: self.cache.namespaces_fill().used >= NAMESPACES_MAX as u64,
+            balances: self.balances(),
+            ..Details::default()
+        }
+    }
+
+    /// The bytes of each resource that are reserved or cannot be evicted.
+    pub fn pinned(&self) -> PerResource<u64> {
+        self.demands([0; 3]).map(|it| it.floor)
+    }
+
+    /// The accounts with an allowance, and those of the cache namespaces with a pool of their own.
+    pub fn balances(&self) -> BTreeMap<Account, Balance> {
+        let of_cache = self.cache.balances().map(|(name, it)| (name, Measure::CacheBytes, it));
+        let all = of_cache.chain(self.queues.balances());
+        all.map(|(name, measure, balance)| (Account::new(name, measure), balance)).collect()
+    }
+
+    /// The state of a namespace's account, if the shard counts it.
+    pub fn balance(&self, namespace: &[u8], measure: Measure) -> Option<Balance> {
+        match measure {
+            Measure::CacheBytes => self.cache.balance(namespace),
+            _ => self.queues.balance(namespace, measure),
+        }
+    }
+
+    /// Replaces the shard's allowances.
+    pub(super) fn set_allowances(&mut self, allowances: &Limits) {
+        for (account, balance) in self.balances() {
+            if balance.allowance.is_some() && !allowances.contains_key(&account) {
+                self.set_allowance(&account, None);
+            }
+        }
+        for (account, allowance) in allowances {
+            self.set_allowance(account, Some(*allowance));
+        }
+    }
+
+    /// Halves each allowance at the end of a split, unless the shard's data needs more.
+    pub(super) fn halve_allowances(&mut self) {
+        for (account, balance) in self.balances() {
+            if let Some(limit) = balance.limit() {
+                let needed = balance.used + balance.used / 8;
+                self.set_allowance(&account, Some(needed.clamp(limit / 2, limit)));
+            }
+        }
+    }
+
+    /// Has a restored shard count its namespaces, until the new cluster divides their totals.
+    pub(super) fn lift_allowances(&mut self) {
+        for (account, balance) in self.balances() {
+            if balance.allowance.is_some() {
+                self.set_allowance(&account, Some(UNLIMITED));
+            }
+        }
+    }
+
+    fn set_allowance(&mut self, account: &Account, allowance: Option<u64>) {
+        let Account { namespace, measure } = account;
+        match measure {
+            Measure::CacheBytes => {
+                self.cache.set_allowance(&mut self.registry, namespace, allowance)
+            }
+            _ => self.queues.set_allowance(namespace, *measure, allowance),
+        }
+    }
+
+    /// Calls `add` with an upper bound on what a write of `request_bytes` adds to the account of
+    /// each namespace.
+    pub fn namespace_growth(
+        &self,
+        command: &Command<'_>,
+        request_bytes: u64,
+        add: &mut dyn FnMut(&[u8], Measure, u64),
+    ) {
+        // A block is at most a quarter larger than its entry. The values are not decoded here, so
+        // each namespace is charged with all of them.
+        let mut previous = None;
+        for namespace in growing_keys(command).map(name::namespace) {
+            let is_first = previous.replace(namespace) != Some(namespace);
+            let values = if is_first { request_bytes + request_bytes / 4 } else { 0 };
+            add(namespace, Measure::CacheBytes, values + ENTRY_EXTRA_BYTES);
+        }
+
+        let Ok(()) = command.try_each_op(|op| {
+            if let Op::Queue(op) = op
+                && let Some((queue, messages, bytes)) = self.queues.pushed_by(op)
+            {
+                add(name::namespace(queue), Measure::QueueMessages, messages);
+                add(name::namespace(queue), Measure::QueueBytes, bytes);
+            }
+            Ok::<_, !>(())
+        });
+    }
+
+    /// True if a write may add keys that cannot be evicted, and whose room is not reserved.
+    pub fn may_claim(&self, command: &Command<'_>) -> bool {
+        growing_keys(command).any(|key| self.cache.may_claim(key))
+    }
+
+    /// The bytes of the cache's limit that a namespace's new budget would take, or 0.
+    pub fn new_reservation(&self, command: &Command<'_>) -> u64 {
+        match &command.op {
+            Op::Cache(CacheOp::Configure(change)) if self.rules().reserved_budgets => {
+                cache_covering(self.cache.added_claim(change.namespace, change.policy))
+            }
+            _ => 0,
+        }
+    }
+
+    /// The part of [`Machine::pinned`] in the cache that counts for a tenant with `rights`.
+    pub fn cache_pinned_by(&self, rights: &Rights) -> u64 {
+        cache_covering(self.cache.claimed_by(rights))
+    }
+
+    /// Continues a count of the queues that a tenant with `rights` may use, or of all queues.
+    pub fn count_queues(&self, count: QueueCount, rights: Option<&Rights>) -> QueueCount {
+        self.queues.count_bytes(count, rights)
+    }
+
+    /// The name of the subscription's partition that can drop the most of `resource`, according to
+    /// a count with the same `rights`.
+    pub fn most_droppable(
+        &self,
+        count: &QueueCount,
+        resource: usize,
+        rights: Option<&Rights>,
+    ) -> Option<&[u8]> {
+        self.queues.most_droppable(count, resource, rights)
+    }
+
+    /// True while more data has expired than the last entry could remove.
+    pub fn is_expiring(&self) -> bool {
+        self.next_deadline().is_some_and(|at| at < self.registry.clock())
+    }
+}
+
+/// The keys that a command writes, unless it can only remove or check them.
+fn growing_keys<'a>(command: &Command<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    use wire::cache::ops::{Keyed, Op as ListOp};
+    use wire::command::Keys;
+
+    let grows = match (&command.op, command.op.footprint().keys) {
+        (Op::Cache(CacheOp::Delete(_) | CacheOp::Touch(_) | CacheOp::Check(_)), _) => false,
+        (_, Keys::List(list)) => Keyed::each(list)
+            .map_while(Result::ok)
+            .any(|it| matches!(it.op, ListOp::Put(..) | ListOp::Append(_) | ListOp::Add(_))),
+        _ => true,
+    };
+    command.keys_written().filter(move |_| grows)
+}

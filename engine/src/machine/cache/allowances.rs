@@ -1,0 +1,97 @@
+//! The shard's parts of the namespaces' totals of cache memory.
+//!
+//! An allowance gives its namespace a pool of its own, and acts as that pool's budget. A budget that
+//! is set for each shard still caps the pool.
+
+use super::namespaces::{COMMON_PART, Namespace};
+use super::{COMMON, Cache};
+use crate::budget::accounts::{Balance, UNLIMITED};
+use crate::limits::NAMESPACE_ROWS_MAX;
+use crate::machine::sessions::SessionRegistry;
+use alloc::vec::Vec;
+use wire::auth::{Need, Rights, Scope, Verb, Verbs};
+use wire::cache::redis;
+use wire::name;
+
+/// The permissions with which a tenant can make a namespace claim more of the cache.
+const VERBS_THAT_CLAIM: Verbs = Verbs::of(&[Verb::CacheWrite, Verb::CacheManage]);
+
+impl Cache {
+    /// The balance of each namespace that has a pool of its own.
+    pub(in crate::machine) fn balances(&self) -> impl Iterator<Item = (&[u8], Balance)> {
+        let pooled = self.namespaces.iter().filter(|(_, it)| it.has_own_pool());
+        pooled.map(|(_, namespace)| (&*namespace.name, self.balance_of(namespace)))
+    }
+
+    /// The balance of a namespace, if it has a pool of its own.
+    pub(in crate::machine) fn balance(&self, name: &[u8]) -> Option<Balance> {
+        let namespace = &self.namespaces[self.namespaces.find(name)?];
+        namespace.has_own_pool().then(|| self.balance_of(namespace))
+    }
+
+    fn balance_of(&self, namespace: &Namespace) -> Balance {
+        let pool = &self.pools[namespace.pool];
+        let cap = if self.is_absent(&namespace.name) { 0 } else { pool.cap };
+        let allowance = namespace.allowance;
+        Balance { allowance, used: pool.bytes, incoming: 0, cap, evicts: pool.evicts }
+    }
+
+    /// Sets or removes a namespace's allowance. It rises only as far as the shard's limit covers it.
+    pub(in crate::machine) fn set_allowance(
+        &mut self,
+        registry: &mut SessionRegistry,
+        name: &[u8],
+        allowance: Option<u64>,
+    ) {
+        let has_row_or_room =
+            self.namespaces.find(name).is_some() || self.namespaces.len() < NAMESPACE_ROWS_MAX;
+        if self.balance(name).is_none() && allowance.is_some() && has_row_or_room {
+            self.add_pool(registry, name);
+        }
+        let Some(slot) = self.namespaces.find(name) else { return };
+
+        let pool = self.namespaces[slot].pool;
+        let claimed: u64 = self.pools.iter().map(|it| it.claim(0)).sum();
+        let unclaimed = (self.limit - self.limit / COMMON_PART).saturating_sub(claimed);
+        let present = self.namespaces[slot].allowance.filter(|it| *it != UNLIMITED).unwrap_or(0);
+        let covered = present.max(self.pools[pool].claim(0) + unclaimed);
+        let is_covered = |it: u64| it == UNLIMITED || it.min(self.pools[pool].cap) <= covered;
+        let allowance = allowance.map(|it| if is_covered(it) { it } else { covered });
+
+        if allowance != self.namespaces[slot].allowance {
+            self.save_namespace(slot);
+            self.namespaces.row_mut(slot).allowance = allowance;
+            self.size_pools();
+            self.pools[pool].tolerated = self.pools[pool].bytes;
+        }
+    }
+
+    /// True if a write of this key may claim more of the shard's limit, because the key cannot be
+    /// evicted and its room is not reserved.
+    pub(in crate::machine) fn may_claim(&self, key: &[u8]) -> bool {
+        match self.pool_of_write(key) {
+            COMMON => redis::is_database(name::namespace(key)),
+            pool => {
+                let pool = &self.pools[pool];
+                !pool.evicts && pool.reserved.is_none_or(|reserved| reserved < pool.bytes_max)
+            }
+        }
+    }
+
+    /// The bytes that are reserved or cannot be evicted, in the namespaces in which a tenant with
+    /// `rights` may use any key.
+    pub(in crate::machine) fn claimed_by(&self, rights: &Rights) -> u64 {
+        let mut prefix = Vec::new();
+        let mut sum = 0;
+        for (_, namespace) in self.namespaces.iter().filter(|(_, it)| it.has_own_pool()) {
+            prefix.clear();
+            prefix.extend_from_slice(&namespace.name);
+            prefix.push(b'/');
+
+            if rights.meets(Need { verbs: VERBS_THAT_CLAIM, scope: Scope::Listing(&prefix) }) {
+                sum += self.pools[namespace.pool].claim(0);
+            }
+        }
+        sum
+    }
+}

@@ -1,0 +1,112 @@
+//! The shard's parts of the namespaces' totals of messages and bytes.
+//!
+//! An allowance is kept in the row of its namespace's quota, which counts the namespace's use. A
+//! quota that is set for each shard still caps that use.
+
+use super::Queues;
+use super::capacity::QuotaRow;
+use crate::budget::accounts::Balance;
+use crate::machine::tenancy::Setter;
+use wire::cluster::Measure;
+use wire::command::QueueOp;
+use wire::queues::{Body, Draft, Quota, Row};
+
+impl QuotaRow {
+    /// The row of a namespace that has no limit and no messages.
+    pub(super) fn new(name: &[u8]) -> QuotaRow {
+        QuotaRow {
+            name: name.into(),
+            quota: Quota::NONE,
+            setter: Setter::NOBODY,
+            messages: 0,
+            bytes: 0,
+            messages_allowed: None,
+            bytes_allowed: None,
+        }
+    }
+
+    /// True if these further messages and bytes exceed the quota or an allowance.
+    #[inline]
+    pub(super) fn lacks_room_for(&self, messages: u64, bytes: u64) -> bool {
+        let lower = |cap: u64, allowed: Option<u64>| allowed.map_or(cap, |it| it.min(cap));
+        self.messages + messages > lower(self.quota.messages_max, self.messages_allowed)
+            || self.bytes + bytes > lower(self.quota.bytes_max, self.bytes_allowed)
+    }
+
+    pub(super) fn has_allowance(&self) -> bool {
+        self.messages_allowed.is_some() || self.bytes_allowed.is_some()
+    }
+
+    fn balance(&self, measure: Measure) -> Balance {
+        let (allowance, used, cap) = match measure {
+            Measure::QueueMessages => {
+                (self.messages_allowed, self.messages, self.quota.messages_max)
+            }
+            _ => (self.bytes_allowed, self.bytes, self.quota.bytes_max),
+        };
+        Balance { allowance, used, incoming: 0, cap, evicts: false }
+    }
+}
+
+impl Queues {
+    /// The balance of each of the namespaces' accounts that has an allowance.
+    pub(in crate::machine) fn balances(&self) -> impl Iterator<Item = (&[u8], Measure, Balance)> {
+        let all = self.quotas.iter().flat_map(|row| {
+            [Measure::QueueBytes, Measure::QueueMessages]
+                .map(|it| (&*row.name, it, row.balance(it)))
+        });
+        all.filter(|(_, _, balance)| balance.allowance.is_some())
+    }
+
+    /// The balance of a namespace's account, if the shard counts it.
+    pub(in crate::machine) fn balance(&self, name: &[u8], measure: Measure) -> Option<Balance> {
+        Some(self.quotas[self.find_quota(name).ok()?].balance(measure))
+    }
+
+    /// Sets or removes one of a namespace's allowances.
+    pub(in crate::machine) fn set_allowance(
+        &mut self,
+        name: &[u8],
+        measure: Measure,
+        allowance: Option<u64>,
+    ) {
+        let at = self.find_quota(name).unwrap_or_else(|at| {
+            self.quotas.insert(at, QuotaRow::new(name));
+            self.recount_quotas();
+            at
+        });
+
+        let row = &mut self.quotas[at];
+        match measure {
+            Measure::QueueMessages => row.messages_allowed = allowance,
+            _ => row.bytes_allowed = allowance,
+        }
+
+        if !row.has_allowance() && row.quota == Quota::NONE {
+            self.quotas.remove(at);
+            self.recount_quotas();
+        }
+    }
+
+    /// Returns the queue to which an operation pushes, and upper bounds on the messages and bytes
+    /// that this adds to its namespace.
+    pub(in crate::machine) fn pushed_by<'a>(
+        &self,
+        op: &QueueOp<'a>,
+    ) -> Option<(&'a [u8], u64, u64)> {
+        let (name, count, bytes) = match op {
+            QueueOp::Push(push) => (push.name, 1, Body::FIXED + push.payload.len()),
+            QueueOp::Send(send, _) => {
+                let drafts = Draft::each(send.drafts).map_while(Result::ok);
+                let sizes = drafts.map(|draft| draft.body(0).bytes());
+                let (count, bytes) = sizes.fold((0, 0), |(count, sum), it| (count + 1, sum + it));
+                (send.name, count, bytes)
+            }
+            _ => return None,
+        };
+
+        let subscriptions = self.queues.find(name).map(|it| self.queues[it].subscriptions().len());
+        let copies = 1 + subscriptions.unwrap_or(0) as u64;
+        Some((name, count * copies, bytes as u64 * copies))
+    }
+}

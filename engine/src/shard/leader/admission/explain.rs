@@ -1,0 +1,204 @@
+//! Words a refusal for lack of room. The text names the limit, its largest user as far as the caller
+//! may know it, and the remedy.
+
+use super::Admission;
+use super::limits::Limit;
+use crate::budget::node::Shortage;
+use crate::budget::{CACHE, PerResource, QUEUE_DISK, QUEUE_MEMORY, scale};
+use crate::machine::Machine;
+use crate::shard::clients::caller::{CallId, Caller};
+use crate::shard::replica::Replica;
+use crate::shard::replica::state::State;
+use crate::shard::step::{Shared, Step};
+use crate::time::{Duration, Time};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use wire::Code;
+use wire::auth::{Need, Rights, Scope, Verb, Verbs};
+use wire::cluster::Measure;
+use wire::text::Readable;
+
+/// The text of a `Busy` for a write whose request for room has had no answer.
+pub(super) const UNANSWERED: &str = "the shard waits for more room, and nothing was done. Retry. If this persists, check in tercet status that every shard has a leader";
+
+/// The number of admitted calls whose lack of room is remembered.
+const CALLS_MAX: usize = 1024;
+/// The interval at which the shard's largest queues are searched for again.
+const SEARCH_EVERY: Duration = Duration::from_secs(1);
+/// The length at which a name is cut, so that the remedy still fits an error's text.
+const NAME_BYTES_SHOWN: usize = 48;
+/// The permissions with which a caller may know of a queue or namespace.
+const VERBS_THAT_SEE: Verbs = Verbs::of(&[
+    Verb::QueuePush,
+    Verb::QueuePop,
+    Verb::QueueManage,
+    Verb::CacheRead,
+    Verb::CacheWrite,
+    Verb::CacheManage,
+]);
+
+/// The leader's knowledge of why writes may be refused.
+#[derive(Default)]
+pub(super) struct Explanations {
+    /// The limits in which the inspected write lacks room.
+    pub lacking: Vec<Limit>,
+    /// The latest calls that were proposed although a limit lacked room.
+    calls: VecDeque<(CallId, Limit)>,
+    /// The name that has the most of each resource in the shard, and when that is outdated.
+    largest: PerResource<Option<Box<[u8]>>>,
+    search_at: Time,
+}
+
+impl Explanations {
+    /// Remembers the narrowest limit in which the inspected write lacks room, if there is one.
+    pub fn note_lacking(&mut self, call: CallId) {
+        let Some(limit) = self.lacking.iter().max() else { return };
+        if self.calls.len() == CALLS_MAX {
+            self.calls.pop_front();
+        }
+        self.calls.push_back((call, *limit));
+    }
+
+    pub fn forget(&mut self) {
+        self.calls.clear();
+    }
+
+    fn take(&mut self, call: CallId) -> Option<Limit> {
+        let at = self.calls.iter().rposition(|(id, _)| *id == call)?;
+        self.calls.remove(at).map(|(_, limit)| limit)
+    }
+
+    /// Says who uses the most of a resource in the shard.
+    fn largest_user(
+        &mut self,
+        machine: &Machine,
+        now: Time,
+        resource: usize,
+        rights: &Rights,
+    ) -> String {
+        if now >= self.search_at {
+            let [cache, rows, bodies, _] = machine.holders();
+            self.largest = [cache, rows, bodies].map(|it| it.map(|(_, name)| name.into()));
+            self.search_at = now + SEARCH_EVERY;
+        }
+
+        let Some(name) = self.largest[resource].as_deref() else { return String::new() };
+        let (kind, scope) = match resource {
+            CACHE => ("namespace", Scope::Namespace(name)),
+            _ => ("queue", Scope::Name(name)),
+        };
+        if rights.meets(Need { verbs: VERBS_THAT_SEE, scope }) {
+            format!(" In this shard, {kind} {} uses the most.", quoted(name))
+        } else {
+            format!(" In this shard, another principal's {kind} uses the most.")
+        }
+    }
+}
+
+impl Admission {
+    /// The text for a call that the state machine has refused with `code`, or `None` if the code's
+    /// own text says all that is known.
+    #[cold]
+    pub fn explain(
+        &mut self,
+        replica: &Replica,
+        step: &Step<'_>,
+        (caller, call): (Caller, CallId),
+        code: Code,
+    ) -> Option<String> {
+        let State::Data(machine) = &replica.state else { return None };
+        let lacking = self.explanations.take(call);
+        if let Some(text) = explain_shortage(replica, step, code) {
+            return Some(text);
+        }
+
+        let resource = match (code, lacking) {
+            (Code::QueueMemory, _) => QUEUE_MEMORY,
+            (Code::QueueDisk, _) => QUEUE_DISK,
+            (Code::NamespaceFull | Code::StateFull | Code::OverBudget, Some(Limit::Total(at))) => {
+                return self.explain_total(step, at);
+            }
+            (Code::StateFull | Code::BudgetUnfit, Some(Limit::Share(principal, CACHE))) => {
+                let own = scale(self.tenants.use_of(machine, principal, CACHE)?, 7, 8);
+                return Some(format!(
+                    "this principal has used its share of the cache, which is three quarters of what the others leave: its budgets and the keys that never evict take {}. Delete keys, allow eviction, or have cache-total raised",
+                    size(own)
+                ));
+            }
+            (Code::StateFull, Some(Limit::Shard(CACHE)))
+            | (Code::BudgetUnfit, Some(Limit::Reservation)) => CACHE,
+            _ => return None,
+        };
+
+        let fill = self.tenants.fill(machine, step, resource)?.whole;
+        let rights = &step.shared.conns.tenant_of(caller.conn).rights;
+        let user = self.explanations.largest_user(machine, step.now, resource, rights);
+        let capacity = size(fill.capacity);
+        Some(match resource {
+            CACHE => format!(
+                "the cache is full: budgets and keys that never evict take {} of {capacity}. They may take 7/8 of it, and one namespace without a budget 7/8 of what the others leave.{user} Delete keys, allow eviction, or raise cache-total",
+                size(scale(fill.used, 7, 8))
+            ),
+            _ => {
+                let flag = if resource == QUEUE_DISK { "--queue-disk" } else { "--queue-memory" };
+                let what = if resource == QUEUE_DISK { "disk space" } else { "memory" };
+                format!(
+                    "the {what} for queues is full: {} of {capacity} are used, and one queue may take 8/9 of what the others leave.{user} Consume messages, or raise {flag} on every node",
+                    size(fill.used)
+                )
+            }
+        })
+    }
+
+    fn explain_total(&self, step: &Step<'_>, at: usize) -> Option<String> {
+        let account = &self.allowed[at].account;
+        let total = *step.shared.totals.get(account)?;
+        let (limit, remedy) = match account.measure {
+            Measure::CacheBytes => (format!("{} of keys", size(total)), "Delete keys"),
+            Measure::QueueMessages => (format!("{total} messages"), "Consume messages"),
+            _ => (format!("{} of messages", size(total)), "Consume messages"),
+        };
+        Some(format!(
+            "namespace {} may hold {limit} in total, and has no room for this write. {remedy}, or raise that with tercet cluster limit --{}",
+            quoted(&account.namespace),
+            account.measure.name()
+        ))
+    }
+}
+
+/// Names the node and the budget, if a node's shortage has caused a refusal.
+fn explain_shortage(replica: &Replica, step: &Step<'_>, code: Code) -> Option<String> {
+    let shortage = replica.state.machine().shortage().without(Shortage::SHARE);
+    let is_cause = match code {
+        Code::StateFull => shortage != Shortage::NONE,
+        Code::QueueMemory | Code::QueueDisk => shortage.has(Shortage::DATA),
+        _ => false,
+    };
+    if !is_cause {
+        return None;
+    }
+
+    let Shared { fitness, rooms, .. } = &*step.shared;
+    let node = replica.storing_nodes(fitness).find(|node| rooms.shortage(*node) == shortage);
+    let name = node.map_or("a node of this shard".into(), |node| format!("node {node}"));
+    Some(shortage.explain(&name))
+}
+
+fn quoted(name: &[u8]) -> String {
+    let shown = &name[..name.len().min(NAME_BYTES_SHOWN)];
+    let ellipsis = if shown.len() < name.len() { "..." } else { "" };
+    format!("\"{}{ellipsis}\"", shown.readable())
+}
+
+/// Formats a number of bytes with one decimal.
+fn size(bytes: u64) -> String {
+    let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    let Some((name, unit)) = units.into_iter().find(|(_, unit)| bytes >= *unit) else {
+        return format!("{bytes} bytes");
+    };
+    let tenths = scale(bytes, 10, unit);
+    format!("{}.{} {name}", tenths / 10, tenths % 10)
+}

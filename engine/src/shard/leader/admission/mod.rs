@@ -1,0 +1,316 @@
+//! The leader's one decision on room: whether a write is proposed, waits, or is refused.
+//!
+//! A write must fit three kinds of [`Limit`]: the shard's part of each resource, the shard's part of
+//! its namespace's totals, and its tenant's share of the cluster. If one lacks room:
+//!
+//! 1. The shard finishes removing expired data, and asks the meta shard's leader for a loan
+//!    ([`requests`]). That leader takes the room from unused limits, and then from keys that can be
+//!    evicted.
+//! 2. Subscriptions that drop their oldest messages give way ([`dropping`]).
+//! 3. The write waits for that. So do the later writes of its principal, which keep their order.
+//! 4. Once the request is denied, the write is proposed, and the state machine refuses it if it does
+//!    not fit. So a retry gets the same answer as the first attempt. [`explain`] words the refusal.
+//! 5. If no answer arrives in time, the write gets `Busy`, because room may still be found.
+//!
+//! Writes are counted against a *credit*, which is a small part of the room under the limits. Only
+//! a write that exhausts the credit is inspected, so the usual write costs one subtraction.
+
+mod dropping;
+mod explain;
+mod limits;
+mod requests;
+mod tenants;
+mod unapplied;
+
+pub use dropping::is_nearly_full;
+
+use super::base::Context;
+use super::base::stage::{Awaited, Proposal};
+use super::pressure::Pressure;
+use crate::budget::CACHE;
+use crate::ids::Index;
+use crate::machine::SharedTable;
+use crate::shard::clients::access::ShareLimit;
+use crate::shard::replica::state::State;
+use crate::shard::step::Step;
+use crate::time::Time;
+use alloc::vec::Vec;
+use dropping::Dropping;
+use explain::Explanations;
+use limits::{Allowed, Limit};
+use requests::Requests;
+use tenants::Tenants;
+use wire::command::{CacheOp, Command, Op};
+
+/// The largest credit, in bytes of requests.
+const CREDIT_BYTES_MAX: u64 = 64 << 10;
+/// The assumed growth of a shard's demand for each byte of a request.
+const GROWTH_PER_BYTE: u64 = 8;
+/// The time after which a tenant at its share may try again, in milliseconds.
+const SHARE_RETRY_MS: u32 = 20;
+/// An index that is never applied.
+const NEVER: Index = Index(u64::MAX);
+
+/// The leader's state for admitting writes.
+pub struct Admission {
+    /// The bytes of requests that may still pass without inspection.
+    credit: i64,
+    /// The bytes of tenants' requests that may still pass without a check of their shares.
+    tenant_credit: i64,
+    /// The bytes of inspected requests after which the shard's demand is reviewed again.
+    until_review: i64,
+    /// The log index after which [`Admission::on_applied`] has work.
+    attend_after: Index,
+    /// The time at which [`Admission::on_timer`] has work.
+    pub wake_at: Time,
+    pressure: Pressure,
+    requests: Requests,
+    /// The shard's allowances.
+    allowed: Vec<Allowed>,
+    tenants: Tenants,
+    dropping: Dropping,
+    explanations: Explanations,
+    /// The limits that the inspected write adds to, each with the amount. Empty between writes.
+    claims: Vec<(Limit, u64)>,
+}
+
+/// The decision on a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// The write goes on.
+    Admitted,
+    /// The write goes on, but may claim no more of the cache, because its tenant has used its share.
+    AtShare,
+    /// The write was held back or refused.
+    Intercepted,
+}
+
+impl Admission {
+    pub fn new() -> Admission {
+        Admission {
+            credit: 0,
+            tenant_credit: 0,
+            until_review: 0,
+            attend_after: NEVER,
+            wake_at: Time::MAX,
+            pressure: Pressure::default(),
+            requests: Requests::new(),
+            allowed: Vec::new(),
+            tenants: Tenants::default(),
+            dropping: Dropping::default(),
+            explanations: Explanations::default(),
+            claims: Vec::new(),
+        }
+    }
+
+    /// Counts a tenant's write, so that [`Admission::admit`] inspects it if its share may be near.
+    #[inline]
+    pub fn charge_tenant(&mut self, proposal: &Proposal<'_>) {
+        self.tenant_credit -= proposal.body.len() as i64;
+        if self.tenant_credit < 0 {
+            self.credit = 0;
+        }
+    }
+
+    /// Decides on a write that has just arrived.
+    #[inline]
+    pub fn admit(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) -> Verdict {
+        // A budget claims far more than its request's size.
+        self.credit -= proposal.body.len() as i64;
+        if self.credit >= 0 && !matches!(command.op, Op::Cache(CacheOp::Configure(_))) {
+            return Verdict::Admitted;
+        }
+        self.inspect(cx, step, proposal, command)
+    }
+
+    /// Decides on a write whose wait for room has ended. It does not wait again.
+    #[cold]
+    pub fn admit_after_wait(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) -> Verdict {
+        self.collect_claims(cx.replica, step, proposal, command);
+        let awaits_room = self.seek_room(cx, step, proposal);
+        self.decide(cx, step, proposal, command, awaits_room)
+    }
+
+    #[cold]
+    fn inspect(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) -> Verdict {
+        // The next write is inspected too, unless the credit is renewed below.
+        self.credit = 0;
+        if !matches!(cx.replica.state, State::Data(_)) {
+            return Verdict::Admitted;
+        }
+
+        let is_slowed = self.pressure.refuses(cx.replica, step, proposal, command);
+        if is_slowed {
+            return Verdict::Intercepted;
+        }
+
+        self.collect_claims(cx.replica, step, proposal, command);
+        let awaits_room = self.seek_room(cx, step, proposal);
+
+        let must_keep_order = command.may_push() || command.keys_written().next().is_some();
+        let waits = awaits_room || must_keep_order;
+        if waits && self.requests.holds_writes_of(proposal.sender.principal) {
+            self.claims.clear();
+            cx.hold_back(step, Awaited::Loan, proposal);
+            return Verdict::Intercepted;
+        }
+
+        let verdict = self.decide(cx, step, proposal, command, awaits_room);
+        self.renew_credit(cx, step, proposal, command);
+        verdict
+    }
+
+    /// Asks for the room that the claims lack, and frees what can be freed. Returns true if some of
+    /// that room may still be found.
+    fn seek_room(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+    ) -> bool {
+        let mut lacking = Vec::new();
+        for at in 0..self.claims.len() {
+            let (limit, amount) = self.claims[at];
+            let unapplied = self.unapplied(cx.replica, limit);
+            let lacks_room = self.lacks(cx.replica, step, limit, amount + unapplied);
+            if lacks_room {
+                lacking.push((limit, amount, unapplied));
+            }
+        }
+        self.explanations.lacking.clear();
+        if lacking.is_empty() {
+            return false;
+        }
+
+        let wanted = lacking.iter().map(|(limit, amount, more)| (*limit, amount + more));
+        let is_freeing = self.free_room(cx, step, wanted);
+        let has_lenders = step.shared.layout.count() > 1;
+
+        let mut awaits_room = false;
+        for (limit, amount, unapplied) in lacking {
+            // A shard that is alone has all the room there is, once the totals have reached it.
+            let may_borrow = has_lenders || matches!(limit, Limit::Total(_));
+            if is_freeing || (may_borrow && !self.requests.is_denied(step.now, limit)) {
+                let is_additive = self.is_additive(cx.replica, limit);
+                let wanted = requests::Wanted { amount, unapplied, is_additive };
+                self.requests.ask(step.now, proposal.sender.principal, limit, wanted);
+                awaits_room = true;
+            }
+            self.explanations.lacking.push(limit);
+        }
+
+        self.send_due_report(cx, step);
+        awaits_room
+    }
+
+    /// Decides on a write that does not wait, although it may still `awaits_room`.
+    fn decide(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+        awaits_room: bool,
+    ) -> Verdict {
+        let verdict = self.refuse_if_lacking(cx, step, proposal, command, awaits_room);
+        if verdict == Verdict::Intercepted {
+            self.claims.clear();
+        } else {
+            self.explanations.note_lacking(proposal.call);
+            self.charge_claims(cx.replica);
+        }
+        verdict
+    }
+
+    /// Refuses a write as `Busy` if the state machine's answer would be premature, or if only the
+    /// leader knows the limit that it exceeds.
+    fn refuse_if_lacking(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+        awaits_room: bool,
+    ) -> Verdict {
+        let machine = cx.replica.state.machine();
+        if self.explanations.lacking.is_empty() || machine.adds_nothing(command) {
+            return Verdict::Admitted;
+        }
+
+        // Below this level, the meta shard's leader denies no request.
+        if awaits_room && machine.rules().totals {
+            step.responder().busy(proposal.caller, explain::UNANSWERED);
+            return Verdict::Intercepted;
+        }
+
+        let mut verdict = Verdict::Admitted;
+        for limit in &self.explanations.lacking {
+            match *limit {
+                Limit::Share(_, CACHE) => verdict = Verdict::AtShare,
+                Limit::Share(_, resource) => {
+                    let table = SharedTable::of_queue_resource(resource);
+                    step.responder().over_share(proposal.caller, table.name(), SHARE_RETRY_MS);
+                    return Verdict::Intercepted;
+                }
+                _ => {}
+            }
+        }
+        verdict
+    }
+
+    /// Reviews the shard's demand if that is due, and lets further requests pass without inspection
+    /// if the limits have room to spare.
+    fn renew_credit(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) {
+        let replica = &*cx.replica;
+        let request_bytes = proposal.body.len() as u64;
+        let credit_for = |room: u64| (room / GROWTH_PER_BYTE).min(CREDIT_BYTES_MAX) as i64;
+
+        if self.tenant_credit < 0 && proposal.sender.share_limit != ShareLimit::Unrestricted {
+            let room = self.tenants.room_for_any(replica, step);
+            self.tenant_credit = credit_for(room.saturating_sub(request_bytes));
+        }
+
+        // A new policy can change the demand, so the write after it reviews that again.
+        let changes_policy = matches!(command.op, Op::Cache(CacheOp::Configure(_)));
+        self.until_review -= request_bytes as i64;
+        if self.until_review >= 0 && !changes_policy {
+            return;
+        }
+
+        let pending_bytes = replica.raft.log().bytes_after(replica.applied) + request_bytes;
+        let room = self.review_demand(cx, step).saturating_sub(pending_bytes * GROWTH_PER_BYTE);
+        self.until_review = if changes_policy { 0 } else { credit_for(room) };
+
+        // Allowances are too small for a credit, so their writes are counted one by one.
+        let must_inspect = !self.allowed.is_empty()
+            || self.requests.is_changing_limits()
+            || self.pressure.is_active(cx.replica, step);
+        if !must_inspect {
+            self.credit = core::mem::take(&mut self.until_review);
+        }
+    }
+}
