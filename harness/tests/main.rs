@@ -27,6 +27,7 @@ mod networks;
 mod nodes;
 mod outages;
 mod pages;
+mod pool;
 mod processes;
 mod profile;
 mod proxies;

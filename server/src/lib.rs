@@ -15,13 +15,12 @@
 //! | [`telemetry`] | logs, metrics, spans, CPU profiles and the status document |
 //! | `restore` | `tercetd restore` and `tercetd recover` |
 //! | `manifest` | the encoding of the `MANIFEST` file |
-//! | `budget` | the limits on the memory of HTTP and Redis buffers |
+//! | `pool` | the memory for buffers and scripts |
 //! | `descriptors` | the budget of file descriptors |
 
 #![forbid(unsafe_code)]
 
 mod api;
-mod budget;
 pub mod config;
 mod console;
 mod control;
@@ -30,6 +29,7 @@ mod descriptors;
 mod gateway;
 mod http;
 mod manifest;
+mod pool;
 mod redis;
 mod restore;
 mod router;

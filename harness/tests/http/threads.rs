@@ -53,7 +53,7 @@ fn a_node_has_one_gateway_thread_per_core_and_no_more_threads_in_a_larger_cluste
 
 #[test]
 fn the_memory_for_request_bodies_is_limited_per_node_and_not_per_thread() {
-    let cluster = start(1);
+    let cluster = Setup::replicated(1).cores(CORES as u32).flags(&["--memory", "128MiB"]).start();
     // Check that the limit on buffered request bodies applies to the whole node. The unfinished
     // uploads total 80 MiB, which exceeds it. Each gateway thread receives only about half of them,
     // so nothing would be refused if each thread had the limit to itself.

@@ -15,13 +15,13 @@ use wire::{Call, Code};
 
 #[test]
 fn one_tenants_http_buffers_leave_room_for_the_others() {
-    let secure = Secure::start(Setup::one_node().flags(&["--memory", "256MiB"]));
+    let secure = Secure::start(Setup::one_node().flags(&["--memory", "128MiB"]));
     let [greedy, other] = ["greedy", "other"].map(|name| tenant(&secure, name, Quota::default()));
     let (put, get, value) =
         ("PUT /v1/cache/quota/key", "GET /v1/cache/quota/key", "x".repeat(900_000));
-    secure.client(&greedy).cache().put("quota/large", vec![0; 500_000]).wait().expect("it fits");
+    secure.client(&greedy).cache().put("quota/large", vec![0; 1_000_000]).wait().expect("it fits");
     let auth = format!("HTTP/1.1\r\nAuthorization: Bearer {}", greedy.token());
-    let unfinished = format!("{put} {auth}\r\nContent-Length: 600000\r\n\r\n{}", &value[..200_000]);
+    let unfinished = format!("{put} {auth}\r\nContent-Length: 1000000\r\n\r\n{value}");
     let unread = format!("GET /v1/cache/quota/large {auth}\r\n\r\n").repeat(30);
     for (filler, line, body) in [(unfinished, put, value.as_str()), (unread, get, "")] {
         let mut open = Vec::new();

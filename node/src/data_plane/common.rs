@@ -11,7 +11,7 @@ use crossbeam::channel::Sender;
 use crossbeam::queue::ArrayQueue;
 use engine::budget::node::Footprint;
 use engine::timing::Timing;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// The state shared by all data threads.
@@ -25,6 +25,8 @@ pub(super) struct Common {
     pub counters: Vec<Arc<Counters>>,
     /// Each engine's use of memory and disk space at the last measurement.
     pub footprints: Vec<AtomicCell<Footprint>>,
+    /// The memory for the input and output of all threads' clients, in bytes.
+    pub buffer_bytes_max: AtomicUsize,
     /// Request timings for the control plane, each with its engine.
     pub timings: ArrayQueue<(u32, Timing)>,
     /// The job queue of the thread that writes each engine's `stamp` file. The file contains clock
@@ -40,6 +42,11 @@ pub(super) struct Common {
 }
 
 impl Common {
+    /// The sum of all engines' footprints.
+    pub fn footprint(&self) -> Footprint {
+        self.footprints.iter().fold(Footprint::default(), |sum, it| sum + it.load())
+    }
+
     /// Asks every thread to end.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Release);

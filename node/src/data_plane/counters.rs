@@ -101,6 +101,10 @@ pub struct Counters {
     pub buffers_exhausted: Count,
     /// Client connections that are open (a gauge).
     pub connections: Count,
+    /// The memory of the clients' incomplete frames, in bytes (a gauge).
+    pub input_bytes: Count,
+    /// The output that is queued for clients, in bytes (a gauge).
+    pub output_bytes: Count,
     /// Connections that were accepted or handed over to this thread.
     pub connections_opened: Count,
     /// Connections that were refused because too many were open.

@@ -30,6 +30,7 @@ use crate::storage::stamps;
 use common::{Common, thread_of};
 use counters::Counters;
 use crossbeam::queue::ArrayQueue;
+use engine::budget::node::Footprint;
 use engine::timing::Timing;
 use futures_lite::future::block_on;
 use glommio::{LocalExecutorBuilder, Placement};
@@ -128,6 +129,7 @@ fn start_common(
         cross_engine_budgets: (0..plan.threads).map(|_| Default::default()).collect(),
         counters: (0..plan.threads).map(|_| Arc::default()).collect(),
         footprints: (0..plan.engines).map(|_| Default::default()).collect(),
+        buffer_bytes_max: usize::MAX.into(),
         timings: ArrayQueue::new(TIMINGS_MAX),
         stamps,
         stopping: AtomicBool::new(false),
@@ -301,6 +303,21 @@ impl DataPlane {
     /// The metrics of each thread.
     pub fn counters(&self) -> &[Arc<Counters>] {
         &self.common.counters
+    }
+
+    /// The engines' use of memory and disk space, at the last [`ToCore::Measured`].
+    pub fn footprint(&self) -> Footprint {
+        self.common.footprint()
+    }
+
+    /// The memory that the input and output of all threads' clients take, in bytes.
+    pub fn buffer_bytes(&self) -> u64 {
+        self.counters().iter().map(|it| it.input_bytes.get() + it.output_bytes.get()).sum()
+    }
+
+    /// Limits [`DataPlane::buffer_bytes`], at the latest from the next [`ToCore::Measured`] on.
+    pub fn set_buffer_bytes_max(&self, bytes: usize) {
+        self.common.buffer_bytes_max.store(bytes, Ordering::Relaxed);
     }
 
     /// Asks every thread to finish what is under way and to end. Does not wait: see

@@ -3,7 +3,7 @@
 use super::repair::Repair;
 use crate::io::polling::CpuLimit;
 use crate::mailbox::{Post, ToControl};
-use crate::net::{BufferLimits, ConnectionLimits};
+use crate::net::ConnectionLimits;
 use crate::storage::snapshots::LoadError;
 use crate::storage::wal::Writer;
 use crate::storage::wal::journal::Journal;
@@ -51,8 +51,6 @@ pub struct Plan {
     pub to_control: Post<ToControl>,
     /// The connection limits of each thread.
     pub connection_limits: ConnectionLimits,
-    /// The memory limits of each thread's connections.
-    pub buffer_limits: BufferLimits,
     /// Reads a snapshot file.
     pub load_snapshot: Box<LoadSnapshot>,
     /// The hook that resets a damaged engine so that its peers can rebuild it. If `None`, a damaged

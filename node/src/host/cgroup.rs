@@ -42,6 +42,11 @@ impl Limit {
         let of_version_1 = statistic(&self.dir, "total_shmem");
         of_version_1.or_else(|| statistic(&self.dir, "shmem")).unwrap_or(0)
     }
+
+    /// The size of the socket buffers that count against the limit. Version 1 charges none.
+    pub fn socket_bytes(&self) -> u64 {
+        statistic(&self.dir, "sock").unwrap_or(0)
+    }
 }
 
 /// Reads a cgroup's file that has one number. A limit of `max` is none.
@@ -61,7 +66,7 @@ fn the_lowest_limit_of_a_control_group_and_of_those_above_it_counts() {
     let root = crate::testing::TempDir::new();
     for (file, text) in [
         ("pod/memory.max", "512\n"),
-        ("pod/memory.stat", "shmem 40\nshmem_thp 0\n"),
+        ("pod/memory.stat", "sock 7\nshmem 40\nshmem_thp 0\n"),
         ("pod/unit/memory.high", "128\n"),
         ("pod/box/memory.max", "max\n"),
         ("memory/old/memory.limit_in_bytes", "256\n"),
@@ -76,13 +81,14 @@ fn the_lowest_limit_of_a_control_group_and_of_those_above_it_counts() {
     }
 
     for (groups, expected) in [
-        ("0::/pod/box", Some((512, 40))),
-        ("0::/pod/unit", Some((128, 0))),
-        ("4:memory:/old/box", Some((256, 30))),
-        ("4:memory:/boxed", Some((64, 10))),
+        ("0::/pod/box", Some((512, 40, 7))),
+        ("0::/pod/unit", Some((128, 0, 0))),
+        ("4:memory:/old/box", Some((256, 30, 0))),
+        ("4:memory:/boxed", Some((64, 10, 0))),
         ("0::/", None),
     ] {
         let limit = Limit::lowest(root.path(), groups);
-        assert_eq!(limit.map(|it| (it.bytes, it.file_bytes())), expected, "{groups}");
+        let read = limit.map(|it| (it.bytes, it.file_bytes(), it.socket_bytes()));
+        assert_eq!(read, expected, "{groups}");
     }
 }

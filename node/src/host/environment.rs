@@ -63,6 +63,12 @@ pub fn memory_for_files(dir: &Path) -> u64 {
     existing.and_then(Space::of).filter(|space| space.is_charged).map_or(0, |space| space.bytes)
 }
 
+/// The part of [`memory_max`] that the kernel's socket buffers take now, in bytes. It is 0 unless
+/// they count against a container's limit.
+pub fn memory_for_sockets() -> u64 {
+    container_limit().map_or(0, |limit| limit.socket_bytes())
+}
+
 fn ram_bytes() -> u64 {
     let machine = rustix::system::sysinfo();
     machine.totalram * u64::from(machine.mem_unit)

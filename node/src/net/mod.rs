@@ -373,7 +373,7 @@ impl Net {
     /// Adds a socket, and returns its index. Before adding a newcomer, make room with
     /// [`Net::newcomer_to_evict`].
     pub fn insert(&mut self, now: Time, fd: OwnedFd, role: Role) -> u32 {
-        sockets::tune(&fd, sockets::Timeouts::CLIENT);
+        sockets::tune(&fd, sockets::Options::CLIENT);
         self.occupy(now, Some(fd), role)
     }
 
@@ -428,11 +428,11 @@ impl Net {
             self.deadline_check_at = self.deadline_check_at.min(now + DEADLINE_CHECK_EVERY);
         }
 
-        // A socket starts with the TCP timeouts of a client. A peer's link has its own.
+        // A socket starts with the TCP options of a client. A peer's link has its own.
         if matches!(role, Role::Peer { .. })
             && let Some(fd) = &conn.fd
         {
-            sockets::tune(fd, sockets::Timeouts::PEER);
+            sockets::tune(fd, sockets::Options::PEER);
         }
 
         // Schedule a receive, unless the socket is not connected yet or is no longer read.

@@ -9,6 +9,7 @@ use super::{
 use engine::ids::ConnId;
 use engine::limits::{CLIENT_FULL_BYTES, CLIENT_FULL_BYTES_CROWDED};
 use engine::time::{Duration, Time};
+use wire::limits::FRAME_BYTES_MAX;
 
 /// The interval between checks of all connections.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -61,10 +62,22 @@ impl BufferLimits {
     pub const MOST: BufferLimits =
         BufferLimits { input: UNFINISHED_BYTES_MAX, output: OUTBOXES_BYTES_MAX };
 
-    /// Divides `bytes` between input and output. Each gets room for several of the largest frames.
-    pub fn within(bytes: usize) -> BufferLimits {
-        let half = (bytes / 2).max(2 * CLIENT_FULL_BYTES);
-        BufferLimits { input: half.min(Self::MOST.input), output: half.min(Self::MOST.output) }
+    /// Returns the limits that each of `threads` threads always has, if all have `node_bytes` for
+    /// input and output together. They are high enough for the largest frame.
+    pub fn part(node_bytes: usize, threads: usize) -> BufferLimits {
+        let bytes = (node_bytes / 2 / threads).max(2 * FRAME_BYTES_MAX);
+        BufferLimits { input: bytes.min(Self::MOST.input), output: bytes.min(Self::MOST.output) }
+    }
+
+    /// Raises a thread's [part](Self::part) to what is left of `node_bytes` while the other threads
+    /// use `others`.
+    #[must_use]
+    pub fn with_rest_of(self, node_bytes: usize, others: BufferLimits) -> BufferLimits {
+        let rest = |used| (node_bytes / 2).saturating_sub(used);
+        BufferLimits {
+            input: rest(others.input).clamp(self.input, Self::MOST.input),
+            output: rest(others.output).clamp(self.output, Self::MOST.output),
+        }
     }
 }
 
@@ -72,6 +85,12 @@ impl Net {
     /// Sets the memory limits of the connections.
     pub fn set_buffer_limits(&mut self, limits: BufferLimits) {
         self.buffer_limits = limits;
+    }
+
+    /// The memory that counts against each of the limits.
+    #[inline]
+    pub fn buffered(&self) -> BufferLimits {
+        BufferLimits { input: self.incomplete_frame_bytes, output: self.queued_bytes }
     }
 
     /// Appends the connections that must be closed to `overdue`.

@@ -366,6 +366,18 @@ fn unfinished_frames_take_no_more_than_their_share_and_the_youngest_stay() {
 }
 
 #[test]
+fn a_thread_has_the_buffer_room_that_the_others_leave_and_at_least_its_part() {
+    let limits_mib = |threads, input: usize, output: usize| {
+        let others = BufferLimits { input: input << 20, output: output << 20 };
+        let limits = BufferLimits::part(64 << 20, threads).with_rest_of(64 << 20, others);
+        [limits.input >> 20, limits.output >> 20]
+    };
+    assert_eq!(limits_mib(4, 0, 10), [32, 22]);
+    assert_eq!(limits_mib(4, 30, 40), [8, 8]);
+    assert_eq!(limits_mib(64, 32, 32), [2, 2], "the largest frame always fits");
+}
+
+#[test]
 fn a_stuck_client_is_reported_once_and_closed_only_under_backpressure() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());

@@ -106,13 +106,14 @@ async fn profile(ctx: RequestContext, asked: Parameters, (): ()) -> Result<Rende
 
     let seconds = asked.seconds.map_or(SECONDS_DEFAULT, |it| it.0);
     let format = asked.format.unwrap_or(Format::Svg);
-    let bytes_max = gateway.memory().profile_text();
+    let (reservation, bytes_max) = gateway.reserve_profile();
     tracing::info!("recording a CPU profile for {seconds} s");
 
     // The sender is dropped with this future: when the caller disconnects, or the node stops.
     let (_cancel_on_drop, cancel) = crossbeam::channel::bounded(0);
     let record = move || -> io::Result<Vec<u8>> {
         let _permit = permit;
+        let _reservation = reservation;
         let profile = Profile::record(Duration::from_secs(seconds.into()), bytes_max, &cancel)?;
         match format {
             Format::Svg => profile.svg(&format!("Tercet node {node}")),

@@ -5,9 +5,9 @@
 use super::conditions::{self, Undeclared};
 use super::params::{AroundKey, Params, placeholder};
 use super::{Api, values};
-use crate::budget::{Budget, Share};
 use crate::gateway::{Gateway, Problem};
 use crate::http::{Answer, Later, nothing, respond, sleep};
+use crate::pool::{Pool, Share};
 use crate::security::Access;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
@@ -35,8 +35,7 @@ pub const RAW: &str = "application/octet-stream";
 pub const BODY_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 /// The time allowed for a request body to arrive.
 pub const BODY_WITHIN: Duration = Duration::from_secs(20);
-const BODIES_FULL: &str =
-    "this node's memory for request bodies, or the caller's share of it, is full. Retry later";
+const BODIES_FULL: &str = "this node's memory pool, or the caller's share of it, has no room for more request bodies. Retry later, or raise --memory";
 
 /// One operation of the HTTP API: its method, path, access rule, documentation and handler.
 pub struct Route {
@@ -273,10 +272,7 @@ impl RequestContext {
 }
 
 /// Reads a request's body, and reserves its memory in `reservation`.
-async fn read_body(
-    mut body: Incoming,
-    reservation: &mut Share<&Budget>,
-) -> Result<Vec<u8>, Problem> {
+async fn read_body(mut body: Incoming, reservation: &mut Share<&Pool>) -> Result<Vec<u8>, Problem> {
     if body.is_end_stream() {
         return Ok(Vec::new());
     }

@@ -1,14 +1,12 @@
 //! The division of a node's memory budget, `--memory`.
 //!
-//! The default shares add up to 7/8 of the budget. Those for buffers and scripts also have a
-//! maximum. Below 2 GiB, the Redis port may take more than its share, so that it still serves the
-//! largest requests.
+//! The cache, the queues and the logs each have a share. Buffers and scripts reserve from what they
+//! leave, which is the node's `pool`.
 
 use super::{
     Bytes, CACHE_BYTES_MAX, CACHE_BYTES_MIN, Config, ConfigError, QUEUE_MEMORY_MAX, REPLICATION,
     invalid,
 };
-use node::net::BufferLimits;
 
 /// The lowest value of `--memory`.
 const MEMORY_BYTES_MIN: u64 = 128 << 20;
@@ -52,59 +50,13 @@ impl MemoryBudget {
     }
 
     /// Queues, unless `--queue-memory` is set.
-    fn queues(self) -> u64 {
+    pub(crate) fn queues(self) -> u64 {
         (self.0 / 4).min(QUEUE_MEMORY_MAX)
     }
 
     /// The log entries that leaders keep for lagging followers.
     pub fn logs(self) -> u64 {
         self.0 / 8
-    }
-
-    /// Running Lua scripts.
-    pub fn scripts(self) -> usize {
-        self.share(8, 1 << 30)
-    }
-
-    /// The memory limit of the one script at a time that may exceed its part of [`Self::scripts`].
-    pub fn large_script(self) -> usize {
-        self.share(4, usize::MAX)
-    }
-
-    /// The folded text of a CPU profile. Rendering it briefly needs a few times as much.
-    pub fn profile_text(self) -> usize {
-        self.share(64, 64 << 20)
-    }
-
-    /// The connection buffers of each of `threads` data threads.
-    pub fn wire_buffers(self, threads: u32) -> BufferLimits {
-        BufferLimits::within(self.share(8, usize::MAX) / threads as usize)
-    }
-
-    /// The buffers of Redis connections.
-    pub fn redis_buffers(self) -> usize {
-        // A principal gets three quarters, and must be able to read 64 MiB.
-        let for_one_request = 3 * self.share(8, 32 << 20);
-        self.share(16, 512 << 20).max(for_one_request)
-    }
-
-    /// The buffers of relayed connections.
-    pub fn relays(self) -> usize {
-        self.share(16, 512 << 20)
-    }
-
-    /// The bodies of unanswered HTTP requests.
-    pub fn http_requests(self) -> usize {
-        self.share(32, 64 << 20)
-    }
-
-    /// The HTTP responses that their clients have not read.
-    pub fn http_responses(self) -> usize {
-        self.share(32, 256 << 20)
-    }
-
-    fn share(self, divisor: u64, most: usize) -> usize {
-        usize::try_from(self.0 / divisor).map_or(most, |share| share.min(most))
     }
 }
 
@@ -131,20 +83,6 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_default_shares_leave_an_eighth_of_the_budget() {
-        for (mib, threads) in [(128, 1), (256, 1), (2048, 4), (1 << 20, 32)] {
-            let it = MemoryBudget(mib << 20);
-            let BufferLimits { input, output } = it.wire_buffers(threads);
-            let buffers = (input + output) * threads as usize
-                + if mib < 2048 { 0 } else { it.redis_buffers() }
-                + it.http_requests()
-                + it.http_responses();
-            let sum = it.cache() + it.queues() + it.logs() + (it.scripts() + buffers) as u64;
-            assert!(sum <= it.0 / 8 * 7, "{sum} bytes of {mib} MiB");
-        }
-    }
 
     #[test]
     fn a_size_without_its_unit_is_refused_and_one_above_the_limit_is_warned_of() {

@@ -1,15 +1,18 @@
 //! Measures the node's memory and disk space for its engines, which decide what the node can still
-//! take.
+//! take, and resizes its pool.
 
 use super::WeakDataPlane;
 use crate::config::MemoryBudget;
+use crate::pool::{Occupied, Pool};
 use crate::telemetry::status::describe_shortage;
 use engine::budget::node::{Measurement, Shortage};
+use node::data_plane::DataPlane;
 use node::host::{allocator, environment};
 use node::io::executor;
 use node::mailbox::ToCore;
 use node::storage::wal::segments;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The interval at which resident memory and free disk space are read.
@@ -21,61 +24,96 @@ const CHANGE_PART: u64 = 32;
 /// The maximum number of attempts to measure the disk while none of the node's files changes.
 const DISK_ATTEMPTS_MAX: usize = 3;
 
+/// The memory that the node may use, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct MemoryLimit {
+    /// The node's budget, or less if the kernel allows less.
+    bytes: u64,
+    /// The part of it that the kernel's socket buffers take.
+    socket_bytes: u64,
+}
+
 /// Sends measurements to all data threads. Returns once the data plane has been dropped.
-pub(super) async fn measure(data_plane: WeakDataPlane, data_dir: PathBuf, budget: MemoryBudget) {
-    let mut memory_limit = read_memory_limit(&data_dir, budget);
+pub(super) async fn measure(
+    data_plane: WeakDataPlane,
+    data_dir: PathBuf,
+    budget: MemoryBudget,
+    pool: Arc<Pool>,
+) {
+    let mut limit = MemoryLimit::read(&data_dir, budget);
     let mut limit_due = Instant::now() + MEASURE_EVERY;
 
     // The first measurement is due at once, and replaces this placeholder.
     let mut last = Measurement::UNLIMITED;
     let mut due = Instant::now();
-    while let Some(threads) = data_thread_count(&data_plane) {
+    while let Some(plane) = data_plane.upgrade() {
         // A container can be resized while it runs.
         if Instant::now() >= limit_due {
-            let before = std::mem::replace(&mut memory_limit, read_memory_limit(&data_dir, budget));
-            log_memory_limit(before, memory_limit);
+            let before = std::mem::replace(&mut limit, MemoryLimit::read(&data_dir, budget));
+            log_memory_limit(before.bytes, limit.bytes);
             limit_due = Instant::now() + MEASURE_EVERY;
         }
 
-        let resident = environment::resident_bytes();
+        resize_pool(&pool, &plane, limit);
+
+        let resident = environment::resident_bytes() + limit.socket_bytes;
         if has_changed_much(&last, resident, &data_dir) || Instant::now() >= due {
             // Above half of the limit, this makes the allocator trade speed for memory.
-            allocator::conserve(resident, memory_limit);
+            allocator::conserve(resident, limit.bytes);
 
-            last = take_measurement(&data_dir, memory_limit, resident);
+            last = take_measurement(&data_dir, limit.bytes, resident);
             due = Instant::now() + MEASURE_EVERY;
 
-            // The first `threads` engines run on different threads, so this reaches each thread
+            // The first engines run on different threads, so this reaches each thread
             // once. If a mailbox is full, drop this measurement: another follows soon.
-            for engine in 0..threads {
+            for engine in 0..plane.threads() as u32 {
                 let _ = data_plane.try_send(engine, ToCore::Measured(last));
             }
         }
 
+        // A stopping node needs the only reference to its data plane.
+        drop(plane);
         executor::sleep(POLL_EVERY).await;
     }
 }
 
-/// Returns the memory that the node may use now: its budget, or less if the kernel allows less.
-fn read_memory_limit(data_dir: &Path, budget: MemoryBudget) -> u64 {
-    let allowed = environment::memory_max().saturating_sub(environment::memory_for_files(data_dir));
-    allowed.min(budget.0)
+impl MemoryLimit {
+    fn read(data_dir: &Path, budget: MemoryBudget) -> MemoryLimit {
+        let files = environment::memory_for_files(data_dir);
+        let allowed = environment::memory_max().saturating_sub(files);
+        MemoryLimit::of(budget, allowed, environment::memory_for_sockets())
+    }
+
+    /// Computes the limit in a container that is `allowed` some memory, of which `sockets` take a
+    /// part. They may belong to other programs, so they count only beyond the container's room that
+    /// is not in the node's budget.
+    fn of(budget: MemoryBudget, allowed: u64, sockets: u64) -> MemoryLimit {
+        let bytes = allowed.min(budget.0);
+        MemoryLimit { bytes, socket_bytes: sockets.saturating_sub(allowed - bytes) }
+    }
+}
+
+/// Gives the pool the memory that the data leaves, and the data threads their slice of it.
+fn resize_pool(pool: &Pool, plane: &DataPlane, limit: MemoryLimit) {
+    let data: u64 = plane.footprint().memory_uses().iter().map(|(_, bytes)| bytes).sum();
+    let occupied = Occupied {
+        data: data as usize,
+        sockets: limit.socket_bytes as usize,
+        wire: plane.buffer_bytes() as usize,
+    };
+    pool.resize(limit.bytes, occupied);
+    plane.set_buffer_bytes_max(pool.size().wire);
 }
 
 fn log_memory_limit(before: u64, limit: u64) {
     let (before_mib, mib) = (before >> 20, limit >> 20);
     if mib < before_mib {
         tracing::warn!(
-            "the memory limit has fallen from {before_mib} to {mib} MiB, and the node's data now stays within that. Restart the node, so that its buffers shrink too"
+            "the memory limit has fallen from {before_mib} to {mib} MiB, and the node's data and buffers now stay within that"
         );
     } else if mib > before_mib {
         tracing::info!("the memory limit has risen from {before_mib} to {mib} MiB");
     }
-}
-
-/// Returns the number of data threads, or `None` once the data plane has been dropped.
-fn data_thread_count(data_plane: &WeakDataPlane) -> Option<u32> {
-    data_plane.upgrade().map(|plane| plane.threads() as u32)
 }
 
 /// Returns true if the resident memory or the free disk space has changed since `last` by more than
@@ -89,7 +127,7 @@ fn has_changed_much(last: &Measurement, resident: u64, data_dir: &Path) -> bool 
 fn take_measurement(data_dir: &Path, memory: u64, resident: u64) -> Measurement {
     let scan_files = || segments::allocated_bytes(data_dir, &["wal", "snapshots"]);
     let (disk_own, disk_free) = measure_disk(scan_files, || read_disk_free(data_dir));
-    let memory_free = environment::memory_free_bytes(memory);
+    let memory_free = environment::memory_free_bytes(memory).min(memory.saturating_sub(resident));
 
     // A file system that reports no size yields `u64::MAX`, and counts as unlimited.
     let disk = environment::disk_bytes(data_dir).min(Measurement::UNLIMITED.disk);
@@ -131,6 +169,14 @@ pub(super) fn log_shortage(shortage: Shortage, disk_lacking: u64) {
 pub(super) fn log_split_waits(group: engine::ids::GroupId, lacking: u64) {
     let mib = lacking.div_ceil(1 << 20);
     tracing::warn!(%group, shard = %group.label(), "the split waits for {mib} MiB more of free memory. If this persists, delete data or raise --memory");
+}
+
+#[test]
+fn sockets_count_once_they_exceed_the_room_beside_the_budget() {
+    for (budget, bytes, socket_bytes) in [(2_000, 1_000, 300), (900, 900, 200), (500, 500, 0)] {
+        let limit = MemoryLimit::of(MemoryBudget(budget), 1_000, 300);
+        assert_eq!(limit, MemoryLimit { bytes, socket_bytes });
+    }
 }
 
 #[test]

@@ -32,9 +32,10 @@ mod workers;
 mod writers;
 
 use crate::http::{self, Port, Serving, Site};
+use crate::pool::Pool;
 use crate::security::Guard;
 use crate::telemetry::otlp::Tally;
-use crate::telemetry::status::{Facts, Gathered, NoteCounts, Phase, Report};
+use crate::telemetry::status::{Facts, Gathered, NoteCounts, Phase, PoolStatus, Report};
 use crossbeam::channel::{Receiver, Sender, TryRecvError};
 use engine::cluster::{Halt, PeerAddresses};
 use engine::health::Ailment;
@@ -213,8 +214,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let mut roll_calls = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers, tls);
 
     let data_plane = WeakDataPlane(setup.plane);
-    let guard = Arc::clone(&site.guard);
-    let state = Rc::new(State::new(setup.facts, data_plane.clone(), setup.nodes, guard));
+    let state = Rc::new(State::new(setup.facts, data_plane.clone(), setup.nodes, site));
     let file_threads = FileThreads::start(
         &setup.dir,
         setup.manifest,
@@ -236,7 +236,13 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     http::spawn(await_policy(Rc::clone(&state)));
     // Timings are collected from now on, until `finish_timings` is awaited at shutdown.
     let finish_timings = timings::observe(&state);
-    http::spawn(headroom::measure(data_plane.clone(), setup.dir.path().to_owned(), site.memory));
+    let data_dir = setup.dir.path().to_owned();
+    http::spawn(headroom::measure(
+        data_plane.clone(),
+        data_dir,
+        site.memory,
+        Arc::clone(&site.pool),
+    ));
     http::spawn(watch_files(data_plane.clone()));
     http::spawn(disk_limit::watch(Rc::clone(&state)));
     http::spawn(leaders::watch(Rc::clone(&state)));
@@ -653,10 +659,11 @@ struct State {
     /// The latest known state of the meta shard, which includes the cluster's membership.
     nodes: RefCell<Meta>,
     guard: Arc<Guard>,
+    pool: Arc<Pool>,
 }
 
 impl State {
-    fn new(facts: Facts, data_plane: WeakDataPlane, nodes: Meta, guard: Arc<Guard>) -> State {
+    fn new(facts: Facts, data_plane: WeakDataPlane, nodes: Meta, site: &Site) -> State {
         let counters = data_plane.counters();
         State {
             facts: Arc::new(facts),
@@ -670,13 +677,14 @@ impl State {
             disk_advice: RefCell::default(),
             fatal: RefCell::default(),
             queries: Queries::default(),
-            prober: Prober::new(guard.tls().cloned()),
+            prober: Prober::new(site.guard.tls().cloned()),
             ailments: RefCell::default(),
             round_trip_warned_at: Cell::default(),
             had_all_replicas: Cell::default(),
             shutdown: Cell::new(Shutdown::Running),
             nodes: RefCell::new(nodes),
-            guard,
+            guard: Arc::clone(&site.guard),
+            pool: Arc::clone(&site.pool),
         }
     }
 
@@ -770,6 +778,7 @@ impl State {
         let is_stopping = fatal.is_some() || self.shutdown.get() != Shutdown::Running;
         Gathered {
             disk_advice: self.disk_advice.borrow().clone(),
+            pool: PoolStatus::of(&self.pool),
             damaged_files,
             lacking,
             engines,

@@ -74,7 +74,6 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         peers: node.config.peers.addresses().into_iter().collect(),
         to_control: node.to_control.clone(),
         connection_limits,
-        buffer_limits: node.config.memory.wire_buffers(threads),
         load_snapshot: snapshot_loader(&data_dir, Arc::clone(&loaded_snapshots)),
         repair: Some(Arc::clone(&repair)),
         security: node.security,

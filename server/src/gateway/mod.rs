@@ -26,9 +26,8 @@ mod tests;
 pub use problem::Problem;
 pub use tenants::Tenants;
 
-use crate::budget::{self, Budget};
-use crate::config::MemoryBudget;
 use crate::http::{self, Serving, Site};
+use crate::pool::{self, Pool, Use};
 use crate::security::Guard;
 use crate::telemetry::status::{Facts, GATEWAY_NAME};
 use async_lock::OnceCell;
@@ -46,6 +45,8 @@ use wire::Code;
 use wire::auth::PrincipalId;
 use wire::limits::SESSION_TTL_MS_MAX;
 
+/// The maximum size of a CPU profile's folded text, in bytes.
+const PROFILE_TEXT_BYTES_MAX: usize = 64 << 20;
 /// The memory limit of the node's near cache for anonymous callers, in bytes.
 const NEAR_BYTES_MAX: usize = 16 << 20;
 /// The near cache's memory limit in each principal's gateway, in bytes.
@@ -127,11 +128,6 @@ impl Gateway {
     /// The node's access control.
     pub fn guard(&self) -> &Guard {
         &self.site.guard
-    }
-
-    /// The node's memory budget.
-    pub fn memory(&self) -> MemoryBudget {
-        self.site.memory
     }
 
     /// The principal for which this gateway acts.
@@ -217,8 +213,20 @@ impl Gateway {
     }
 
     /// Returns an empty reservation in the memory for request bodies.
-    pub fn reserve_body(&self) -> budget::Share<&Budget> {
-        budget::Share::new(&self.site.bodies, self.principal)
+    pub fn reserve_body(&self) -> pool::Share<&Pool> {
+        pool::Share::new(&*self.site.pool, Use::HttpRequests, self.principal)
+    }
+
+    /// Reserves the memory for a CPU profile, and returns the limit on its folded text in bytes. A
+    /// profile is never refused, because it is needed most when the node is overloaded.
+    pub fn reserve_profile(&self) -> (pool::Share<Arc<Pool>>, usize) {
+        let pool = Arc::clone(&self.site.pool);
+        let text_bytes = (pool.size().shared / 16).min(PROFILE_TEXT_BYTES_MAX);
+
+        // Rendering needs a few times as much as the text.
+        let mut share = pool::Share::new(pool, Use::Profiles, self.principal);
+        share.resize(4 * text_bytes);
+        (share, text_bytes)
     }
 
     /// Fails with `Busy` if the caller has too many response bytes waiting to be written. Call this

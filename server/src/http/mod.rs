@@ -201,7 +201,7 @@ async fn accept(
         match listener.read_with(accept_one).await {
             Ok(socket) => {
                 is_failing = false;
-                sockets::tune(&socket, sockets::Timeouts::CLIENT);
+                sockets::tune(&socket, sockets::Options::CLIENT);
                 let socket = TcpStream::from(socket);
                 if let Some(role) = admit(&socket).await {
                     threads.borrow_mut().assign(socket, role);

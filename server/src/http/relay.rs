@@ -7,9 +7,8 @@
 
 use super::site::Site;
 use super::stream::Stream;
-use crate::budget::Share;
-use crate::config::MemoryBudget;
 use crate::descriptors;
+use crate::pool::{Share, Use};
 use node::mailbox::{RelayRequest, RelayWay, ToCore};
 use node::net::{HELLO_BYTES_MAX, Socket, Throttle, write_error};
 use std::io;
@@ -27,12 +26,6 @@ const SETUP_MAX: Duration = Duration::from_millis(1_500);
 /// The size of the buffer for each direction, in bytes.
 const BUFFER_BYTES: usize = 16 << 10;
 const TOO_MANY: &str = "this node relays too many connections. Let clients reach every node's advertised address, or raise its open-file limit and its --memory";
-
-/// The number of connections that a node relays at once.
-pub(super) fn connections_max(memory: MemoryBudget) -> usize {
-    let by_files = descriptors::relays(descriptors::files_max()) as usize;
-    by_files.min(memory.relays() / (2 * BUFFER_BYTES))
-}
 
 /// Answers a request for a relay, and serves the connection until it ends.
 pub async fn serve(site: &Site, client: Stream, request: RelayRequest) {
@@ -57,11 +50,15 @@ async fn relay(site: &Site, client: Stream, relay: RelayRequest) -> io::Result<(
         }
     };
 
-    let mut share = Share::new(&site.relays, principal);
-    let Some(serving) = site.serving.get().filter(|_| share.resize(1)) else {
+    // All relays have the same size, so the limit on their number is also one on their bytes.
+    let connections_max = descriptors::relays(descriptors::files_max()) as usize;
+    let mut share = Share::new(&*site.pool, Use::Relays, principal);
+    let is_reserved = share.try_reserve(2 * BUFFER_BYTES);
+    let is_admitted = is_reserved && share.is_within(connections_max * 2 * BUFFER_BYTES);
+    let Some(serving) = site.serving.get().filter(|_| is_admitted) else {
         static THROTTLE: Throttle = Throttle::new();
         if THROTTLE.admit().is_some() {
-            tracing::warn!(%caller, limit = connections_max(site.memory), "{TOO_MANY}");
+            tracing::warn!(%caller, limit = connections_max, "{TOO_MANY}");
         }
         return refuse(client, Code::Busy, TOO_MANY).await;
     };

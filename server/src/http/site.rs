@@ -2,11 +2,10 @@
 
 use super::Later;
 use super::forward::Forwarder;
-use super::relay;
 use super::response::Answer;
-use super::slots::{FREE_BYTES, Usage};
-use crate::budget::Budget;
+use super::slots::Usage;
 use crate::config::MemoryBudget;
+use crate::pool::{Pool, Use};
 use crate::security::{Caller, Guard};
 use crate::telemetry::status::{Facts, Gathered};
 use arc_swap::ArcSwap;
@@ -32,10 +31,8 @@ pub struct Site {
     pub guard: Arc<Guard>,
     /// The node's memory budget.
     pub memory: MemoryBudget,
-    /// The memory for the bodies of unanswered requests.
-    pub bodies: Budget,
-    /// The connections that this node relays to other nodes. Each has the size 1.
-    pub(super) relays: Budget,
+    /// The memory for buffers and scripts.
+    pub pool: Arc<Pool>,
     /// The queue of connections that wait for a gateway thread to relay them.
     pub(super) to_relay: (Sender<ToRelay>, Receiver<ToRelay>),
     /// The state of the running node; unset until startup completes.
@@ -73,16 +70,15 @@ impl Site {
         memory: MemoryBudget,
         control: Forwarder,
     ) -> Site {
-        let usage = Arc::new(Usage::new(connections, memory.http_responses()));
+        let pool = Arc::new(Pool::new(memory.0));
+        let usage = Arc::new(Usage::new(connections, Arc::clone(&pool)));
         let (stop_sender, stop_receiver) = async_channel::bounded(1);
-        let bodies = Budget::new(memory.http_requests(), FREE_BYTES);
 
         Site {
             startup,
             guard,
             memory,
-            bodies,
-            relays: Budget::new(relay::connections_max(memory), 0),
+            pool,
             to_relay: async_channel::unbounded(),
             serving: OnceLock::new(),
             nodes: ArcSwap::default(),
@@ -116,7 +112,7 @@ impl Site {
 
     /// True if the unwritten responses to `principal` have reached their memory limit.
     pub fn is_clogged(&self, principal: PrincipalId) -> bool {
-        self.usage.answers.is_spent(principal)
+        self.pool.is_spent(Use::HttpResponses, principal)
     }
 
     /// True if any HTTP request or Redis command is in progress.

@@ -6,11 +6,11 @@
 //! silent connections nor long polls can lock out a health probe.
 //!
 //! The control thread hands out the `Slots` and enforces the timeouts. A gateway thread updates
-//! only its connection's `Slot` and the counters in `Usage`. Only the budget for large responses
-//! has a node-wide lock.
+//! only its connection's `Slot` and the counters in `Usage`. Only the charge for a large
+//! response takes a node-wide lock.
 
-use crate::budget::{Budget, Share};
 use crate::descriptors::SLOTS_RESERVED;
+use crate::pool::{Pool, Share, Use};
 use engine::share::Fill;
 use event_listener::Event;
 use node::io::executor::sleep;
@@ -33,9 +33,6 @@ pub const HEAD_WITHIN: Duration = Duration::from_secs(10);
 /// The write timeout. A connection is closed if its client reads none of a pending response for
 /// this long.
 pub const WRITE_WITHIN: Duration = Duration::from_secs(20);
-/// The size up to which a body is not charged to a memory budget, so that renewals and releases
-/// always fit.
-pub const FREE_BYTES: usize = 2 << 10;
 /// The minimum idle time before a connection can be evicted. A connection that only just became
 /// idle may have an unread request.
 const GRACE: Duration = Duration::from_millis(100);
@@ -44,12 +41,12 @@ const FULL_RETRY: Duration = Duration::from_millis(1);
 /// The interval at which the timeouts of all connections are checked.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
-/// Node-wide counters of connection slots and of unwritten response bytes.
+/// Node-wide counters of connection slots, and the pool that unwritten responses are charged to.
 pub struct Usage {
     most: usize,
     taken: AtomicUsize,
     busy: AtomicUsize,
-    pub answers: Arc<Budget>,
+    pool: Arc<Pool>,
     freed: Event,
 }
 
@@ -79,7 +76,7 @@ struct State {
     /// The time at which writing stalled because the client stopped reading, or `None` if writing
     /// is not stalled.
     stalled: Option<Instant>,
-    answer: Share<Arc<Budget>>,
+    answer: Share<Arc<Pool>>,
     evicted: Option<Evicted>,
     waker: Waker,
 }
@@ -105,13 +102,13 @@ pub enum Evicted {
 }
 
 impl Usage {
-    pub fn new(most: usize, answers_bytes_max: usize) -> Usage {
+    pub fn new(most: usize, pool: Arc<Pool>) -> Usage {
         assert!(most > SLOTS_RESERVED, "the front has a slot");
         Usage {
             most,
             taken: AtomicUsize::new(0),
             busy: AtomicUsize::new(0),
-            answers: Arc::new(Budget::new(answers_bytes_max, FREE_BYTES)),
+            pool,
             freed: Event::default(),
         }
     }
@@ -155,7 +152,11 @@ impl Slots {
             idle_since: Some(Instant::now()),
             exchange: Exchange::None,
             stalled: None,
-            answer: Share::new(Arc::clone(&self.usage.answers), PrincipalId::ANONYMOUS),
+            answer: Share::new(
+                Arc::clone(&self.usage.pool),
+                Use::HttpResponses,
+                PrincipalId::ANONYMOUS,
+            ),
             evicted: None,
             waker: Waker::noop().clone(),
         };

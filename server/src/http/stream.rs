@@ -131,7 +131,7 @@ impl Stream {
     /// Connects to a node's client port, and completes the TLS handshake if there is `security`.
     pub async fn connect(address: &str, security: Option<&Security>) -> io::Result<Stream> {
         let tcp = TcpStream::connect(address).await?;
-        sockets::tune(&tcp, sockets::Timeouts::CLIENT);
+        sockets::tune(&tcp, sockets::Options::CLIENT);
         Stream::over(tcp, security).await
     }
 

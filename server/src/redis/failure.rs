@@ -2,6 +2,7 @@
 //! effect. After any other error, the failed request had no effect.
 
 use crate::gateway::Problem;
+use crate::pool::{Pool, Share};
 use resp::{Combine, Reply, errors};
 
 /// The Redis error prefixes that mean that the cluster refused or failed a request, as opposed to
@@ -13,6 +14,19 @@ const IN_PART: &str = "ERR the command was applied to only some of its keys: ";
 pub fn of(problem: impl Into<Problem>) -> Reply {
     let problem = problem.into();
     errors::of_code(problem.code, problem.detail())
+}
+
+/// The error for a command whose `share` of the memory pool was refused.
+pub fn short_of_memory(share: &Share<&Pool>) -> Reply {
+    let Some(limit) = share.exceeded_limit_alone() else {
+        return Reply::error(
+            "TRYAGAIN the Redis clients of this principal or node have used up their buffers. Retry, or raise --memory",
+        );
+    };
+    Reply::error(format!(
+        "OOM this needs more than the {} MiB that the node's memory pool has for it. Use fewer keys at once, or raise --memory",
+        limit >> 20
+    ))
 }
 
 /// Summarizes the replies to a group of writes. Only the errors in `CODES` count as failures.

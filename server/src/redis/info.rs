@@ -264,7 +264,7 @@ fn settings(port: &Port) -> [(&'static str, String); 13] {
         ("notify-keyspace-events", String::new()),
         ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
         ("save", String::new()),
-        ("tcp-keepalive", node::net::sockets::Timeouts::CLIENT.idle_s.to_string()),
+        ("tcp-keepalive", node::net::sockets::Options::CLIENT.idle_s.to_string()),
         ("timeout", "0".into()),
     ]
 }

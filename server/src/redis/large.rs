@@ -1,12 +1,12 @@
 //! Runs atomic groups that exceed one request, under a [hold](resp::held).
 
 use super::job::{Active, Done, Job};
-use super::store::{SHORT_OF_MEMORY, Store};
+use super::store::Store;
 use super::workers::Worker;
 use super::{attempt, deadline, failure};
-use crate::budget::Share;
 use crate::gateway::Problem;
 use crate::http::{is_gateway_thread, sleep};
+use crate::pool::{Share, Use};
 use bytes::Bytes;
 use client::gateway::Delegate;
 use resp::held::{Group, are_together};
@@ -92,9 +92,10 @@ async fn with_group<T>(
     work: impl AsyncFnOnce(Group<'_, Cluster>) -> Result<T, Reply>,
 ) -> Result<T, Reply> {
     let shards = &Cluster(store.delegate().await?.clone());
-    let share = RefCell::new(Share::new(&*store.budget, store.gateway.principal()));
+    let share = RefCell::new(Share::new(&*store.pool, Use::Redis, store.gateway.principal()));
     let reserve = &|bytes| {
-        if share.borrow_mut().resize(bytes) { Ok(()) } else { Err(Reply::error(SHORT_OF_MEMORY)) }
+        let fits = share.borrow_mut().resize(bytes);
+        if fits { Ok(()) } else { Err(failure::short_of_memory(&share.borrow())) }
     };
     work(Group { shards, epoch: store.view.epoch, name, reserve }).await
 }

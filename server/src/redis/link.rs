@@ -1,7 +1,7 @@
 //! A connection's socket and buffers, and the limits on their memory.
 
-use crate::budget::{Budget, Share};
 use crate::http::{Stream, sleep};
+use crate::pool::{Pool, Share, Use};
 use bytes::{Bytes, BytesMut};
 use futures_lite::future::{or, poll_once};
 use node::net::Socket;
@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use wire::auth::PrincipalId;
 
 const READ_BYTES_MIN: usize = 2 << 10;
-/// The number of bytes that a connection, or a read, may use without being charged to the budget.
-pub const FREE_BYTES: usize = 128 << 10;
+/// The number of bytes that a connection, or a read, may use without being charged to the pool.
+pub const FREE_BYTES: usize = Use::Redis.free_bytes();
 /// The maximum number of input bytes that are read ahead while replies wait to be written. Some
 /// clients write a whole pipeline before they read any reply, so without read-ahead both sides
 /// would block.
@@ -25,6 +25,8 @@ pub const STALL_MAX: Duration = Duration::from_secs(20);
 /// The maximum time for which a closing connection reads and discards input. Closing a socket with
 /// unread bytes sends a TCP reset, which could make the client lose the last reply.
 const LINGER: Duration = Duration::from_secs(1);
+/// The interval at which a silent connection with large buffers checks whether it may keep them.
+const RECALL_EVERY: Duration = Duration::from_secs(1);
 
 /// A Redis connection's socket, buffers and memory reservation.
 pub struct Link<'a> {
@@ -40,11 +42,11 @@ pub struct Link<'a> {
     pub login_deadline: Option<Instant>,
     read_bytes: usize,
     has_ended: bool,
-    pub share: Share<&'a Budget>,
+    pub share: Share<&'a Pool>,
 }
 
 impl<'a> Link<'a> {
-    pub fn new(stream: Stream, budget: &'a Budget) -> Link<'a> {
+    pub fn new(stream: Stream, pool: &'a Pool) -> Link<'a> {
         let (input, output, held_bytes, has_ended) = Default::default();
         Link {
             stream: Some(stream),
@@ -54,18 +56,41 @@ impl<'a> Link<'a> {
             login_deadline: None,
             read_bytes: READ_BYTES_MIN,
             has_ended,
-            share: Share::new(budget, PrincipalId::ANONYMOUS),
+            share: Share::new(pool, Use::Redis, PrincipalId::ANONYMOUS),
         }
     }
 
-    /// Waits for more input. The end of the input is an error.
+    /// Waits for more input. The end of the input is an error, and so is
+    /// [`ErrorKind::OutOfMemory`] if the pool has no room for the buffers.
     pub async fn read(&mut self) -> io::Result<()> {
         if self.input.is_empty() && self.share.is_charged() {
             self.input = BytesMut::new();
         }
         self.charge()?;
-        until(self.login_deadline, poll_fn(|context| self.poll_read(context))).await?;
+
+        if self.share.is_charged() && self.login_deadline.is_none() {
+            Box::pin(self.read_unless_recalled()).await?;
+        } else {
+            until(self.login_deadline, poll_fn(|context| self.poll_read(context))).await?;
+        }
         if self.has_ended { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
+    }
+
+    /// Waits for input, but fails if the pool needs its room back. An open `MULTI` has no timeout,
+    /// and could otherwise keep room that the node's data has since grown into.
+    async fn read_unless_recalled(&mut self) -> io::Result<()> {
+        loop {
+            let read = async { Some(poll_fn(|context| self.poll_read(context)).await) };
+            let pause = async {
+                sleep(RECALL_EVERY).await;
+                None
+            };
+            match or(read, pause).await {
+                Some(result) => return result,
+                None if self.share.is_recalled() => return Err(ErrorKind::OutOfMemory.into()),
+                None => {}
+            }
+        }
     }
 
     /// Reads input that has already arrived, without waiting.
@@ -94,7 +119,10 @@ impl<'a> Link<'a> {
         until(deadline, write).await?;
         self.output.clear();
         self.output.shrink_to(FREE_BYTES);
-        self.charge()
+
+        // Input that has grown is charged by the next `read`, whose refusal can be answered.
+        self.share.shrink(self.input.len() + self.held_bytes);
+        Ok(())
     }
 
     /// Writes the last replies, and closes the connection.
@@ -154,12 +182,8 @@ impl<'a> Link<'a> {
     }
 
     fn charge(&mut self) -> io::Result<()> {
-        match self.share.resize(self.input.len() + self.output.len() + self.held_bytes) {
-            true => Ok(()),
-            false => {
-                Err(io::Error::other("the connections of its principal or node buffer too much"))
-            }
-        }
+        let fits = self.share.resize(self.input.len() + self.output.len() + self.held_bytes);
+        if fits { Ok(()) } else { Err(ErrorKind::OutOfMemory.into()) }
     }
 }
 

@@ -54,7 +54,6 @@ mod store;
 mod transactions;
 mod workers;
 
-use crate::budget::Budget;
 use crate::config::Config;
 use crate::gateway::{self, Tenants};
 use crate::http::{Admit, Handshakes, Site, Stream, sleep};
@@ -82,7 +81,6 @@ pub struct Port {
     gateways: Arc<gateway::Shared>,
     clients: Arc<Clients>,
     scripts: Arc<Scripts>,
-    budget: Arc<Budget>,
     health: health::Health,
     keeper: Arc<layout::Keeper>,
     hosts: host::visit::Hosts,
@@ -99,8 +97,7 @@ impl Port {
         Arc::new(Port {
             gateways: Arc::new(gateway::Shared::with_deadline(deadline::RETRY_FOR)),
             clients: Arc::new(Clients::new(config.resp_connections_max() as usize)),
-            scripts: Arc::new(Scripts::new(site.memory)),
-            budget: Arc::new(Budget::new(site.memory.redis_buffers(), link::FREE_BYTES)),
+            scripts: Arc::new(Scripts::new(&site.pool)),
             health: health::Health::default(),
             keeper: layout::Keeper::new(Arc::clone(&site), config.resp_layout),
             hosts: host::visit::Hosts::default(),
@@ -146,8 +143,9 @@ impl Port {
 
     fn new_stores(self: &Arc<Port>) -> Rc<Tenants<Stores>> {
         crate::http::spawn(host::visit::dial(Arc::clone(self)));
-        let (scripts, budget) = (Arc::clone(&self.scripts), Arc::clone(&self.budget));
-        let make = move |gateway| Stores::new(gateway, Arc::clone(&scripts), Arc::clone(&budget));
+        let scripts = Arc::clone(&self.scripts);
+        let pool = Arc::clone(&self.site.pool);
+        let make = move |gateway| Stores::new(gateway, Arc::clone(&scripts), Arc::clone(&pool));
         Tenants::new(Arc::clone(&self.site), Arc::clone(&self.gateways), make)
     }
 }

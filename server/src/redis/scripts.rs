@@ -7,7 +7,7 @@ use super::login::Permit;
 use super::store::Store;
 use super::workers::{Worker, Workers};
 use super::{deadline, keyspace};
-use crate::config::MemoryBudget;
+use crate::pool::{Pool, Share, Use};
 use bytes::Bytes;
 use lua::{Outcome, Program, Sandbox, Script};
 use resp::{Eval, Overlay, Part, Protocol, Reply, ScriptCommand, ScriptHost, errors};
@@ -15,10 +15,11 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
+use wire::auth::PrincipalId;
 use wire::cache::redis::SCRIPTS;
 
-/// The maximum size of the node's script cache, in bytes. When the cache is full, all scripts are
-/// evicted.
+/// The maximum size of the node's script cache, in bytes. It also takes at most 1/8 of the pool's
+/// room for shares. When the cache is full, all scripts are evicted.
 const CACHE_BYTES_MAX: usize = 16 << 20;
 /// The overhead charged for each cached script, in bytes, in addition to the size of its source.
 const ENTRY_BYTES: usize = 256;
@@ -27,21 +28,37 @@ const DIGEST_BYTES: usize = 40;
 /// A node's Lua threads and its cache of scripts.
 pub struct Scripts {
     pub workers: Arc<Workers>,
+    pool: Arc<Pool>,
     cache: Mutex<Cache>,
     flushes: AtomicU64,
 }
 
-#[derive(Default)]
 struct Cache {
     by_digest: HashMap<Vec<u8>, Script>,
     bytes: usize,
+    share: Share<Arc<Pool>>,
+}
+
+impl Cache {
+    fn new(pool: &Arc<Pool>) -> Cache {
+        let share = Share::new(Arc::clone(pool), Use::Scripts, PrincipalId::ANONYMOUS);
+        Cache { by_digest: HashMap::new(), bytes: 0, share }
+    }
+
+    fn insert(&mut self, script: &Script) {
+        self.by_digest.insert(script.sha().into(), script.clone());
+        self.bytes +=
+            script.source().len() + ENTRY_BYTES + script.simple().map_or(0, Program::memory_bytes);
+        self.share.resize(self.bytes);
+    }
 }
 
 impl Scripts {
-    pub fn new(memory: MemoryBudget) -> Scripts {
+    pub fn new(pool: &Arc<Pool>) -> Scripts {
         Scripts {
-            workers: Arc::new(Workers::new(memory)),
-            cache: Mutex::default(),
+            workers: Arc::new(Workers::new(Arc::clone(pool))),
+            pool: Arc::clone(pool),
+            cache: Mutex::new(Cache::new(pool)),
             flushes: 0.into(),
         }
     }
@@ -70,12 +87,10 @@ impl Scripts {
         {
             return known.clone();
         }
-        if cache.bytes > CACHE_BYTES_MAX {
-            *cache = Cache::default();
+        if cache.bytes > CACHE_BYTES_MAX.min(self.pool.size().shared / 8) {
+            *cache = Cache::new(&self.pool);
         }
-        cache.by_digest.insert(script.sha().into(), script.clone());
-        cache.bytes +=
-            source.len() + ENTRY_BYTES + script.simple().map_or(0, Program::memory_bytes);
+        cache.insert(&script);
         script
     }
 }
@@ -115,7 +130,11 @@ pub async fn command(
         ScriptCommand::Load(source) => {
             let script = Script::new(source.clone());
             let digest = script.sha().to_owned();
-            let compile = move |worker: &mut Worker<'_>| worker.run(|lua| lua.compile(&script)).0;
+            let compile = move |worker: &mut Worker<'_>| {
+                let (reply, _lost) =
+                    worker.run(|lua| lua.compile(&script).err().unwrap_or(Reply::OK));
+                if reply.is_error() { Err(reply) } else { Ok(()) }
+            };
             let compiled = store.scripts.workers.run(permit.owner(), compile);
             deadline::within(Instant::now(), compiled).await.ok_or(errors::OVERDUE)???;
             store.scripts.remember(&source);
@@ -131,7 +150,7 @@ pub async fn command(
         }
         ScriptCommand::Flush => {
             let flushed = keyspace::delete(store, SCRIPTS, |_| true).await;
-            *lock(&store.scripts.cache) = Cache::default();
+            *lock(&store.scripts.cache) = Cache::new(&store.pool);
             store.scripts.flushes.fetch_add(1, SeqCst);
             flushed
         }

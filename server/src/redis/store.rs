@@ -8,9 +8,9 @@ use super::layout::View;
 use super::scripts::Scripts;
 use super::transactions::Queues;
 use super::{failure, large};
-use crate::budget::{Budget, Share};
 use crate::gateway::Gateway;
 use crate::http::sleep;
+use crate::pool::{Pool, Share, Use};
 use bytes::Bytes;
 use client::Error;
 use client::gateway::{Delegate, Fetched, Snapshot};
@@ -30,8 +30,6 @@ const CHUNKS_AT_ONCE: usize = 32;
 pub const REROUTES_MAX: u32 = 50;
 /// The pause before keys are rerouted, in which the client learns the new shard layout.
 pub const REROUTE_PAUSE: Duration = Duration::from_millis(20);
-pub const SHORT_OF_MEMORY: &str =
-    "TRYAGAIN the Redis clients of this principal or node have used up their buffers";
 
 /// The index of a command part, and whether the part is in the same atomic group as the previous
 /// one.
@@ -46,7 +44,7 @@ pub struct Store {
     pub gateway: Rc<Gateway>,
     pub scripts: Arc<Scripts>,
     pub queues: Queues,
-    pub budget: Arc<Budget>,
+    pub pool: Arc<Pool>,
     writes: Batches<Vec<Outcome>>,
     reads: Batches<Snapshot>,
 }
@@ -71,8 +69,8 @@ struct Run<'a> {
 }
 
 impl Stores {
-    pub fn new(gateway: Rc<Gateway>, scripts: Arc<Scripts>, budget: Arc<Budget>) -> Stores {
-        Stores(RefCell::new(Store::new(View::default(), gateway, scripts, budget)))
+    pub fn new(gateway: Rc<Gateway>, scripts: Arc<Scripts>, pool: Arc<Pool>) -> Stores {
+        Stores(RefCell::new(Store::new(View::default(), gateway, scripts, pool)))
     }
 
     /// Returns the store for commands that were parsed for `view`.
@@ -83,7 +81,7 @@ impl Stores {
                 view,
                 Rc::clone(&store.gateway),
                 Arc::clone(&store.scripts),
-                Arc::clone(&store.budget),
+                Arc::clone(&store.pool),
             );
         }
         Rc::clone(&store)
@@ -91,14 +89,9 @@ impl Stores {
 }
 
 impl Store {
-    fn new(
-        view: View,
-        gateway: Rc<Gateway>,
-        scripts: Arc<Scripts>,
-        budget: Arc<Budget>,
-    ) -> Rc<Store> {
+    fn new(view: View, gateway: Rc<Gateway>, scripts: Arc<Scripts>, pool: Arc<Pool>) -> Rc<Store> {
         let (queues, writes, reads) = Default::default();
-        Rc::new(Store { view, gateway, scripts, queues, budget, writes, reads })
+        Rc::new(Store { view, gateway, scripts, queues, pool, writes, reads })
     }
 
     /// The layout of the keys.
@@ -131,8 +124,8 @@ impl Store {
         let replies = vec![Reply::Null; parts.len()];
         let mut run =
             Run { parts, replies, due: members, large: Vec::new(), reroutes: 0, read_bytes: 0 };
-        let (mut is_first, mut share) =
-            (false, Share::new(&*self.budget, self.gateway.principal()));
+        let mut is_first = false;
+        let mut share = Share::new(&*self.pool, Use::Redis, self.gateway.principal());
         while !run.due.is_empty() {
             let (reroutes, chunks) = (run.reroutes, run.take_chunks(delegate));
             // Refuse the whole command before any of it is sent.
@@ -152,8 +145,9 @@ impl Store {
                     chunks.iter().zip(chunks.iter().map(fetch).collect::<Vec<_>>())
                 {
                     run.on_fetched(chunk, ticket.offset, ticket.result().await);
-                    if !share.resize(run.read_bytes) {
-                        return fail(Reply::error(SHORT_OF_MEMORY));
+                    let fits = share.resize(run.read_bytes);
+                    if !fits {
+                        return fail(failure::short_of_memory(&share));
                     }
                 }
             } else {

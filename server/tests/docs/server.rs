@@ -71,6 +71,7 @@ fn scraped() -> String {
     let gathered = Gathered {
         damaged_files: 0,
         disk_advice: None,
+        pool: Default::default(),
         engines: vec![],
         counters: vec![],
         notes: NoteCounts::default(),

@@ -144,7 +144,6 @@ impl TestCluster {
             peers: vec![],
             to_control,
             connection_limits: self.connection_limits,
-            buffer_limits: crate::net::BufferLimits::MOST,
             load_snapshot: Box::new(|_, _, _, _| Ok(false)),
             repair: None,
             security: None,

@@ -24,6 +24,7 @@
 //!   log events (`Note`) and audit events may be dropped, and the drops are counted.
 
 mod access;
+mod buffers;
 mod effects;
 pub(super) mod front;
 mod peers;
@@ -42,7 +43,7 @@ use crate::io::ring::{CORE_SIZES, Completion, Park, Ring};
 use crate::io::token::{Op, read_token, token};
 use crate::mailbox::{Inbox, ToControl, ToCore};
 use crate::net::links::{Identity, Links};
-use crate::net::{BufferPool, Net, Overdue, Role};
+use crate::net::{BufferLimits, BufferPool, Net, Overdue, Role};
 use crate::storage::wal::Writer;
 use engine::budget::node::{Footprint, Measurement};
 use engine::effects::EngineUpdate;
@@ -96,6 +97,8 @@ pub(super) struct Worker {
     engines: Vec<Hosted>,
     front: Option<Box<dyn front::Front>>,
     net: Net,
+    /// The limits on its clients' buffers that this thread has whatever the others use.
+    buffer_part: BufferLimits,
     links: Links,
     identity: Identity,
     completions: Vec<Completion>,
@@ -168,7 +171,6 @@ impl Worker {
 
         let mut net = Net::new(&mut ring, plan.listener.as_raw_fd(), plan.connection_limits)
             .map_err(ring_failed)?;
-        net.set_buffer_limits(plan.buffer_limits);
         net.set_security(plan.security.clone());
 
         let mut worker = Worker {
@@ -181,6 +183,7 @@ impl Worker {
             engines,
             front: make_front.map(|make| make(thread)),
             net,
+            buffer_part: BufferLimits::MOST,
             links,
             identity,
             completions: Vec::with_capacity(CORE_SIZES.completions as usize),
@@ -245,6 +248,7 @@ impl Worker {
         self.register_accepted(now).map_err(|error| self.ring_failed(error))?;
         self.advance_handshakes(now)?;
         self.tick(now)?;
+        self.borrow_buffer_room();
         self.close_overdue_connections(now)?;
         self.dial_due_links(now).map_err(|error| self.ring_failed(error))?;
 
@@ -402,6 +406,8 @@ impl Worker {
     }
 
     fn on_host_measured(&mut self, now: Time, host: &Measurement) {
+        self.update_buffer_limits();
+
         let used = &self.share_footprints();
         for hosted in &mut self.engines {
             hosted.on(now, Input::Measured { host, used });
@@ -414,7 +420,7 @@ impl Worker {
         for hosted in &self.engines {
             footprints[hosted.number as usize].store(hosted.engine.footprint());
         }
-        footprints.iter().fold(Footprint::default(), |sum, it| sum + it.load())
+        self.common.footprint()
     }
 
     fn tick(&mut self, now: Time) -> Result<(), EngineFailure> {
@@ -509,6 +515,8 @@ impl Worker {
 
         self.counters.bytes_out.set(self.net.bytes_out());
         self.counters.connections.set(self.net.count() as u64);
+        self.counters.input_bytes.set(self.net.buffered().input as u64);
+        self.counters.output_bytes.set(self.net.buffered().output as u64);
         self.counters.links_up.set(self.links.up() as u64);
         self.counters.links_plain.set(self.net.plain_peers() as u64);
         self.counters.tls_handshakes.set(self.net.handshakes_completed());

@@ -140,6 +140,7 @@ fn gathered(leader: Option<u32>) -> Gathered {
         fatal: None,
         damaged_files: 0,
         disk_advice: None,
+        pool: Default::default(),
         lacking: 0,
         security: Default::default(),
         nodes: Meta::with_initial_members(ClusterId([0xab; 16]), 1, [1, 2].map(node).into_iter()),

@@ -2,7 +2,7 @@
 //! [`Front`] for each principal, and ends visits.
 //!
 //! A visitor's buffers are small: it leaves when they grow. Until its output is sent, it is then a
-//! [`Leaver`], whose buffers are charged to the port's budget.
+//! [`Leaver`], whose buffers are charged to the node's pool.
 
 mod links;
 pub mod visit;
@@ -11,7 +11,7 @@ use super::Port;
 use super::clients::Counter;
 use super::deadline::RETRY_FOR;
 use super::link::{FREE_BYTES, READ_AHEAD_BYTES_MAX, STALL_MAX};
-use crate::budget::{Budget, Share};
+use crate::pool::{self, Pool, Share};
 use async_channel::{Receiver, Sender};
 use engine::ids::ConnId;
 use engine::time::Time;
@@ -98,7 +98,7 @@ struct Leaver {
     guest: Guest,
     input: Vec<u8>,
     has_timed_out: bool,
-    share: Share<Arc<Budget>>,
+    share: Share<Arc<Pool>>,
     /// The size of the unsent output, and the time at which it last changed.
     unsent: (usize, Time),
 }
@@ -284,7 +284,8 @@ impl Host {
             io.send(conn, &mut connection.output);
             if connection.has_left() {
                 let (has_timed_out, (guest, input)) = (connection.has_timed_out, front.remove(id));
-                let share = Share::new(Arc::clone(&self.port.budget), *principal);
+                let pool = Arc::clone(&self.port.site.pool);
+                let share = Share::new(pool, pool::Use::Redis, *principal);
                 self.leavers.insert(
                     (conn.index, conn.generation),
                     Leaver { guest, input, has_timed_out, share, unsent: (0, io.now) },

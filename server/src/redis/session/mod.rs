@@ -20,7 +20,7 @@ use super::store::{Store, Stores, size_of_parts};
 use super::{LOGIN_WITHIN, Port, failure, info, keyspace, pipeline, scripts};
 use crate::gateway::Tenants;
 use crate::http::Stream;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use resp::{Class, Combine, Command, Context, Data, Flag, Frame, Hello, Parser, Part};
 use resp::{Protocol, Reply, Spec, errors, group_by_tag};
 use std::io;
@@ -88,7 +88,7 @@ impl<'a> Session<'a> {
         stream: Stream,
     ) -> Self {
         let login = Login::new(&port.site.guard, client, stream.handshake());
-        let link = Link::new(stream, &port.budget);
+        let link = Link::new(stream, &port.site.pool);
         let (protocol, replies, database, run, multi, watches, is_closing) = Default::default();
         Session {
             port,
@@ -130,7 +130,13 @@ impl<'a> Session<'a> {
                 parser.held_bytes() + self.multi.as_ref().map_or(0, |it| it.bytes);
             if !has_input {
                 self.note_login();
-                self.link.read().await?;
+                match self.link.read().await {
+                    Err(why) if why.kind() == io::ErrorKind::OutOfMemory => {
+                        self.refuse_input();
+                        break;
+                    }
+                    read => read?,
+                }
                 self.port.keeper.await_start().await;
             }
             // A stopping node waits while `_answering` exists. Create it before checking
@@ -165,6 +171,15 @@ impl<'a> Session<'a> {
             has_input = self.link.input.len() > unparsed;
         }
         Ok(())
+    }
+
+    /// Frees the input that the pool has no room for, and queues the connection's last reply. All
+    /// complete commands have been answered, so the client takes it for that of the next one.
+    fn refuse_input(&mut self) {
+        failure::short_of_memory(&self.link.share).encode(self.protocol, &mut self.link.output);
+        self.multi = None;
+        self.link.input = BytesMut::new();
+        self.link.held_bytes = 0;
     }
 
     async fn run_input(&mut self, parser: &mut Parser) -> io::Result<()> {

@@ -1,16 +1,22 @@
 //! The threads that run Lua.
+//!
+//! A busy thread reserves a small memory limit from the node's pool, which is never refused. A
+//! script that outgrows its limit runs again with a higher one. If the pool has no room for that
+//! beside the other large scripts, the script waits for them, and runs alone with the room that is
+//! free. It never waits for buffers, whose owners might be waiting for scripts.
 
 mod scheduler;
 
 pub use scheduler::Owner;
 
-use crate::config::MemoryBudget;
+use crate::pool::{Pool, Share, Use};
 use lua::{Limits, Sandbox};
 use node::host::collation;
 use resp::Reply;
 use scheduler::Scheduler;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
+use wire::auth::PrincipalId;
 
 /// The stack size that the Lua sandbox needs, in bytes.
 const STACK_BYTES: usize = 8 << 20;
@@ -18,17 +24,26 @@ const STACK_BYTES: usize = 8 << 20;
 /// all others.
 const THREADS_MIN: usize = 2;
 const THREADS_MAX: usize = 8;
+/// The node's memory for each thread, in bytes.
+const MEMORY_PER_THREAD: usize = 1 << 30;
+/// The bounds on the memory limit of a script's first run, in bytes. It is 1/128 of the node's
+/// memory.
+const FIRST_BYTES_MIN: usize = 1 << 20;
+const FIRST_BYTES_MAX: usize = 8 << 20;
+/// The factor by which the memory limit rises for each further run.
+const GROWTH: usize = 8;
+/// The number of times that a script's limit applies: inside and outside the Lua heap.
+const HEAPS: usize = 2;
 
 type Task = Box<dyn FnOnce(&mut Worker<'_>) + Send>;
 
-/// A node's pool of Lua threads. A new thread starts when all others are busy, and runs until the
-/// process exits.
+/// A node's Lua threads. A new thread starts when all others are busy, and runs until the process
+/// exits.
 pub struct Workers {
     threads_max: usize,
-    limits: Limits,
-    /// The higher limits that one thread at a time may use. `None` if `limits` are already the
-    /// highest.
-    overdraft: Option<Mutex<Limits>>,
+    pool: Arc<Pool>,
+    /// The lock that large scripts share, and that one takes exclusively to run alone.
+    large: RwLock<()>,
     state: Mutex<State>,
     has_task: Condvar,
 }
@@ -41,7 +56,10 @@ struct State {
 /// One thread's interpreter.
 pub struct Worker<'a> {
     sandbox: Sandbox,
-    pool: &'a Workers,
+    /// The memory limit of a script's first run, in bytes.
+    first_bytes: usize,
+    share: Share<&'a Pool>,
+    workers: &'a Workers,
 }
 
 impl Worker<'_> {
@@ -49,33 +67,75 @@ impl Worker<'_> {
         self.sandbox.set_seed(seed);
     }
 
-    /// Calls `work`, which runs or compiles one script. If the script outgrows this thread's
-    /// memory, waits for the overdraft and calls `work` again. Also returns the time lost before
-    /// that second call.
-    pub fn run<T>(&mut self, mut work: impl FnMut(&mut Sandbox) -> T) -> (T, Duration) {
-        let (began, result) = (Instant::now(), work(&mut self.sandbox));
-        let overdraft = self.pool.overdraft.as_ref().filter(|_| self.sandbox.ran_out_of_memory());
-        let Some(overdraft) = overdraft else { return (result, Duration::ZERO) };
-        let higher = overdraft.lock().unwrap_or_else(PoisonError::into_inner);
-        self.sandbox.set_limits(*higher);
-        let (lost, result) = (began.elapsed(), work(&mut self.sandbox));
-        self.sandbox.set_limits(self.pool.limits);
-        (result, lost)
+    /// Calls `work`, which runs or compiles one script, and calls it again with more memory while
+    /// it runs out of that. Also returns the time lost before the last call.
+    pub fn run(&mut self, mut work: impl FnMut(&mut Sandbox) -> Reply) -> (Reply, Duration) {
+        let began = Instant::now();
+        let mut reply = work(&mut self.sandbox);
+        let mut lost = Duration::ZERO;
+
+        let bytes_max = Limits::default().memory_bytes;
+        let mut bytes = self.first_bytes;
+        while self.sandbox.ran_out_of_memory() && bytes < bytes_max {
+            let wanted = (GROWTH * bytes).min(bytes_max);
+            bytes = self.with_limit(wanted, |sandbox| {
+                lost = began.elapsed();
+                reply = work(sandbox);
+            });
+
+            if bytes < wanted && self.sandbox.ran_out_of_memory() {
+                return (pool_exhausted(bytes), lost);
+            }
+        }
+        (reply, lost)
+    }
+
+    /// Calls `work` with a memory limit of `wanted` bytes, or with a lower one if the pool lacks the
+    /// room even for this script alone. Returns the limit.
+    fn with_limit(&mut self, wanted: usize, work: impl FnOnce(&mut Sandbox)) -> usize {
+        let large = &self.workers.large;
+        let beside_others = large.read().unwrap_or_else(PoisonError::into_inner);
+        let is_reserved = self.share.try_reserve(HEAPS * wanted);
+        if is_reserved {
+            self.run_reserved(wanted, work);
+            return wanted;
+        }
+        drop(beside_others);
+
+        let _alone = large.write().unwrap_or_else(PoisonError::into_inner);
+        let bytes = self.share.reserve_free(HEAPS * wanted) / HEAPS;
+        self.run_reserved(bytes, work);
+        bytes
+    }
+
+    /// Calls `work` with a memory limit of `bytes`, and then frees that memory and its reservation.
+    fn run_reserved(&mut self, bytes: usize, work: impl FnOnce(&mut Sandbox)) {
+        self.sandbox.set_limits(limits(bytes));
+        work(&mut self.sandbox);
+
+        self.sandbox.set_limits(limits(self.first_bytes));
+        self.share.shrink(HEAPS * self.first_bytes);
+    }
+
+    /// Reserves the memory for the first runs of a principal's scripts.
+    fn prepare_for(&mut self, principal: PrincipalId) {
+        let bytes = (self.workers.pool.size().memory / 128).clamp(FIRST_BYTES_MIN, FIRST_BYTES_MAX);
+        if bytes != self.first_bytes {
+            self.first_bytes = bytes;
+            self.sandbox.set_limits(limits(bytes));
+        }
+
+        self.share.assign(principal);
+        self.share.resize(HEAPS * bytes);
     }
 }
 
 impl Workers {
-    /// Creates a pool with no threads yet. With little memory, fewer scripts run at once. With less
-    /// still, large scripts take turns.
-    pub fn new(memory: MemoryBudget) -> Workers {
-        // A script's limit applies twice: inside and outside the Lua heap.
-        let (sum_of_limits, most) = (memory.scripts() / 2, Limits::default());
-        let threads_max = (sum_of_limits / most.memory_bytes).clamp(THREADS_MIN, THREADS_MAX);
-        let [limits, higher] = [sum_of_limits / threads_max, memory.large_script()]
-            .map(|bytes| Limits { memory_bytes: most.memory_bytes.min(bytes), ..most });
-        let overdraft = (higher != limits).then(|| Mutex::new(higher));
+    /// Starts no thread yet. With little memory, fewer scripts run at once.
+    pub fn new(pool: Arc<Pool>) -> Workers {
+        let threads_max = (pool.size().memory / MEMORY_PER_THREAD).clamp(THREADS_MIN, THREADS_MAX);
         let state = Mutex::new(State { scheduler: Scheduler::new(threads_max), threads: 0 });
-        Workers { threads_max, limits, overdraft, state, has_task: Condvar::new() }
+        Workers { threads_max, pool, large: RwLock::new(()), state, has_task: Condvar::new() }
     }
 
     /// Queues a task for the Lua threads, and waits for its result. The task is skipped if the
@@ -117,16 +177,23 @@ impl Workers {
     }
 
     fn serve(&self) {
-        let sandbox = Sandbox::new(self.limits).expect("Lua's libraries load");
-        let mut worker =
-            Worker { sandbox: sandbox.on_deadline(collation::interrupt_after), pool: self };
+        let sandbox = Sandbox::new(limits(FIRST_BYTES_MAX)).expect("Lua's libraries load");
+        let mut worker = Worker {
+            sandbox: sandbox.on_deadline(collation::interrupt_after),
+            first_bytes: FIRST_BYTES_MAX,
+            share: Share::new(&self.pool, Use::Scripts, PrincipalId::ANONYMOUS),
+            workers: self,
+        };
+
         let mut state = self.state();
         loop {
             let Some((owner, task)) = state.scheduler.take() else {
+                worker.share.shrink(0);
                 state = self.has_task.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
             drop(state);
+            worker.prepare_for(owner.principal);
             task(&mut worker);
             state = self.state();
             state.scheduler.finish(owner);
@@ -138,13 +205,24 @@ impl Workers {
     }
 }
 
+fn limits(memory_bytes: usize) -> Limits {
+    Limits { memory_bytes, ..Limits::default() }
+}
+
+/// The error for a script that needs more than the `bytes` that the pool could give it.
+fn pool_exhausted(bytes: usize) -> Reply {
+    Reply::error(format!(
+        "ERR Script exceeded the memory limit of {bytes} bytes; its writes were discarded. The node's memory pool has no more room for it. Retry, or raise --memory"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pool::Occupied;
     use futures_lite::future::{block_on, zip};
     use lua::{Outcome, Script};
     use resp::Protocol;
-    use wire::auth::PrincipalId;
 
     /// Answers a command with 1, or with 0 if another thread is inside one.
     struct Exclusive(Arc<Mutex<()>>);
@@ -174,17 +252,54 @@ mod tests {
         );
     }
 
+    /// Runs a script that allocates `bytes`, and then enters a command under the lock `inside`.
+    async fn allocate(
+        workers: &Arc<Workers>,
+        connection: u64,
+        bytes: usize,
+        inside: Arc<Mutex<()>>,
+    ) -> Reply {
+        let source = format!("string.rep('x', {bytes}) return redis.call('PING')");
+        let script = Script::new(source.into());
+        let mut host = Exclusive(inside);
+        let run =
+            move |lua: &mut Sandbox| match lua.run(&script, &[], &[], Protocol::Resp3, &mut host) {
+                Outcome::Finished(reply) | Outcome::Aborted(reply) => reply,
+            };
+
+        let owner = Owner { principal: PrincipalId::ANONYMOUS, connection };
+        workers.run(owner, move |worker| worker.run(run).0).await.unwrap()
+    }
+
+    /// Returns the pool of a node with 128 MiB, whose data leaves 16 MiB for shares.
+    fn small_pool() -> Arc<Pool> {
+        let pool = Pool::new(128 << 20);
+        pool.resize(128 << 20, Occupied { data: 88 << 20, ..Occupied::default() });
+        assert_eq!(pool.size().shared, 16 << 20);
+        Arc::new(pool)
+    }
+
     #[test]
-    fn scripts_that_outgrow_their_share_take_turns() {
-        let (workers, inside) = (Arc::new(Workers::new(MemoryBudget(128 << 20))), Arc::default());
-        let run = |connection| {
-            let script = Script::new("string.rep('x', 5e6) return redis.call('PING')".into());
-            let mut host = Exclusive(Arc::clone(&inside));
-            workers.run(Owner { principal: PrincipalId::ANONYMOUS, connection }, move |worker| {
-                worker.run(|lua| lua.run(&script, &[], &[], Protocol::Resp3, &mut host)).0
-            })
-        };
-        let alone = Ok(Outcome::Finished(Reply::Integer(1)));
-        assert_eq!(block_on(zip(run(1), run(2))), (alone.clone(), alone));
+    fn scripts_that_do_not_fit_together_take_turns() {
+        let workers = Arc::new(Workers::new(small_pool()));
+        let inside = Arc::default();
+        let run = |connection| allocate(&workers, connection, 5_000_000, Arc::clone(&inside));
+        assert_eq!(block_on(zip(run(1), run(2))), (Reply::Integer(1), Reply::Integer(1)));
+    }
+
+    #[test]
+    fn a_script_does_not_wait_for_buffers_that_fill_the_pool() {
+        let pool = small_pool();
+        let workers = Arc::new(Workers::new(Arc::clone(&pool)));
+        let run = |bytes| block_on(allocate(&workers, 1, bytes, Arc::default()));
+
+        let mut buffers = Share::new(&*pool, Use::Redis, PrincipalId::ANONYMOUS);
+        buffers.resize(32 << 20);
+        assert_eq!(run(500_000), Reply::Integer(1));
+        assert_eq!(run(5_000_000), pool_exhausted(1 << 20));
+
+        drop(buffers);
+        assert_eq!(run(5_000_000), Reply::Integer(1));
+        wait::until("idle threads reserve nothing", || pool.uses().iter().all(|(_, it)| *it == 0));
     }
 }

@@ -27,6 +27,12 @@ pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>)
 
     let help = "Memory for keys, queues, locks, sessions and idempotency keys together";
     out.single_gauge("memory_state_max_bytes", help, headroom.state_max as f64)?;
+
+    let help = "Memory that buffers and scripts may take at present";
+    out.single_gauge("memory_pool_max_bytes", help, gathered.pool.bytes_max as f64)?;
+    let uses = gathered.pool.uses.iter().map(|(name, bytes)| ([("use", *name)], *bytes as f64));
+    out.gauge("memory_pool_used_bytes", "Memory that buffers and scripts have reserved", uses)?;
+
     let help = "1 while the node's lack of memory or disk space makes its shards refuse writes";
     let refuses_writes = headroom.shortage != Shortage::NONE || headroom.is_critical();
     out.single_gauge("resource_shortage", help, f64::from(refuses_writes))?;

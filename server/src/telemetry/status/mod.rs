@@ -24,7 +24,7 @@ use node::data_plane::counters::{Counters, FAMILIES, Histogram};
 use node::fatal::Fatal;
 use node::host::environment::disk_free_bytes;
 use node::host::process::Process;
-pub use resources::describe_shortage;
+pub use resources::{PoolStatus, describe_shortage};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -104,6 +104,8 @@ pub struct Gathered {
     pub damaged_files: u64,
     /// Advice for a node whose disk has become its limit.
     pub disk_advice: Option<String>,
+    /// The size and the use of the memory for buffers and scripts.
+    pub pool: PoolStatus,
     /// The cluster's nodes, as known to the local node.
     pub nodes: Meta,
     /// The number of replicas placed on this node that are missing or catching up. Once it has

@@ -1,9 +1,32 @@
 //! The part of the status document that shows where the node's memory and disk space are.
 
 use super::Gathered;
+use crate::pool::Pool;
 use engine::budget::node::{Room, Shortage};
 use serde::Serialize;
 use std::collections::BTreeMap;
+
+/// The state of the node's memory pool, in bytes.
+#[derive(Clone, Default, Debug)]
+pub struct PoolStatus {
+    /// The size of the pool.
+    pub bytes_max: u64,
+    /// The reservations of each use.
+    pub uses: Vec<(&'static str, u64)>,
+    /// The kernel's socket buffers that count against the node's memory, and so reduce the pool.
+    pub socket_bytes: u64,
+}
+
+impl PoolStatus {
+    pub(crate) fn of(pool: &Pool) -> PoolStatus {
+        let size = pool.size();
+        PoolStatus {
+            bytes_max: size.total() as u64,
+            uses: pool.uses(),
+            socket_bytes: size.occupied.sockets as u64,
+        }
+    }
+}
 
 #[derive(Serialize, Debug)]
 pub(super) struct ResourcesRow {
@@ -11,6 +34,9 @@ pub(super) struct ResourcesRow {
     /// The part of the budget that replicated state may take.
     state_max_bytes: u64,
     memory_bytes: BTreeMap<&'static str, u64>,
+    /// The part of the budget that buffers and scripts may take at present.
+    pool_max_bytes: u64,
+    pool_bytes: BTreeMap<&'static str, u64>,
     /// The free disk space below which the node accepts no more data.
     disk_reserve_bytes: u64,
     /// The writes that the node refuses, and the remedy.
@@ -26,10 +52,11 @@ impl Gathered {
     /// Each use of memory, in bytes. `other` has buffers, scripts, and freed memory that the
     /// allocator still holds.
     pub fn memory_uses(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let uses = self.room().used.memory_uses();
-        let attributed = uses.iter().map(|(_, bytes)| bytes).sum();
+        let sockets = ("sockets", self.pool.socket_bytes);
+        let uses = self.room().used.memory_uses().into_iter().chain([sockets]);
+        let attributed = uses.clone().map(|(_, bytes)| bytes).sum();
         let other = self.room().host.resident.saturating_sub(attributed);
-        uses.into_iter().chain([("other", other)])
+        uses.chain([("other", other)])
     }
 }
 
@@ -60,6 +87,8 @@ impl ResourcesRow {
             memory_budget_bytes: room.host.memory,
             state_max_bytes: room.state_max,
             memory_bytes: gathered.memory_uses().collect(),
+            pool_max_bytes: gathered.pool.bytes_max,
+            pool_bytes: gathered.pool.uses.iter().copied().collect(),
             disk_reserve_bytes: room.disk_reserve(),
             shortage: describe_shortage(room.shortage, room.disk_lacking())
                 .or_else(|| describe_critical_memory(&room)),
