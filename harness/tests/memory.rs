@@ -3,6 +3,8 @@
 use client::Client;
 use fixture::{Nodes, Setup, program, servers};
 use harness::cluster::resp::Resp;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 use wait::TIMEOUT;
@@ -136,6 +138,28 @@ fn scripts_share_a_part_of_the_memory_budget() {
         });
     });
     assert!(peak - before < 128, "the scripts took {peak} MiB, from {before} MiB");
+}
+
+#[test]
+fn stalled_redis_readers_take_little_more_than_they_reserve() {
+    let (cluster, _client) = one_node(&["--memory", "256MiB"]);
+    let address = cluster.nodes()[0].resp.unwrap();
+    let mut redis = Resp::connect(address, cluster.credentials(), TIMEOUT).unwrap();
+    redis.call(&["SET", "large", &"x".repeat(1_000_000)]).unwrap();
+    let pid = cluster.pid(1).unwrap();
+    let before = anonymous_mib(pid);
+
+    // Each reader stalls once its reply has begun.
+    let stall = |_| {
+        let mut socket = TcpStream::connect(address).unwrap();
+        socket.write_all(b"GET large\r\n").unwrap();
+        socket.read_exact(&mut [0]).unwrap();
+        socket
+    };
+    let _readers = Vec::from_iter((0..80).map(stall));
+
+    let grown = anonymous_mib(pid) - before;
+    assert!(grown < 120, "80 replies of 1 MB took {grown} MiB");
 }
 
 #[test]

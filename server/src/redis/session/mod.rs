@@ -314,7 +314,7 @@ impl<'a> Session<'a> {
                     self.execute(Command::Data(alone)).await.unwrap_or_else(|error| error)
                 }
             };
-            self.reply(&reply).await?;
+            self.reply(reply).await?;
         }
         Ok(())
     }
@@ -337,7 +337,7 @@ impl<'a> Session<'a> {
         }
         for command in run.commands.chunks(1) {
             if run.commands.len() == 1 || !self.send(&run, command, READ_BYTES_MAX).await? {
-                self.reply(&errors::REPLY_TOO_LARGE).await?;
+                self.reply(errors::REPLY_TOO_LARGE).await?;
             }
         }
         Ok(())
@@ -363,8 +363,11 @@ impl<'a> Session<'a> {
         };
         let Some(mut replies) = replies else { return Ok(false) };
         for (rule, range) in commands {
-            self.reply(&failure::combine(*rule, run.is_write, &mut replies[within(range)])).await?;
+            self.encode(failure::combine(*rule, run.is_write, &mut replies[within(range)]));
         }
+        drop(replies);
+
+        self.flush_if_large().await?;
         Ok(true)
     }
 
@@ -378,7 +381,7 @@ impl<'a> Session<'a> {
                 Err(error)
             }
         };
-        self.reply(&result.unwrap_or_else(|error| error)).await
+        self.reply(result.unwrap_or_else(|error| error)).await
     }
 
     async fn exec(&mut self) -> Result<Reply, Reply> {
@@ -491,11 +494,23 @@ impl<'a> Session<'a> {
         Ok(info::hello(self.client, self.protocol))
     }
 
-    async fn reply(&mut self, reply: &Reply) -> io::Result<()> {
-        self.breaker.observe(reply, Instant::now);
+    async fn reply(&mut self, reply: Reply) -> io::Result<()> {
+        self.encode(reply);
+        self.flush_if_large().await
+    }
+
+    /// Moves a reply into the output. Only the output is charged to the pool, so no other copy may
+    /// remain while a slow client reads it.
+    fn encode(&mut self, reply: Reply) {
+        self.breaker.observe(&reply, Instant::now);
         if self.replies.admits_next() {
+            // Growing in steps would leave a large output with twice the capacity that it needs.
+            self.link.output.reserve(reply.size());
             reply.encode(self.protocol, &mut self.link.output);
         }
+    }
+
+    async fn flush_if_large(&mut self) -> io::Result<()> {
         if self.link.output.len() >= FREE_BYTES {
             self.link.flush().await?;
         }
