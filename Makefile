@@ -377,9 +377,10 @@ chaos: $(if $(PROGRAMS),,release) ## Real nodes under faults and load, 3 then 5 
 	$(call choose,all)
 
 .PHONY: soak
-soak: $(if $(PROGRAMS),,release) ## Overload nodes with 256 MiB for 10 minutes, and with 2 GiB for 30 (ONLY=small or large; as root)
-	$(if $(filter large,$(ONLY)),,$(BENCH) soak $(ARGS))
-	$(if $(filter small,$(ONLY)),,$(BENCH) soak --large $(ARGS))
+soak: $(if $(PROGRAMS),,release) ## Overload nodes with 256 MiB for 10 minutes, with 2 GiB for 30, and with 16 engines for 10 (ONLY=small, large or wide; as root)
+	$(if $(filter large wide,$(ONLY)),,$(BENCH) soak $(ARGS))
+	$(if $(filter small wide,$(ONLY)),,$(BENCH) soak --large $(ARGS))
+	$(if $(filter small large,$(ONLY)),,$(BENCH) soak --wide $(ARGS))
 
 .PHONY: fuzz
 fuzz: ## Feed each parser with bad bytes, T seconds each (T=60)

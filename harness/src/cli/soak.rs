@@ -14,6 +14,10 @@ pub(super) struct SoakArguments {
     /// million keys.
     #[arg(long)]
     large: bool,
+    /// Give each node 16 engines, 1 GiB of memory and 4 GiB of disk, use two tenants, and end with
+    /// a backup and its restore.
+    #[arg(long, conflicts_with = "large")]
+    wide: bool,
     /// The length of the run [default: 10; 30 with --large].
     #[arg(long, value_parser = value_parser!(u32).range(1..))]
     minutes: Option<u32>,
@@ -23,7 +27,11 @@ pub(super) struct SoakArguments {
 
 /// Runs the soak test, and returns the number of figures that missed their limit.
 pub(super) fn soak(arguments: &SoakArguments) -> Result<u64, Failure> {
-    let mut plan = if arguments.large { Plan::LARGE } else { Plan::SMALL };
+    let mut plan = match arguments {
+        SoakArguments { large: true, .. } => Plan::LARGE,
+        SoakArguments { wide: true, .. } => Plan::WIDE,
+        _ => Plan::SMALL,
+    };
     plan.length = arguments.minutes.map_or(plan.length, |it| Duration::from_secs(60) * it);
     let node = &arguments.node;
     let dir = create_data_dir(node.data_dir.clone())?;

@@ -5,15 +5,19 @@
 //! what was acknowledged. Two [`floods`] run at all times. In each cycle of floods, node 2 or 3 is
 //! killed. Once, a node's disk is wiped, and once the shards split. Node 1 is never restarted, so
 //! that a leak shows.
+//!
+//! With [`Plan::WIDE`], the floods and the witnesses are two tenants. The cluster is backed up under
+//! the floods and after them, loses all its disks, and is restored.
 
 mod floods;
 mod ports;
 mod usage;
 mod witnesses;
 
-use crate::cluster::ask::{http_get, http_status};
+use crate::cluster::ask::http_status;
+use crate::cluster::http::Http;
 use crate::cluster::launch::sibling_program;
-use crate::cluster::{Cluster, ClusterConfig, Keep};
+use crate::cluster::{Cluster, ClusterConfig, Keep, Servers};
 use crate::crowds::Figure;
 use crate::crowds::stock::{self, Stock};
 use client::namespaces::{OnFull, Policy};
@@ -24,6 +28,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use usage::Sample;
+use wire::auth::{Permission, Quota, Verb};
 use witnesses::Witnesses;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -31,6 +36,8 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 /// The number of nodes.
 pub const NODES: u32 = 3;
 const SAMPLE_EVERY: Duration = Duration::from_millis(200);
+const DEADLINE: Duration = Duration::from_secs(60);
+const METRICS_MAX: Duration = Duration::from_secs(10);
 const DOWN_FOR: Duration = Duration::from_secs(5);
 /// The time in which an operator's command must succeed, under the floods.
 const COMMAND_MAX: Duration = Duration::from_secs(480);
@@ -42,6 +49,14 @@ pub struct Plan {
     memory_mib: u64,
     disk_mib: u64,
     stock: Stock,
+    /// The number of shards before the split.
+    shards: u32,
+    /// The lowest number of data threads of a node.
+    cores_min: u32,
+    /// True if the floods and the witnesses are two tenants of a secured cluster.
+    has_tenants: bool,
+    /// True if the run ends with a backup and its restore.
+    is_restored: bool,
     flags: &'static [(&'static str, &'static str)],
 }
 
@@ -52,6 +67,10 @@ impl Plan {
         memory_mib: 256,
         disk_mib: 256,
         stock: Stock { keys: 40_000, messages: 100_000, locks: 10_000 },
+        shards: 3,
+        cores_min: 1,
+        has_tenants: false,
+        is_restored: false,
         flags: &[],
     };
     /// Nodes whose cache takes almost half of their memory.
@@ -61,6 +80,19 @@ impl Plan {
         disk_mib: 4_096,
         stock: Stock::LARGE,
         flags: &[("--cache-size", "310MiB")],
+        ..Plan::SMALL
+    };
+    /// Nodes with 16 engines and two tenants, which are restored from a backup.
+    pub const WIDE: Plan = Plan {
+        length: Duration::from_secs(600),
+        memory_mib: 1_024,
+        disk_mib: 4_096,
+        stock: Plan::SMALL.stock,
+        shards: 16,
+        cores_min: 4,
+        has_tenants: true,
+        is_restored: true,
+        flags: &[("--engines", "16")],
     };
 
     /// Adds the plan's limits and flags to a configuration.
@@ -73,7 +105,23 @@ impl Plan {
         config.limits.memory_bytes = Some(self.memory_mib << 20);
 
         config.add_default_flags(self.flags);
-        Ok(ClusterConfig { shards: Some(3), resp: true, keep: Keep::Data, ..config })
+        config.cores = config.cores.max(self.cores_min);
+        if self.has_tenants {
+            config = config.secured()?;
+        }
+        Ok(ClusterConfig { shards: Some(self.shards), resp: true, keep: Keep::Data, ..config })
+    }
+
+    /// Returns the ports for the tenant `name`, which may use all data. It is anonymous unless the
+    /// plan has tenants.
+    fn ports_for(&self, cluster: &Cluster, name: &str) -> Result<Ports> {
+        if !self.has_tenants {
+            return Ok(Ports::of(cluster, cluster.credentials().clone()));
+        }
+
+        let verbs = Verb::ALL.iter().filter(|it| it.takes_prefix() || **it == Verb::ScriptRun);
+        let permissions = Vec::from_iter(verbs.map(|verb| Permission::new(*verb, "")));
+        Ok(Ports::of(cluster, cluster.add_tenant(name, &permissions, Quota::default())?))
     }
 }
 
@@ -94,13 +142,17 @@ pub fn run(plan: &Plan, config: ClusterConfig, interrupted: &AtomicBool) -> Resu
     assert_eq!(config.nodes, NODES);
     let cluster = Cluster::start(plan.applied_to(config)?)?;
     cluster.wait_level(engine::level::Level::LENDING.0)?;
-    let ports = Ports::of(&cluster);
-    let client = ports.client(Duration::from_secs(60))?;
-    client
+    let admin = cluster.servers().config().deadline(DEADLINE).connect()?;
+    admin
         .cache()
         .namespaces()
         .set_with(stock::NAMESPACE, Policy::DEFAULT, OnFull::Refuse)
         .wait()?;
+    admin.close();
+
+    let ports = plan.ports_for(&cluster, "steady")?;
+    let flood_ports = plan.ports_for(&cluster, "flooding")?;
+    let client = ports.client(DEADLINE)?;
     let _held = plan.stock.store(&client)?;
     let (witnesses, is_over) = (Witnesses::new(&ports)?, &AtomicBool::new(false));
     let (samples, restarting) = Default::default();
@@ -108,12 +160,17 @@ pub fn run(plan: &Plan, config: ClusterConfig, interrupted: &AtomicBool) -> Resu
     let tally = floods::Tally::default();
     std::thread::scope(|scope| {
         witnesses.spawn(scope, is_over);
-        floods::spawn(scope, &ports, plan.stock, &tally, is_over);
-        let done = run.operate(plan.length).inspect_err(|_| run.save_metrics());
+        floods::spawn(scope, &flood_ports, plan.stock, &tally, is_over);
+        let done = run.operate(plan).inspect_err(|_| run.save_metrics());
         is_over.store(true, Relaxed);
         done
     })?;
+
+    // Back up before the checks, which consume the stock's messages.
     run.command(&["cluster", "status"])?;
+    let shards = run.cluster.wait_leaders()?.shards;
+    let backup = plan.is_restored.then(|| run.back_up("last.backup")).transpose()?;
+
     let Stock { keys, messages, locks } = plan.stock.count_lost(&client)?;
     let mut figures = vec![Figure::at_most(
         "keys, messages and locks lost from the stock",
@@ -121,19 +178,30 @@ pub fn run(plan: &Plan, config: ClusterConfig, interrupted: &AtomicBool) -> Resu
         0.0,
     )];
     figures.extend(witnesses.figures()?.into_iter().chain(tally.figures()));
+    client.close();
+
+    if let Some(backup) = backup {
+        run.restore(&backup, shards)?;
+
+        // A restore frees all locks.
+        let Stock { keys, messages, .. } = plan.stock.count_lost(&ports.client(DEADLINE)?)?;
+        let lost = (keys + messages) as f64;
+        figures.push(Figure::at_most("keys and messages lost in the restore", lost, 0.0));
+    }
+
     figures.extend(usage::figures(&run.samples, plan));
     figures.push(Figure::at_most(
         "replicas that diverged",
         run.cluster.diverged().len() as f64,
         0.0,
     ));
-    client.close();
     Ok(figures)
 }
 
 impl Run<'_> {
     /// Kills a node in each cycle. The first cycles wipe a node and split the shards instead.
-    fn operate(&mut self, length: Duration) -> Result<()> {
+    fn operate(&mut self, plan: &Plan) -> Result<()> {
+        let length = plan.length;
         for cycle in (0..).take_while(|cycle| floods::CYCLE * *cycle < length) {
             // Slow commands delay the cycles. Only the wipe and the split may extend the run.
             if cycle > 2 && self.began.elapsed() >= length {
@@ -145,7 +213,8 @@ impl Run<'_> {
             )?;
             let node = 2 + cycle % 2;
             if cycle == 2 {
-                self.command(&["cluster", "split", "--shards", "6", "--timeout", "60s"])?;
+                let shards = (2 * plan.shards).to_string();
+                self.command(&["cluster", "split", "--shards", &shards, "--timeout", "60s"])?;
                 continue;
             }
             self.command(&["cluster", "status"])?;
@@ -159,7 +228,35 @@ impl Run<'_> {
                 self.cluster.spawn(node, &[])?;
             }
         }
-        self.watch_until(length)
+        self.watch_until(length)?;
+
+        if plan.is_restored {
+            self.back_up("flooded.backup")?;
+        }
+        Ok(())
+    }
+
+    /// Makes a backup in the file `name`, and returns its path.
+    fn back_up(&mut self, name: &str) -> Result<String> {
+        let path = self.cluster.data_dir().join(name).display().to_string();
+        self.command(&["cluster", "backup", &path])?;
+        self.say(&format!("{name} has {} MiB", std::fs::metadata(&path)?.len() >> 20));
+        Ok(path)
+    }
+
+    /// Wipes all nodes, and starts them from a backup under the same limits.
+    fn restore(&mut self, backup: &str, shards: u32) -> Result<()> {
+        for node in 1..=NODES {
+            self.cluster.kill(node)?;
+            self.cluster.lose_disk(node)?;
+            self.restarting.insert(node);
+        }
+
+        let flags = ["--restore-from", backup, "--shards", &shards.to_string()];
+        for node in 1..=NODES {
+            self.cluster.spawn(node, &flags)?;
+        }
+        self.command(&["cluster", "status"])
     }
 
     fn wipe(&mut self, node: u32) -> Result<()> {
@@ -175,12 +272,13 @@ impl Run<'_> {
     fn command(&mut self, words: &[&str]) -> Result<()> {
         let (tool, since) =
             (sibling_program("tercet").ok_or("tercet is not built")?, Instant::now());
-        let (server, log) =
-            (self.cluster.addresses()[0].to_string(), self.cluster.data_dir().join("tool.log"));
+        let mut node_1 = self.cluster.servers();
+        node_1.addresses.truncate(1);
+        let log = self.cluster.data_dir().join("tool.log");
         while since.elapsed() < COMMAND_MAX {
             let log = std::fs::File::options().create(true).append(true).open(&log)?;
             let mut child = Command::new(&tool)
-                .args(["--servers", &server])
+                .env(Servers::VARIABLE, node_1.connection_string())
                 .args(words)
                 .stdout(Stdio::null())
                 .stderr(log)
@@ -231,8 +329,9 @@ impl Run<'_> {
     fn save_metrics(&self) {
         for (node, process) in (1..).zip(self.cluster.nodes()) {
             let path = self.cluster.data_dir().join(format!("node-{node}.metrics"));
-            let saved = http_get(process.http, "/metrics", Duration::from_secs(10))
-                .and_then(|(_, body)| std::fs::write(path, body));
+            let saved = Http::connect_as(process.http, self.cluster.credentials(), METRICS_MAX)
+                .and_then(|mut http| http.ask("GET /metrics", b""))
+                .and_then(|answer| std::fs::write(path, answer.body));
             if let Err(why) = saved {
                 eprintln!("cannot save the metrics of node {node}: {why}");
             }

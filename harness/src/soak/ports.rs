@@ -2,8 +2,8 @@
 
 use super::Result;
 use crate::cluster::http::Http;
-use crate::cluster::resp::Resp;
-use crate::cluster::{Cluster, Servers};
+use crate::cluster::resp::{Reply, Resp};
+use crate::cluster::{Cluster, Credentials, Servers};
 use client::Client;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -19,9 +19,10 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    pub fn of(cluster: &Cluster) -> Ports {
+    pub fn of(cluster: &Cluster, credentials: Credentials) -> Ports {
         let gateways = cluster.nodes().iter().filter_map(|it| Some((it.http, it.resp?))).collect();
-        Ports { servers: cluster.servers(), gateways, connections: AtomicUsize::new(0) }
+        let servers = Servers { addresses: cluster.addresses(), credentials };
+        Ports { servers, gateways, connections: AtomicUsize::new(0) }
     }
 
     pub fn client(&self, deadline: Duration) -> Result<Client> {
@@ -29,11 +30,20 @@ impl Ports {
     }
 
     pub fn http(&self) -> Result<Http> {
-        Ok(Http::connect(self.next().0, ANSWER_MAX)?)
+        Ok(Http::connect_as(self.next().0, &self.servers.credentials, ANSWER_MAX)?)
     }
 
     pub fn redis(&self) -> Result<Resp> {
-        Ok(Resp::connect(self.next().1, &self.servers.credentials, ANSWER_MAX)?)
+        let credentials = &self.servers.credentials;
+        let mut redis = Resp::connect(self.next().1, credentials, ANSWER_MAX)?;
+        if credentials.token().is_empty() {
+            return Ok(redis);
+        }
+
+        match redis.call(&["AUTH", credentials.token()])? {
+            Reply::Error(why) => Err(why.into()),
+            _ => Ok(redis),
+        }
     }
 
     fn next(&self) -> (SocketAddr, SocketAddr) {
