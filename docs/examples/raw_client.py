@@ -179,6 +179,7 @@ MESSAGES = {
     "QueueSubscribe": (0x1C, CALL + "version:u64 how:u8 name:bytes subscription:bytes"),
     "SubscriptionShow": (0x1D, "name:bytes"),
     "SubscriptionList": (0x1E, "cursor:u64 prefix:bytes"),
+    "UsageList": (0x1F, "cursor:u64"),
     "CacheGet": (0x40, "key:bytes"),
     "CachePut": (0x41, CALL + "version:u64 ttl_ms:u32 expect:u8 key:bytes value:bytes"),
     "CacheDelete": (0x42, CALL + "version:u64 expect:u8 key:bytes"),

@@ -723,6 +723,7 @@ impl Engine {
             peers: self.shared.peers.status(now).collect(),
             reads: self.shared.reads(now),
             latencies: self.shared.conns.latencies.status(),
+            refusals: self.shared.conns.refusals.status(now),
             access: self.access_status(now),
             layout: self.shared.layout,
             fixed_clients: self.shared.conns.followers.fixed_clients(now),

@@ -268,6 +268,9 @@ pub const LOCK_HISTORY_REVOCATIONS_MAX: usize = 64;
 /// The default limit on the number of plain queues in one group. Below feature level 14 each
 /// partition of a topic counts as three queues.
 pub const QUEUES_MAX: usize = 100_000;
+/// The maximum number of topics of one namespace in a page of a shard's usage. Half are the
+/// largest, and half are the fullest.
+pub const USAGE_TOPICS_MAX: usize = 32;
 /// The maximum number of topic partitions in one group.
 pub const SHARD_PARTITIONS_MAX: usize = 200_000;
 /// The maximum number of topic changes (creating, adding partitions or deleting) that one group

@@ -39,6 +39,8 @@ pub struct EngineStatus {
     pub reads: ReadMode,
     /// The latency of each kind of request that was answered.
     pub latencies: Vec<(wire::Kind, Latency)>,
+    /// The requests that were refused for lack of room, for every reason.
+    pub refusals: Vec<RefusalStatus>,
     /// The state and counters of access control.
     pub access: AccessStatus,
     /// The shard layout, as far as this engine knows it.
@@ -93,6 +95,17 @@ pub struct AccessStatus {
     pub denials: u64,
     /// The numbers of connections and requests that were refused because a quota was reached.
     pub quota_refusals: QuotaRefusals,
+}
+
+/// The requests that were refused for lack of room, for one reason.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RefusalStatus {
+    /// The slug of an error code, `share` or `node-busy`.
+    pub reason: &'static str,
+    /// The number of refusals since startup.
+    pub count: u64,
+    /// The time since the last refusal, if there was one.
+    pub since_last: Option<Duration>,
 }
 
 /// The number of refusals caused by each kind of quota.

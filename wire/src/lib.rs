@@ -61,6 +61,7 @@ pub mod random;
 mod schema;
 pub mod text;
 pub mod topology;
+pub mod usage;
 
 pub use code::Code;
 #[doc(hidden)]

@@ -65,6 +65,7 @@ mod outbox;
 mod ownership;
 mod shares;
 mod tenancy;
+mod usage;
 #[cfg(feature = "simulator")]
 pub mod measure;
 #[cfg(any(test, feature = "simulator"))]
@@ -406,6 +407,7 @@ impl Machine {
             Read::Subscriptions(it) => {
                 View::queue_rows(queues.list_subscriptions(registry, it, at))
             }
+            Read::UsageList { cursor } => View::queue_rows(self.report_usage(*cursor, at)),
 
             // `read` answers the first two, and a leader or the meta shard the others.
             Read::Entry { .. }

@@ -3,6 +3,7 @@
 
 use super::clients::caller::Caller;
 use super::clients::connections::Conns;
+use super::clients::refusals::Reason;
 use super::clients::responder::Responder;
 use super::envelopes::Envelopes;
 use super::held::Held;
@@ -22,9 +23,12 @@ use crate::time::Time;
 use crate::wal::Wal;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use wire::cache::ops::{self, Failure};
 use wire::layout::Layout;
 use wire::message::{QueueRows, ShardLayout};
 use wire::queues::Row;
+use wire::request::Family;
+use wire::{Code, Request};
 
 /// The WAL space of an entry besides its payload, including its share of a record header, in bytes.
 pub(super) const ENTRY_ROOM_BYTES: usize = 2 * crate::entry::ENTRY_HEADER_BYTES;
@@ -216,9 +220,18 @@ impl Step<'_> {
         assert!(receipts.iter().len() > 0, "something was asked for");
         let Shared { conns, scratch: rows, .. } = &mut *self.shared;
         rows.clear();
+
+        // An operation in a list of cache operations is refused by its receipt, not by an error.
+        let full = ops::to_receipt(Err(Failure::Full));
+        let mut refused = 0;
         for receipt in receipts.iter() {
             receipt.write(rows);
+            refused += u64::from(receipt == full);
         }
+        if refused > 0 && Request::facts_of(to.kind).is_some_and(|it| it.family == Family::Cache) {
+            conns.count_refusals(Reason::Code(Code::StateFull), refused);
+        }
+
         Responder::new(conns, &mut self.effects.clients)
             .reply(to, QueueRows::KIND, |b| QueueRows { cursor: 0, rows }.encode(b));
     }

@@ -64,6 +64,7 @@ fn expectation(name: &str) -> Expectation {
         "CacheConfigure" | "CacheSetPolicy" | "CacheSetAutoEviction" => Needs(&[CacheManage]),
         "CacheFollow" | "CacheAnnounce" | "CacheReport" | "CacheNamespaces" | "CacheNeverEvicting"
         | "CacheAutoEvicting" => Filtered(&[CacheRead]),
+        "UsageList" => Filtered(&[QueueInspect]),
         "ClusterConfigure" | "ClusterSplit" | "ClusterPreview" | "SplitPause" => Needs(&[ClusterAdmin]),
         "Status" | "ClusterRead" | "ClientList" => Needs(&[ClusterRead]),
         "BackupBegin" | "BackupRead" => Needs(&[ClusterBackup]),

@@ -47,6 +47,9 @@ const CACHE_READ_OR_MANAGE: Verbs = CACHE_READ.union(CACHE_MANAGE);
 /// The verbs that each let a caller see a cache namespace's policy, if granted on any name in the
 /// namespace.
 pub const CACHE_VISIBLE: Verbs = CACHE_READ.union(CACHE_WRITE).union(CACHE_MANAGE);
+/// The verbs that each let a caller read a shard's usage, if granted on any name.
+const USAGE_VISIBLE: Verbs =
+    QUEUE_VISIBLE.union(CACHE_VISIBLE).union(LOCK_VISIBLE).union(Verbs::of(&[Verb::ClusterRead]));
 
 /// The scope that a permission on any name satisfies: a listing with an empty prefix.
 const ANY_NAME: Scope<'static> = Scope::Listing(&[]);
@@ -314,6 +317,8 @@ impl Checker<'_> {
             | Read::Subscriptions(SubscriptionList { prefix, .. }) => {
                 self.need(QUEUE_VISIBLE, Listing(prefix))
             }
+
+            Read::UsageList { .. } => self.need(USAGE_VISIBLE, ANY_NAME),
 
             // The rule is that of the request `AuthRead`, whose only field is unused.
             Read::Policy => self.admin(&AdminRequest::AuthRead(AuthRead { reserved: 0 })),

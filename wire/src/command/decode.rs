@@ -216,6 +216,7 @@ operations! {
         QueueList<'a>: |it| Read::Queues(it),
         SubscriptionShow<'a>: |it| Read::Subscription { name: it.name },
         SubscriptionList<'a>: |it| Read::Subscriptions(it),
+        UsageList: |it| Read::UsageList { cursor: it.cursor },
     }
 }
 

@@ -200,6 +200,7 @@ impl<'a> Read<'a> {
             | Read::Queue(_)
             | Read::Messages(_)
             | Read::Queues(_)
+            | Read::UsageList { .. }
             | Read::Subscriptions(_) => Footprint { scans: true, ..none() },
             Read::Entry { .. }
             | Read::Entries(_)

@@ -240,6 +240,8 @@ pub enum Read<'a> {
     Subscription { name: &'a [u8] },
     /// A page of subscriptions.
     Subscriptions(SubscriptionList<'a>),
+    /// A page of the shard's use of its resources.
+    UsageList { cursor: u64 },
     /// The access policy, which the meta shard keeps.
     Policy,
 }
@@ -300,6 +302,7 @@ impl<'a> Read<'a> {
             | Read::LockHistory(_)
             | Read::Queues(_)
             | Read::Subscriptions(_)
+            | Read::UsageList { .. }
             | Read::Policy => None,
         }
     }

@@ -364,6 +364,15 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             /// A filter: only partitions whose names start with this prefix.
             prefix: bytes in (0..=NAME_BYTES_MAX) = b"mail",
         }
+
+        /// Reads one page of the use and the limits of the shard that the header names, and of its
+        /// namespaces and its largest and fullest topics. Answered with [`QueueRows`] that contains
+        /// `UsageRow`s. A page with rows of the shard itself is the first, and replaces any earlier
+        /// pages.
+        0x1f UsageList "list usage": level 24, reads -> QueueRows {
+            /// The cursor returned with the previous page; 0 = start at the beginning.
+            cursor: u64 = 0,
+        }
     }
 
     $($after)*

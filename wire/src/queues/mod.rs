@@ -337,6 +337,32 @@ row::rows! {
         name: &'a [u8],
     }
 
+    /// The use of one resource by a shard, or by a namespace or a topic in it.
+    UsageRow<'a> {
+        /// 0 = the shard, 1 = a namespace, 2 = a topic or plain queue, 3 = a namespace whose name
+        /// the caller may not see, 4 = any namespace that never evicts, has no budget, and has no
+        /// row in this shard.
+        scope: u8,
+        /// The number of a `usage::Resource`. 0 = cache memory, 1 = its unevictable part, 2 = queue
+        /// memory, 3 = queue disk space, 4 = messages. Higher numbers are the shard's tables.
+        resource: u8,
+        /// True if reaching the limit evicts keys, and refuses no write.
+        evicts: bool,
+        /// True if the shards lend this limit to each other, so that only the sums over all shards
+        /// matter. Otherwise the limit is a cap.
+        is_lent: bool,
+        /// The use, in bytes or as a count. Rows with the same scope, name and resource add up.
+        used: u64,
+        /// The use that counts towards the limit. For a topic, it is that of its fullest partition.
+        counted: u64,
+        /// The limit; 2^64 - 1 = none.
+        limit: u64,
+        /// The value of `counted` from which writes are refused, or keys are evicted.
+        full_at: u64,
+        /// The name of the namespace or topic.
+        name: &'a [u8],
+    }
+
     /// A schedule that pushes messages to a queue.
     Schedule<'a> {
         /// The time of the next tick, in milliseconds since the Unix epoch; 0 = not computed yet.

@@ -1,10 +1,10 @@
-//! Reads that cover many entries: lists, multi-key reads and watches.
+//! Reads that cover many entries: lists, multi-key reads, watches and the report of usage.
 //!
 //! The cost of one page of a list, or one batch of changes, is bounded regardless of the number of
 //! entries.
 
 use super::changes::LoggedChange;
-use super::{Cache, ChangeKind};
+use super::{Cache, ChangeKind, Pool};
 use crate::limits::{CACHE_LIST_BYTES_MAX, CACHE_SCANNED_MAX};
 use crate::machine::collections::table::Row as _;
 use crate::machine::pagination::{ListPage, PageLimits};
@@ -15,6 +15,8 @@ use alloc::vec::Vec;
 use wire::cache::{Change, Row, near_cache_number, read_keys};
 use wire::limits::{NAME_BYTES_MAX, READ_KEYS_MAX, VALUE_BYTES_MAX};
 use wire::message::{CacheChanges, CacheList, CacheRead, CacheRows, CacheState, CacheWatch};
+use wire::queues::{Row as _, UsageRow};
+use wire::usage::{Resource, scope};
 use wire::{Code, name};
 
 impl Cache {
@@ -227,4 +229,51 @@ pub(in crate::machine) fn keys_of<'a>(read: &CacheRead<'a>) -> Result<Vec<&'a [u
 
     let are_together = keys.iter().all(|key| name::tag(key) == name::tag(read.key));
     if are_together { Ok(keys) } else { Err(Code::BatchApart) }
+}
+
+impl Cache {
+    /// Appends the cache's rows of the shard's usage (`machine/usage.rs`).
+    pub(in crate::machine) fn write_usage(&self, out: &mut Vec<u8>) {
+        let all = UsageRow::new(scope::SHARD, &[], Resource::CacheMemory, self.bytes());
+        UsageRow { evicts: true, ..all.lent(self.limit) }.write(out);
+
+        let keys = self.entries.len() as u64;
+        let row = UsageRow::new(scope::SHARD, &[], Resource::Keys, keys);
+        row.capped(keys, self.entries_max as u64).write(out);
+
+        // An empty pool without a budget claims nothing, like a namespace that has no pool yet.
+        let spare = self.pinned_capacity(&Pool::new(0), 0);
+        UsageRow::new(scope::ABSENT, &[], Resource::UnevictableMemory, 0).lent(spare).write(out);
+
+        // The pools without a budget compete for the spare bytes, so these count once.
+        let mut used = 0;
+        let mut capacity = spare;
+        for pool in self.pools.iter().filter(|pool| !pool.evicts) {
+            used += pool.bytes;
+            capacity += match pool.reserved {
+                Some(_) => pool.claim(0),
+                None => self.pinned_capacity(pool, 0) - spare,
+            };
+        }
+        let row = UsageRow::new(scope::SHARD, &[], Resource::UnevictableMemory, used);
+        row.lent(capacity).write(out);
+
+        for (_, namespace) in self.namespaces.iter().filter(|(_, it)| it.has_own_pool()) {
+            self.usage_of(&namespace.name, &self.pools[namespace.pool]).write(out);
+        }
+    }
+
+    /// The use and the limit of a namespace that has its own pool.
+    fn usage_of<'a>(&self, name: &'a [u8], pool: &Pool) -> UsageRow<'a> {
+        let resource =
+            if pool.evicts { Resource::CacheMemory } else { Resource::UnevictableMemory };
+        let row = UsageRow::new(scope::NAMESPACE, name, resource, pool.bytes);
+        let row = UsageRow { evicts: pool.evicts, ..row };
+
+        match pool.reserved {
+            Some(_) => row.capped(pool.bytes, pool.bytes_max),
+            None if pool.evicts => row,
+            None => row.lent(self.pinned_capacity(pool, 0)),
+        }
+    }
 }

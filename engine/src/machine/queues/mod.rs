@@ -51,6 +51,7 @@ mod change;
 mod shares;
 pub(super) mod show;
 mod trace;
+mod usage;
 mod prefetch;
 mod codec;
 mod compat;

@@ -20,3 +20,4 @@ mod sessions;
 mod snapshot;
 mod split;
 mod timing;
+mod usage;

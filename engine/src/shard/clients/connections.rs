@@ -13,6 +13,7 @@ use super::caller::{Caller, CallerFlags};
 use super::followers::Followers;
 use super::latencies::Latencies;
 use super::rates::Reply;
+use super::refusals::{Reason, Refusals};
 use super::timings::Timings;
 use super::trail::AuditTrail;
 use crate::anonymous::Label;
@@ -163,6 +164,8 @@ pub struct Conns {
     answered: usize,
     /// Histograms of reply latency.
     pub(crate) latencies: Latencies,
+    /// The requests that were refused for lack of room.
+    pub(crate) refusals: Refusals,
     /// The time breakdown of slow and traced requests.
     pub(crate) timings: Timings,
     /// The principal that each connection acts as.
@@ -175,6 +178,11 @@ pub struct Conns {
 }
 
 impl Conns {
+    /// Counts `count` refusals, if their reason is a lack of room.
+    pub(in crate::shard) fn count_refusals(&mut self, reason: Reason, count: u64) {
+        self.refusals.count(self.latencies.now, reason, count);
+    }
+
     /// Registers a new connection with its negotiated protocol version.
     pub fn open(&mut self, id: ConnId, version: u8) {
         let closed = Conn {

@@ -7,22 +7,59 @@
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
 use wire::auth::rules::{CACHE_READ, CACHE_VISIBLE, LOCK_LISTED, LOCK_VISIBLE, QUEUE_VISIBLE};
-use wire::auth::{Need, Rights, Scope, Verbs};
+use wire::auth::{Need, Rights, Scope, Verb, Verbs};
 use wire::cache::{self, namespaces};
 use wire::command::Read;
 use wire::detail::Member;
 use wire::locks::history::{Deadlock, Rows};
 use wire::message::{CacheChanges, CachePolicies, CacheRows, LockPast, LockRows, QueueRows};
-use wire::queues::{QueueState, Row, SubscriptionState};
+use wire::queues::{QueueState, Row, SubscriptionState, UsageRow};
+use wire::usage::{Resource, UNLIMITED, scope};
 use wire::{Detail, WireError, locks};
 
 /// Filters the body of the reply to `read` down to what a principal with these rights may see.
 pub fn reply(rights: &Rights, read: &Read<'_>, body: Vec<u8>) -> Vec<u8> {
+    if let Read::UsageList { .. } = read {
+        return usage(rights, &body).expect("the state machine has just encoded it");
+    }
+
     match listed_by(read).filter(|verbs| !rights.allows_all(*verbs)) {
         None => body,
         Some(verbs) => Filter { rights, verbs }
             .reply(read, &body)
             .expect("the state machine has just encoded it"),
+    }
+}
+
+/// Filters a page of a shard's usage, whose rows need the permissions of two services.
+fn usage(rights: &Rights, body: &[u8]) -> Result<Vec<u8>, WireError> {
+    let page = QueueRows::decode(body)?;
+    let rows = &mut Vec::new();
+    for row in UsageRow::each(page.rows) {
+        if let Some(shown) = shown_usage(rights, row?) {
+            shown.write(rows);
+        }
+    }
+
+    let mut out = Vec::new();
+    QueueRows { rows, ..page }.encode(&mut out);
+    Ok(out)
+}
+
+/// Returns the part of a row that a principal may see.
+fn shown_usage<'a>(rights: &Rights, row: UsageRow<'a>) -> Option<UsageRow<'a>> {
+    let is_cache = Resource::from_number(row.resource).is_some_and(Resource::is_cache_memory);
+    let filter = Filter { rights, verbs: if is_cache { CACHE_VISIBLE } else { QUEUE_VISIBLE } };
+
+    match row.scope {
+        scope::TOPIC => filter.shows(row.name).then_some(row),
+        scope::NAMESPACE if !filter.shows_namespace(row.name) => {
+            // Monitoring must learn that a cap is nearly reached, without a right to the data.
+            let has_cap = row.limit < UNLIMITED && !row.is_lent && !row.evicts;
+            let hidden = UsageRow { scope: scope::HIDDEN, used: row.counted, name: &[], ..row };
+            (has_cap && rights.allows_all(Verb::ClusterRead)).then_some(hidden)
+        }
+        _ => Some(row),
     }
 }
 
@@ -33,7 +70,8 @@ pub fn detail<'a>(rights: &Rights, detail: &Detail<'a>) -> Option<Detail<'a>> {
 }
 
 /// The permissions that let a principal see a row in the reply to a read. `None` if the reply has
-/// only what the request named, for which the principal's rights have been checked.
+/// only what the request named, for which the principal's rights have been checked, or if it has
+/// its own filter.
 fn listed_by(read: &Read<'_>) -> Option<Verbs> {
     match read {
         Read::Locks(_) | Read::LockHistory(_) => Some(LOCK_LISTED),
@@ -53,6 +91,7 @@ fn listed_by(read: &Read<'_>) -> Option<Verbs> {
         | Read::Queue(_)
         | Read::Messages(_)
         | Read::Subscription { .. }
+        | Read::UsageList { .. }
         | Read::Policy => None,
     }
 }
@@ -185,4 +224,36 @@ impl Filter<'_> {
 
 fn has_named_member(cycle: &Detail<'_>) -> bool {
     matches!(cycle, Detail::Circle { members, .. } if members.iter().any(|it| !it.lock.is_empty()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wire::auth::Permission;
+
+    #[test]
+    fn usage_has_only_permitted_names_and_a_monitor_also_gets_the_caps_of_others() {
+        let row = |scope, name, resource| UsageRow::new(scope, name, resource, 8).capped(8, 10);
+        let all = [
+            row(scope::SHARD, b"", Resource::Locks),
+            row(scope::NAMESPACE, b"a", Resource::Messages),
+            row(scope::TOPIC, b"a/q", Resource::Messages),
+            row(scope::TOPIC, b"b/q", Resource::Messages),
+            row(scope::NAMESPACE, b"a", Resource::UnevictableMemory),
+        ];
+        let rows = Vec::from_iter(all.iter().flat_map(Row::to_bytes));
+        let shown = |permissions: &[Permission]| {
+            let mut body = Vec::new();
+            QueueRows { cursor: 0, rows: &rows }.encode(&mut body);
+            let body = reply(&Rights::of(permissions), &Read::UsageList { cursor: 0 }, body);
+            let page = QueueRows::decode(body.leak()).unwrap();
+            Vec::from_iter(UsageRow::each(page.rows).map(Result::unwrap))
+        };
+
+        assert_eq!(shown(&[Permission::new(Verb::QueuePush, "a/")]), all[..3]);
+
+        let monitor = [Verb::ClusterRead, Verb::QueueInspect].map(|it| Permission::new(it, ""));
+        let hidden = row(scope::HIDDEN, b"", Resource::UnevictableMemory);
+        assert_eq!(shown(&monitor), [&all[..4], &[hidden]].concat());
+    }
 }

@@ -8,6 +8,7 @@ pub(super) mod filter;
 pub mod followers;
 pub(super) mod latencies;
 pub mod rates;
+pub(super) mod refusals;
 pub mod responder;
 pub mod timings;
 pub(crate) mod trail;

@@ -7,6 +7,7 @@
 use super::caller::{Caller, CallerFlags};
 use super::connections::Conns;
 use super::filter;
+use super::refusals::Reason;
 use crate::audit::{Event, Outcome};
 use crate::effects::Outbox;
 use crate::ids::{Index, NodeId};
@@ -96,6 +97,10 @@ impl<'a> Responder<'a> {
         refusal: Option<Code>,
         body: impl FnOnce(&mut Vec<u8>),
     ) {
+        if let Some(code) = refusal {
+            self.conns.count_refusals(Reason::Code(code), 1);
+        }
+
         let is_open = self.conns.return_credit(to);
         if !is_open {
             // No reply is sent, but the audit log still records the outcome.
@@ -300,6 +305,7 @@ impl Responder<'_> {
     #[cold]
     pub fn over_share(&mut self, to: Caller, table: &str, retry_ms: u32) {
         self.conns.access.counts.quota_refusals.shares += 1;
+        self.conns.count_refusals(Reason::Share, 1);
         let text = format!(
             "this principal has used its share of the {table}: three quarters of what the others leave"
         );
@@ -309,6 +315,7 @@ impl Responder<'_> {
     /// Asks the caller to retry a write for which a node has no room now.
     #[cold]
     pub fn busy(&mut self, to: Caller, why: &str) {
+        self.conns.count_refusals(Reason::NodeBusy, 1);
         self.error_with(to, Code::Busy, Hint::retry(50), why);
     }
 

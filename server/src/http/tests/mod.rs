@@ -125,6 +125,7 @@ fn gathered(leader: Option<u32>) -> Gathered {
         }],
         reads: ReadMode::Lease,
         latencies: vec![],
+        refusals: vec![],
         layout: wire::layout::Layout::even(1),
         fixed_clients: vec![],
         access: Default::default(),

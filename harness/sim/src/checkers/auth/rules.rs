@@ -115,6 +115,11 @@ impl<'p> Subject<'p> {
                 it.databases >> at & 1 == 0
                     || self.may_some_under(ANY_CACHE, format!("redis{at}/").as_bytes())
             }),
+            Request::Queue(Q::UsageList(_)) => {
+                [ANY_QUEUE, ANY_CACHE, ANY_LOCK, &[Verb::ClusterRead]]
+                    .into_iter()
+                    .any(|verbs| self.may_some_under(verbs, b""))
+            }
             _ if verbs.is_empty() => true,
             Request::Lock(L::LockGuarded(LockGuarded { kind, request, .. })) => {
                 self.may(verbs, name) && encloses(kind, request)
@@ -191,7 +196,11 @@ fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
         (_, QueuePush::KIND | QueueSend::KIND | QueueSendKeyed::KIND) => &[Verb::QueuePush],
         (
             _,
-            QueueShow::KIND | QueueList::KIND | SubscriptionShow::KIND | SubscriptionList::KIND,
+            QueueShow::KIND
+            | QueueList::KIND
+            | SubscriptionShow::KIND
+            | SubscriptionList::KIND
+            | UsageList::KIND,
         ) => ANY_QUEUE,
         // The workload's names are not those of subscriptions, so no right on a topic is needed
         // too.

@@ -196,7 +196,7 @@ impl Queues {
     /// quota. It does not count towards its namespace's quota, and is limited to that amount by
     /// itself.
     #[inline]
-    pub(super) fn capacity(&self, queue: QueueId) -> (u64, u64) {
+    pub(in crate::machine::queues) fn capacity(&self, queue: QueueId) -> (u64, u64) {
         let row = &self.queues[queue];
         let &Policy { messages_max, bytes_max, .. } = row.policy();
         match row.quota.filter(|_| self.is_temporary(queue)).map(|at| &self.quotas[at].quota) {

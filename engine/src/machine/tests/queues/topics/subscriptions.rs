@@ -465,3 +465,17 @@ fn a_snapshot_that_is_written_during_a_backfill_has_the_state_of_its_beginning()
         assert!(kit.sorted(&sliced) == beginning, "{steps_before} {slice_rows}");
     }
 }
+
+#[test]
+fn a_topic_s_usage_sums_its_subscriptions_and_has_the_limit_of_the_fullest_that_refuses() {
+    use wire::usage::{Resource, scope};
+
+    let mut kit = Kit::topic(ONE, "");
+    kit.subscribe("refusing", holding(4, false));
+    kit.subscribe("dropping", holding(3, true));
+
+    rows(kit.send(NAME, &["a", "b", "c"].map(draft)));
+
+    let expected = UsageRow::new(scope::TOPIC, NAME, Resource::Messages, 9).capped(3, 4);
+    assert_eq!(kit.usage(scope::TOPIC, "ns/t", Resource::Messages), [expected]);
+}

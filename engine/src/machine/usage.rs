@@ -1,0 +1,75 @@
+//! A shard's report of its use of each resource, and of the limits on it.
+//!
+//! The report has pages, because it visits every queue. The first page also has the rows that need
+//! no such visit: those of the shard, of the cache's namespaces, and of the queues' quotas.
+//!
+//! # Invariants
+//!
+//! - A limit is reported with the figure that admission compares with it.
+//! - A page has rows of the shard's scope exactly if the report starts, or starts again, with it.
+
+use super::tenancy::SharedTable;
+use super::{Machine, ReadAt};
+use crate::budget::scale;
+use crate::limits::QUEUE_SHARE_OF_FREE;
+use crate::share::Fill;
+use alloc::vec::Vec;
+use wire::queues::{Row, UsageRow};
+use wire::usage::{Resource, UNLIMITED, scope};
+
+/// The tables whose capacity is a cap in each shard.
+const CAPPED_TABLES: [(SharedTable, Resource); 14] = [
+    (SharedTable::Locks, Resource::Locks),
+    (SharedTable::Grants, Resource::Grants),
+    (SharedTable::Queues, Resource::Queues),
+    (SharedTable::Partitions, Resource::Partitions),
+    (SharedTable::TopicChanges, Resource::TopicChanges),
+    (SharedTable::Schedules, Resource::Schedules),
+    (SharedTable::Sessions, Resource::Sessions),
+    (SharedTable::RecentSessions, Resource::RecentSessions),
+    (SharedTable::Leases, Resource::Leases),
+    (SharedTable::WaitingCalls, Resource::WaitingCalls),
+    (SharedTable::Records, Resource::IdempotencyKeys),
+    (SharedTable::QueueNamespaces, Resource::QueueQuotas),
+    (SharedTable::CacheNamespaces, Resource::CachePolicies),
+    (SharedTable::CacheBudgets, Resource::CacheBudgets),
+];
+
+/// The tables whose capacity the shards lend to each other.
+const LENT_TABLES: [(SharedTable, Resource); 2] = [
+    (SharedTable::QueueMemory, Resource::QueueMemory),
+    (SharedTable::QueueDisk, Resource::QueueDisk),
+];
+
+const _: () = assert!(CAPPED_TABLES.len() + LENT_TABLES.len() == SharedTable::COUNT);
+
+impl Machine {
+    /// Encodes one page of the report. Returns the cursor of the next page, and the rows.
+    pub(super) fn report_usage(&self, cursor: u64, at: ReadAt) -> (u64, Vec<u8>) {
+        let mut page = self.queues.report_usage(&self.registry, cursor, at);
+        let is_first_page = cursor == 0 || page.restarted == 1;
+        if is_first_page {
+            self.write_table_usage(&mut page.rows);
+            self.cache.write_usage(&mut page.rows);
+            self.queues.write_counted_usage(&mut page.rows);
+        }
+        (page.cursor, page.rows)
+    }
+
+    fn write_table_usage(&self, out: &mut Vec<u8>) {
+        for (table, resource) in CAPPED_TABLES {
+            let Fill { used, capacity } = self.fill_of(table);
+            UsageRow::new(scope::SHARD, &[], resource, used).capped(used, capacity).write(out);
+        }
+
+        for (table, resource) in LENT_TABLES {
+            let Fill { used, capacity } = self.fill_of(table);
+            let full_at = match capacity {
+                UNLIMITED => UNLIMITED,
+                _ => scale(capacity, QUEUE_SHARE_OF_FREE, QUEUE_SHARE_OF_FREE + 1),
+            };
+            let row = UsageRow::new(scope::SHARD, &[], resource, used).lent(capacity);
+            UsageRow { full_at, ..row }.write(out);
+        }
+    }
+}
