@@ -21,6 +21,7 @@ mod queue;
 mod signals;
 mod status;
 mod top;
+mod usage;
 
 use args::{Args, Command};
 use output::{Failure, Output};
@@ -46,6 +47,7 @@ fn run(Args { mut common, command, .. }: Args, output: &Output) -> Done {
     match command {
         Command::Status(status) => status::status(&common, &status, output),
         Command::Top(top) => top::top(&common, top, output),
+        Command::Usage => usage::usage(&common, output),
         Command::Profile(asked) => profile::profile(&common, &asked, output),
         Command::Lock(lock) => lock::lock(&common, lock, output),
         Command::Queue(queue) => queue::queue(&common, *queue, output),

@@ -8,10 +8,11 @@ use crate::http::{Endpoint, Limits};
 use crate::output::colour::{RED, YELLOW};
 use crate::output::{Failure, Output, exit};
 use crate::probes::probe_all;
+use crate::usage;
 use client::admin::Change;
-use client::survey::{Group, Growth, View, messages_lost, statuses};
+use client::survey::{Group, Growth, State, View, messages_lost, statuses};
 use client::text::format_ranges;
-use client::{Error, Node, Placement, Probe};
+use client::{Code, Error, Node, Placement, Probe};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -21,6 +22,8 @@ use wire::text::Readable;
 
 /// The maximum size of a node's status document, in bytes.
 const STATUS_BYTES_MAX: u64 = 16 << 20;
+/// The time for which a refusal for lack of room causes a warning, in milliseconds.
+const REFUSAL_SHOWN_MS: u64 = 60_000;
 /// The duration of one long poll for changes.
 const WATCH_WAIT: Duration = Duration::from_secs(60);
 /// The pause before a retry when no node has answered.
@@ -41,10 +44,23 @@ pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
     }
 
     let view = View::new(&topology, &probes);
-    let document = document(&topology.nodes, &view, &probes);
-    output.result(&document, &table(&topology.nodes, &view, &probes, status, output))?;
-
     let state = Growth::new(&statuses(&probes)).state(&view);
+    let mut document = document(&topology.nodes, &view, &probes);
+    let mut text = table(&topology.nodes, &view, &probes, status, output);
+
+    // A read of the usage would wait for every shard that has no leader.
+    let is_served = !matches!(state, State::NoLeader | State::NoMajority);
+    let usage = if is_served { usage::read(common) } else { Ok(None) };
+    match usage {
+        Ok(Some(usage)) => {
+            document["limit_warnings"] = usage::warnings_json(&usage);
+            text += &usage::warnings(&usage, output);
+        }
+        Ok(None) => {}
+        Err(error) => output.note(&format!("tercet: the limits were not checked: {error}"))?,
+    }
+
+    output.result(&document, text.trim_end())?;
     Ok(ExitCode::from(exit::of_state(state)))
 }
 
@@ -267,6 +283,29 @@ fn scrub(node: u32, status: &Value, output: &Output) -> Option<String> {
     Some(line + "\n")
 }
 
+/// Returns one line for each reason for which a node has lately refused a request for lack of room.
+fn refusals(node: u32, status: &Value, output: &Output) -> String {
+    let line = |(reason, refused): (&String, &Value)| {
+        let last_ms = refused["last_ms"].as_u64().filter(|ms| *ms < REFUSAL_SHOWN_MS)?;
+
+        // Clients retry after the remaining reason, `node-busy`, and a shortage has its own line.
+        let advice = match Code::ALL.iter().find(|code| code.slug() == reason) {
+            Some(code) => code.advice(),
+            None if reason == "share" => {
+                "a principal has used three quarters of what the others leave of a limit. Its error names the limit"
+            }
+            None => return None,
+        };
+
+        let seconds = last_ms / 1000;
+        let text = format!(
+            "warning: node {node} refused a request for lack of room {seconds} s ago [{reason}]: {advice}"
+        );
+        Some(output.paint(&text, YELLOW) + "\n")
+    };
+    status["resources"]["refusals"].as_object().into_iter().flatten().filter_map(line).collect()
+}
+
 /// Formats the cluster's status as text: the table of nodes, then notes and problems.
 fn table(
     nodes: &[Node],
@@ -294,8 +333,6 @@ fn table(
         let groups_after_meta = view.groups.iter().skip(1);
         out.extend(groups_after_meta.map(shard_line));
     }
-
-    out.truncate(out.trim_end().len());
     out
 }
 
@@ -338,6 +375,7 @@ fn node_notes(node: u32, status: &Value, output: &Output) -> String {
     let mut out = String::new();
     out.extend(resources(node, status, output));
     out.extend(scrub(node, status, output));
+    out.push_str(&refusals(node, status, output));
 
     if let Some(count @ 1..) = status["notes"]["replicas_diverged"].as_u64() {
         let text = format!(

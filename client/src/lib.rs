@@ -108,7 +108,7 @@ pub use self::core::Lost;
 pub use self::{
     admin::{Probe, probe},
     cache::{Cache, Delete, Entry, Filled, Filler, MesiState, NearCache, NearStats, Put},
-    client::{Batch, Client, Connected, gateway, proxy},
+    client::{Batch, Client, Connected, gateway, proxy, usage},
     locks::{Contention, Lock, LockGuard, Semaphore, Transaction},
     queues::{Message, PRIORITY, Queue},
     runtime::{

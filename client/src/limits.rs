@@ -6,6 +6,13 @@ use core::time::Duration;
 pub const CALLS_MAX: usize = 16_384;
 /// The maximum total size of the names and payloads of a client's open calls, in bytes.
 pub const CALL_BYTES_MAX: usize = 64 << 20;
+/// The maximum number of shards that a read of the cluster's usage asks at a time.
+pub const USAGE_SHARDS_AT_ONCE_MAX: u32 = 64;
+/// The maximum number of topics in the cluster's usage. Half are the largest, and half the fullest.
+pub const USAGE_TOPICS_MAX: usize = 20;
+/// The number of the largest namespaces in the cluster's usage. It also has any other namespace
+/// that has a limit, or one of the listed topics.
+pub const USAGE_NAMESPACES_MAX: usize = 100;
 /// The timeout for establishing a connection, and separately for its handshake.
 pub const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// The timeout for the handshake of a connection with TLS, which takes two round trips.

@@ -117,6 +117,16 @@ impl Common {
 pub enum Command {
     Status(Status),
     Top(Top),
+    /// Show the use and the limits of the cluster, its namespaces, and its largest and fullest
+    /// topics
+    ///
+    /// `full` is the use in percent of that at which writes are refused. A limit is either a total
+    /// over all shards, or applies in each shard or partition, where the fullest one counts.
+    ///
+    /// Only the names that you may see are shown. The cluster needs feature level 24.
+    #[command(after_help = "Examples:\n  tercet usage\n  \
+        tercet usage --json | jq '.entries[] | select(.warning)'")]
+    Usage,
     Profile(profile::Profile),
     /// Acquire, release and inspect locks, or run a command under a lock
     #[command(subcommand)]
@@ -178,6 +188,9 @@ impl Command {
 ///
 /// `phi` is the failure detector's suspicion level. `peer rtt` is the highest round-trip time
 /// from any peer to the node. `client rtt` is the round-trip time from this tool.
+///
+/// It warns of each limit that is used to 80 %, and of refusals for lack of room in the last
+/// minute. These warnings do not change the exit status.
 ///
 /// The exit status is 4 if any shard, including the meta shard, has no leader; 8 if all have
 /// leaders but replicas are missing or unreachable; otherwise 0.

@@ -1,13 +1,14 @@
 //! The entry point: [`Client`] connects to a cluster and creates the handles of all services.
 //!
-//! The submodules contain the features that span services: atomic batches, and calls on behalf of
-//! others.
+//! The submodules contain the features that span services: atomic batches, calls on behalf of
+//! others, and the report of usage.
 
 mod batch;
 mod connected;
 pub mod gateway;
 mod ops;
 pub mod proxy;
+pub mod usage;
 
 pub use batch::Batch;
 pub use connected::Connected;

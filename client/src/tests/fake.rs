@@ -372,8 +372,10 @@ impl Memory {
                 return (Value::KIND, out);
             }
             // The fake supports only plain queues, so it answers like a cluster whose feature level
-            // is too low for topics. The same goes for multi-key reads.
-            QueueShow::KIND | CacheFetch::KIND => return refusal(Code::LevelTooLow, 0, 0),
+            // is too low for topics. The same goes for multi-key reads, and for usage.
+            QueueShow::KIND | CacheFetch::KIND | wire::message::UsageList::KIND => {
+                return refusal(Code::LevelTooLow, 0, 0);
+            }
             _ => {}
         }
         let (session, sequence, _) = call_of(kind, body);
