@@ -20,3 +20,10 @@ scrape_configs:
     authorization: *token
     static_configs: *nodes
     dns_sd_configs: *full
+  - job_name: tercet-usage
+    metrics_path: /v1/metrics/usage
+    scheme: https
+    tls_config: *tls
+    authorization: *token
+    static_configs: *nodes
+    dns_sd_configs: *full

@@ -15,3 +15,8 @@ scrape_configs:
     metrics_path: /v1/metrics/queues
     static_configs: *nodes
     dns_sd_configs: *full
+  # The use and the limits of the whole cluster, from the node that leads shard 0.
+  - job_name: tercet-usage
+    metrics_path: /v1/metrics/usage
+    static_configs: *nodes
+    dns_sd_configs: *full

@@ -145,3 +145,15 @@ tests:
     input_series: [{ series: 'tercet_resource_shortage', values: '0x40 1x40' }]
     alert_rule_test: [{ eval_time: 9m, alertname: TercetNodeFull, exp_alerts: [] }]
     promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetNodeFull", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 1m
+    input_series:
+      - { series: 'tercet_usage_ratio{instance="a",scope="namespace",name="billing",resource="messages"}', values: '0.79x10 0.8x2 stale' }
+      - { series: 'tercet_usage_ratio{instance="b",scope="namespace",name="billing",resource="messages"}', values: '_x15 0.8x10' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetLimitNearlyReached, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 16m, expr: 'count(ALERTS{alertname="TercetLimitNearlyReached", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 1m
+    input_series:
+      - { series: 'tercet_refusals_total{reason="queue-full"}', values: '0x17 1x10' }
+      - { series: 'tercet_refusals_total{reason="node-busy"}', values: '0+1x27' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetWritesRefused, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetWritesRefused", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]

@@ -133,6 +133,23 @@ groups:
           summary: "{{ $labels.instance }} is short of memory or disk space, so its shards refuse new data."
           description: "`tercet status` says which. Delete data, or give the node more."
 
+      - alert: TercetLimitNearlyReached
+        # The node that reports the series changes with the leader of shard 0, and a scrape may be missed then.
+        expr: max by (scope, name, resource) (max_over_time(tercet_usage_ratio[150s])) >= 0.8
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.scope }} {{ $labels.name }} has used {{ $value | humanizePercentage }} of its limit on {{ $labels.resource }}."
+          description: tercet usage names the limit and the remedy. Writes are refused at 100 %.
+
+      - alert: TercetWritesRefused
+        # Clients retry after node-busy, and TercetNodeFull covers a shortage that lasts.
+        expr: sum by (reason) (increase(tercet_refusals_total{reason!="node-busy"}[5m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Requests are refused for lack of room: {{ $labels.reason }}."
+          description: tercet status and tercet usage name the limit and the remedy.
+
       - alert: TercetDiskSlow
         expr: instance:tercet_journal_sync_seconds:p99_1m > 0.1
         for: 5m

@@ -48,5 +48,6 @@ mod spans;
 mod subscriptions;
 mod top;
 mod upgrade;
+mod usage;
 mod watches;
 mod workers;

@@ -38,7 +38,7 @@ fn prometheus_has_data_for_each_panel_and_each_rule_and_likes_the_names() {
     }
     let scraped = cluster.data_dir().join("scraped");
     for node in cluster.nodes() {
-        for path in ["/metrics", "/v1/metrics/queues"] {
+        for path in ["/metrics", "/v1/metrics/queues", "/v1/metrics/usage"] {
             fs::write(&scraped, http_get(node.http, path, TIMEOUT).unwrap().1).unwrap();
             promtool(&["check", "metrics"], File::open(&scraped).unwrap().into()).unwrap();
         }
@@ -62,7 +62,7 @@ fn queries() -> Vec<String> {
         // Skip the certificate metrics, because these nodes run without TLS.
         .filter(|it| it.contains("tercet_") && !it.starts_with("tercet_tls_certificate_"));
     let known = [
-        "sum(up) == 6",
+        "sum(up) == 9",
         r#"sum(tercet_topic_messages{topic='"stays"',state='ready'}) == 1"#,
         "max(tercet_topic_oldest_message_seconds) > 0.5",
         "kind:tercet_request_duration_seconds:p50_1m{kind='CachePut'} > 0.00001 < 5",

@@ -22,7 +22,7 @@ use wait::TIMEOUT;
 
 /// Each console page, with CSS selectors and the text expected in each selected element under the
 /// example shop workload.
-const PAGES: [(&str, &[(&str, &str)]); 12] = [
+const PAGES: [(&str, &[(&str, &str)]); 13] = [
     (
         "locks",
         &[("#held-locks", "jobs/nightly"), ("#busiest", "cart/"), ("#deadlocks-broken", "stock/")],
@@ -75,6 +75,7 @@ const PAGES: [(&str, &[(&str, &str)]); 12] = [
         ],
     ),
     ("line?name=price/jam", &[("#value", "4.20"), ("#state", "write-through")]),
+    ("usage", &[("#cluster", "queue disk space"), ("#topics-and-queues", "payments")]),
     ("performance", &[("#requests-by-kind", "Lock"), ("#frames-per-batch", "%")]),
     (
         "cluster",

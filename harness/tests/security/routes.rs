@@ -80,6 +80,7 @@ const OPERATIONS: &[Operation] = {
         ("DELETE /v1/queues/{topic}/subscriptions/{subscription}", Tenant, "", ""),
         ("GET /v1/queues", Filtered, "", ""),
         ("GET /v1/metrics/queues", Filtered, "", ""),
+        ("GET /v1/metrics/usage", Filtered, "", ""),
         ("GET /v1/cache/{key}", Tenant, "", ""),
         ("PUT /v1/cache/{key}", Tenant, "", "2"),
         ("DELETE /v1/cache/{key}", Tenant, "", ""),

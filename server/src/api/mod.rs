@@ -25,6 +25,7 @@ mod queues;
 mod cache;
 mod namespaces;
 mod cluster;
+mod usage;
 mod profile;
 mod events;
 #[cfg(test)]
@@ -128,6 +129,7 @@ fn routes() -> Vec<Route> {
         cache::routes(),
         namespaces::routes(),
         cluster::routes(),
+        usage::routes(),
         profile::routes(),
     ];
     let mut routes: Vec<Route> = routes.into_iter().flatten().collect();

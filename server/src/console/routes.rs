@@ -6,12 +6,13 @@ use client::topic::MessageId;
 use wire::limits::NAME_BYTES_MAX;
 
 /// The navigation bar: each section's title and its first page.
-pub const SECTIONS: [(&str, &str); 7] = [
+pub const SECTIONS: [(&str, &str); 8] = [
     ("Cluster", "cluster"),
     ("Locks", "locks"),
     ("Queues", "queues"),
     ("Cache", "cache"),
     ("Clients", "clients"),
+    ("Usage", "usage"),
     ("Performance", "performance"),
     ("Node", "node"),
 ];
@@ -31,6 +32,7 @@ pub enum Page {
     Cache(Vec<u8>),
     Key(Vec<u8>),
     Clients(Listing),
+    Usage,
     Performance,
     Node,
 }
@@ -83,6 +85,7 @@ impl Page {
             "cache" => Page::Cache(parameter("prefix")?),
             // `line` is the released name of a cache key's page.
             "line" => Page::Key(required("name")?),
+            "usage" => Page::Usage,
             "performance" => Page::Performance,
             "node" => Page::Node,
             _ => return None,
@@ -116,6 +119,7 @@ impl Page {
             Page::Cache(prefix) => ("cache", parameter("prefix", prefix)),
             Page::Key(name) => ("line", parameter("name", name)),
             Page::Clients(listing) => ("clients", listing.parameters()),
+            Page::Usage => ("usage", Vec::new()),
             Page::Performance => ("performance", Vec::new()),
             Page::Node => ("node", Vec::new()),
         };
@@ -138,6 +142,7 @@ impl Page {
             }
             Page::Clients(_) => "Clients",
             Page::Cache(_) | Page::Key(_) => "Cache",
+            Page::Usage => "Usage",
             Page::Performance => "Performance",
             Page::Node => "Node",
         }

@@ -8,6 +8,7 @@ use engine::machine::meta::Meta;
 use server::config::{Arguments, Config, Settings};
 use server::telemetry::metrics;
 use server::telemetry::metrics::topics::TopicScrape;
+use server::telemetry::metrics::usage::UsageScrape;
 use server::telemetry::status::{Facts, Gathered, NoteCounts, Phase};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -81,7 +82,9 @@ fn scraped() -> String {
         security: Default::default(),
         nodes: Meta::with_initial_members(ClusterId([1; 16]), 1, [].into_iter()),
     };
-    metrics::text(&facts, &gathered) + &TopicScrape::default().text()
+    metrics::text(&facts, &gathered)
+        + &TopicScrape::default().text()
+        + &UsageScrape::default().text()
 }
 
 #[test]

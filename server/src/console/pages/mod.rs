@@ -11,6 +11,7 @@ mod queue;
 mod message;
 mod cache;
 mod clients;
+mod usage;
 mod performance;
 mod node;
 
@@ -97,6 +98,7 @@ impl Renderer {
             Page::Clients(listing) => clients::sheet(&cx, listing).await,
             Page::Cache(prefix) => cache::list(&cx, prefix).await,
             Page::Key(key) => cache::one(&cx, key, &mut self.value).await,
+            Page::Usage => usage::sheet(&cx).await,
             Page::Performance => performance::sheet(overview),
             Page::Node => node::sheet(overview, &self.settings),
         };

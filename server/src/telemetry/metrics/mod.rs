@@ -2,7 +2,8 @@
 //!
 //! Names have the form `tercet_<area>_<what>_<unit>`. Label values are numbers of the node's parts
 //! (`core`, `engine`, `group`, `peer`, `replica`) or words from a fixed set. They are never
-//! user-chosen names, since each would create a time series. Metrics per queue are in [`topics`].
+//! user-chosen names, since each would create a time series. Metrics with such names are in
+//! [`topics`] and [`usage`].
 
 mod exposition;
 mod growth;
@@ -10,6 +11,7 @@ mod health;
 mod resources;
 mod security;
 pub mod topics;
+pub mod usage;
 
 pub use exposition::Exposition;
 

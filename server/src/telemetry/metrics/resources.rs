@@ -37,6 +37,14 @@ pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>)
     let refuses_writes = headroom.shortage != Shortage::NONE || headroom.is_critical();
     out.single_gauge("resource_shortage", help, f64::from(refuses_writes))?;
 
+    let refusals = gathered.refusals().into_iter();
+    let rows = refusals.map(|(reason, refused)| ([("reason", reason)], refused.count as f64));
+    out.counter(
+        "refusals",
+        "Requests and Redis commands refused for lack of room, by reason",
+        rows,
+    )?;
+
     let groups = gathered.engines.iter().flat_map(|engine| &engine.groups);
     let shards = groups.filter(|it| it.group.shard().is_some());
     let limits = shards.flat_map(|shard| {

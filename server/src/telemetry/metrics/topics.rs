@@ -1,5 +1,4 @@
-//! Metrics per queue, topic and subscription. They are the only metrics with a user-chosen name as
-//! a label.
+//! Metrics per queue, topic and subscription, which have user-chosen names as labels.
 
 use super::Families;
 use engine::ids::{GroupId, Term};

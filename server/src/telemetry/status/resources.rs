@@ -41,6 +41,17 @@ pub(super) struct ResourcesRow {
     disk_reserve_bytes: u64,
     /// The writes that the node refuses, and the remedy.
     shortage: Option<String>,
+    /// The refusals for lack of room, for each reason that has occurred.
+    refusals: BTreeMap<&'static str, RefusalsRow>,
+}
+
+/// The requests that the node has refused for one reason.
+#[derive(Serialize, Default, Debug)]
+pub struct RefusalsRow {
+    /// The number of refusals since startup.
+    pub count: u64,
+    /// The time since the last refusal, in milliseconds.
+    last_ms: Option<u64>,
 }
 
 impl Gathered {
@@ -57,6 +68,18 @@ impl Gathered {
         let attributed = uses.clone().map(|(_, bytes)| bytes).sum();
         let other = self.room().host.resident.saturating_sub(attributed);
         uses.chain([("other", other)])
+    }
+
+    /// The refusals for lack of room of all engines, for every reason.
+    pub fn refusals(&self) -> BTreeMap<&'static str, RefusalsRow> {
+        let mut rows = BTreeMap::<_, RefusalsRow>::new();
+        for refused in self.engines.iter().flat_map(|engine| &engine.refusals) {
+            let last_ms = refused.since_last.map(|it| it.as_millis() as u64);
+            let row = rows.entry(refused.reason).or_default();
+            row.count += refused.count;
+            row.last_ms = row.last_ms.into_iter().chain(last_ms).min();
+        }
+        rows
     }
 }
 
@@ -92,6 +115,7 @@ impl ResourcesRow {
             disk_reserve_bytes: room.disk_reserve(),
             shortage: describe_shortage(room.shortage, room.disk_lacking())
                 .or_else(|| describe_critical_memory(&room)),
+            refusals: gathered.refusals().into_iter().filter(|(_, it)| it.count > 0).collect(),
         }
     }
 }

@@ -1,0 +1,104 @@
+//! Tests of `tercet usage`, and of the warnings and metrics about limits, on a real node.
+
+use client::Code;
+use fixture::{Nodes, Setup};
+use harness::cluster::ask::http_get;
+use serde_json::Value;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use wait::TIMEOUT;
+
+/// Runs the tool, which must succeed, and returns its output.
+fn tool(nodes: &Nodes, words: &str) -> String {
+    let output = nodes.tool().args(words.split(' ')).output().expect("the tool runs");
+    assert!(output.status.success(), "{words}: {output:?}");
+    String::from_utf8(output.stdout).expect("it prints text")
+}
+
+fn json(nodes: &Nodes, words: &str) -> Value {
+    serde_json::from_str(&tool(nodes, words)).expect("it prints JSON")
+}
+
+fn get(nodes: &Nodes, path: &str) -> String {
+    let (status, body) = http_get(nodes.nodes()[0].http, path, TIMEOUT).expect("the node answers");
+    assert_eq!(status, 200, "{path}");
+    String::from_utf8(body).expect("it is text")
+}
+
+#[track_caller]
+fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "{part:?} is not in:\n{text}");
+}
+
+#[test]
+fn a_quota_warns_at_80_percent_and_its_refusals_are_counted() {
+    let nodes = Setup::one_node().shards(2).start();
+    nodes.await_level(24);
+    let client = nodes.client();
+    let push = || client.queue("billing/\x1bjobs").push("invoice").wait();
+    tool(&nodes, "queue quota billing --messages 10");
+
+    for _ in 0..7 {
+        push().unwrap();
+    }
+    assert_eq!(json(&nodes, "status --json")["limit_warnings"], Value::Array(vec![]));
+
+    push().unwrap();
+    let warning = r#"namespace "billing" is at 80 % of its limit on messages: 8 of 10 in shard"#;
+    assert_contains(&tool(&nodes, "status"), warning);
+    assert_contains(&tool(&nodes, "usage"), "\n    billing/\\x1bjobs  queue memory");
+    assert_contains(&get(&nodes, "/console/usage"), "is at 80 % of its limit on messages");
+    assert_contains(
+        &get(&nodes, "/v1/metrics/usage"),
+        r#"tercet_usage_ratio{scope="namespace",name="billing",resource="messages"} 0.8"#,
+    );
+
+    let usage = json(&nodes, "usage --json");
+    let entries = usage["entries"].as_array().unwrap();
+    let entry = entries.iter().find(|it| it["name"] == "billing" && it["resource"] == "messages");
+    assert_eq!(entry.unwrap()["cap"]["percent"], 80);
+
+    push().unwrap();
+    push().unwrap();
+    assert_eq!(push().unwrap_err().code(), Some(Code::NamespaceFull));
+    let status = tool(&nodes, "status");
+    assert_contains(&status, "has reached its limit on messages, and refuses writes");
+    assert_contains(&status, "refused a request for lack of room");
+    assert_contains(&get(&nodes, "/metrics"), r#"refusals_total{reason="namespace-full"} 1"#);
+}
+
+#[test]
+fn a_full_redis_database_is_named_and_its_refusals_are_counted() {
+    let nodes = Setup::one_node().shards(1).redis().start();
+    nodes.await_level(24);
+    tool(&nodes, "cache namespace set redis0 --budget 256KiB --eviction never");
+
+    let mut redis = BufReader::new(TcpStream::connect(nodes.nodes()[0].resp.unwrap()).unwrap());
+    let mut reply = String::new();
+    for number in 0..1_000 {
+        let command = format!("SET {number} {}\r\n", "x".repeat(1_000));
+        redis.get_mut().write_all(command.as_bytes()).unwrap();
+
+        reply.clear();
+        redis.read_line(&mut reply).unwrap();
+        if reply != "+OK\r\n" {
+            break;
+        }
+    }
+
+    assert_contains(&reply, "OOM");
+    assert_contains(&tool(&nodes, "status"), r#"namespace "redis0" has reached its limit"#);
+    assert_contains(&get(&nodes, "/metrics"), r#"refusals_total{reason="state-full"} 1"#);
+}
+
+#[test]
+fn below_level_24_usage_names_the_level_and_status_still_works() {
+    let nodes = Setup::one_node().level_max(23).start();
+
+    let usage = nodes.tool().arg("usage").output().unwrap();
+
+    assert_eq!(usage.status.code(), Some(1));
+    assert_contains(&String::from_utf8_lossy(&usage.stderr), "needs feature level 24");
+    assert_eq!(json(&nodes, "status --json").get("limit_warnings"), None);
+    assert!(!get(&nodes, "/v1/metrics/usage").contains("scope="));
+}
