@@ -4,7 +4,7 @@ use crate::Done;
 use crate::args::Common;
 use crate::output::colour::{RED, YELLOW};
 use crate::output::{Failure, Output, exit, name};
-use client::usage::{Entry, Limit, Scope, Usage};
+use client::usage::{Entry, Limit, Origin, Scope, Usage};
 use client::{Code, Error};
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -76,6 +76,7 @@ fn entry_json(entry: &Entry) -> Value {
         "used": entry.used,
         "evicts": entry.evicts,
         "total": entry.total.map(limit_json),
+        "automatic": entry.origin == Origin::Automatic,
         "cap": entry.cap.map(limit_json),
         "full": entry.is_full(),
         "warning": entry.warning(),

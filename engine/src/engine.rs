@@ -333,8 +333,8 @@ impl Engine {
         let opened = open::open(&config, &initial_and_wanted, now, disk, salvage)?;
 
         let notifications = Notifications::new(config.seed);
-        let totals = meta.capacity().totals.clone();
-        let shared = Shared { totals, ..shared_state(&config, opened.wal) };
+        let capacity = meta.capacity().clone();
+        let shared = Shared { capacity, ..shared_state(&config, opened.wal) };
 
         let mut engine = Engine {
             scrub: Scrub::new(now + config.check_every),

@@ -102,3 +102,27 @@ fn below_level_24_usage_names_the_level_and_status_still_works() {
     assert_eq!(json(&nodes, "status --json").get("limit_warnings"), None);
     assert!(!get(&nodes, "/v1/metrics/usage").contains("scope="));
 }
+
+#[test]
+fn a_total_holds_for_all_shards_together_and_a_new_cache_is_automatic() {
+    let nodes = Setup::one_node().shards(4).start();
+    nodes.await_level(24);
+    let client = nodes.client();
+    let push = |number: u32| client.queue(format!("shop/{number}")).push("order").wait();
+
+    let answer = tool(&nodes, "cluster limit shop --queue-messages 10 --cache 1MiB");
+    assert_contains(&answer, r#"namespace "shop": cache 1MiB, queue-messages 10"#);
+    (0..10).for_each(|number| _ = push(number).unwrap());
+
+    let refusal = push(10).unwrap_err();
+    assert_eq!(refusal.code(), Some(Code::NamespaceFull));
+    assert_contains(&refusal.to_string(), r#"namespace "shop" may hold 10 messages in total"#);
+    assert_contains(&tool(&nodes, "status"), "10 of 10 in total. Consume or purge messages");
+
+    let usage = tool(&nodes, "usage");
+    assert_contains(&usage, "1.0 MiB in total, evicts");
+    assert_contains(&usage, "automatic");
+
+    tool(&nodes, "cluster limit shop --queue-messages none");
+    push(10).unwrap();
+}

@@ -20,6 +20,11 @@ pub mod scope {
     /// Any namespace that never evicts, has no budget, and has no row of its own in this shard.
     /// The row has no name.
     pub const ABSENT: u8 = 4;
+    /// A namespace's total. `limit` holds for the sum of `counted` in all shards, and `used` is the
+    /// total's number. The row has no name if the caller may not see that.
+    pub const TOTAL: u8 = 5;
+    /// A resource whose size follows the nodes' memory. The row has no name.
+    pub const AUTOMATIC: u8 = 6;
 }
 
 macro_rules! resources {

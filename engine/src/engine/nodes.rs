@@ -258,7 +258,7 @@ impl Engine {
         self.meta = received;
 
         // Update everything that is derived from the state.
-        self.shared.totals = self.meta.capacity().totals.clone();
+        self.shared.capacity = self.meta.capacity().clone();
         if has_new_policy {
             self.on_policy(effects);
         }

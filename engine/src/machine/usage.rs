@@ -8,12 +8,15 @@
 //! - A limit is reported with the figure that admission compares with it.
 //! - A page has rows of the shard's scope exactly if the report starts, or starts again, with it.
 
+use super::meta::Capacity;
 use super::tenancy::SharedTable;
 use super::{Machine, ReadAt};
 use crate::budget::scale;
 use crate::limits::QUEUE_SHARE_OF_FREE;
 use crate::share::Fill;
 use alloc::vec::Vec;
+use wire::cluster::Measure;
+use wire::message::QueueRows;
 use wire::queues::{Row, UsageRow};
 use wire::usage::{Resource, UNLIMITED, scope};
 
@@ -54,6 +57,40 @@ impl Machine {
             self.queues.write_counted_usage(&mut page.rows);
         }
         (page.cursor, page.rows)
+    }
+
+    /// Adds the operator's choices, which only the meta shard stores, to the first page of a report.
+    pub fn usage_with_totals(&self, body: &[u8], capacity: &Capacity) -> Vec<u8> {
+        let page = QueueRows::decode(body).expect("the state machine has just encoded it");
+        let mut rows = page.rows.to_vec();
+
+        let is_first_page = UsageRow::each(page.rows).flatten().any(|it| it.scope == scope::SHARD);
+        if is_first_page {
+            self.write_totals(capacity, &mut rows);
+        }
+
+        let mut out = Vec::new();
+        QueueRows { rows: &rows, ..page }.encode(&mut out);
+        out
+    }
+
+    fn write_totals(&self, capacity: &Capacity, out: &mut Vec<u8>) {
+        if capacity.is_automatic {
+            UsageRow::new(scope::AUTOMATIC, &[], Resource::CacheMemory, 0).write(out);
+        }
+
+        for (number, (account, total)) in (0..).zip(capacity.totals.iter()) {
+            let Some(balance) = self.balance(&account.namespace, account.measure) else { continue };
+            let resource = match account.measure {
+                Measure::CacheBytes if balance.evicts => Resource::CacheMemory,
+                Measure::CacheBytes => Resource::UnevictableMemory,
+                Measure::QueueMessages => Resource::Messages,
+                _ => Resource::QueueDisk,
+            };
+
+            let row = UsageRow::new(scope::TOTAL, &account.namespace, resource, number);
+            UsageRow { evicts: balance.evicts, ..row.capped(balance.used, *total) }.write(out);
+        }
     }
 
     fn write_table_usage(&self, out: &mut Vec<u8>) {

@@ -8,12 +8,12 @@ use super::clients::responder::Responder;
 use super::envelopes::Envelopes;
 use super::held::Held;
 use super::rooms::Rooms;
-use crate::budget::accounts::Limits;
 use crate::controller::Controller;
 use crate::effects::Effects;
 use crate::health::{Fitness, WallClock};
 use crate::level::Kinds;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
+use crate::machine::meta::Capacity;
 use crate::machine::{Receipts, Wake};
 use crate::outage::Readings;
 use crate::peers::Peers;
@@ -21,7 +21,6 @@ use crate::peers::links::Links;
 use crate::raft::{Output, ReadMode};
 use crate::time::Time;
 use crate::wal::Wal;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wire::cache::ops::{self, Failure};
 use wire::layout::Layout;
@@ -93,8 +92,8 @@ pub struct Shared {
     pub may_add_learner: bool,
     /// The memory and disk space for each shard's queues, in an even division.
     pub queue_share: QueueBudget,
-    /// The namespaces' totals, from this engine's copy of the meta shard's state.
-    pub totals: Arc<Limits>,
+    /// The operator's choices on room, from this engine's copy of the meta shard's state.
+    pub capacity: Capacity,
     /// The interval at which a shard's replicas compare hashes of their state.
     pub check_every: crate::time::Duration,
     /// The last reading of this node's wall clock.
@@ -162,7 +161,7 @@ impl Shared {
             proposed_bytes: 0,
             may_add_learner: false,
             queue_share: QueueBudget::AMPLE,
-            totals: Arc::default(),
+            capacity: Capacity::default(),
             check_every: crate::limits::CHECK_EVERY,
             wall_clock: None,
             majority_clock: None,

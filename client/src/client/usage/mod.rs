@@ -81,8 +81,22 @@ pub struct Entry {
     pub evicts: bool,
     /// The limit on the sum over all shards.
     pub total: Option<Limit>,
+    /// The source of `total`.
+    pub origin: Origin,
     /// The limit in each shard, or in each partition of a topic, with the use of the fullest one.
     pub cap: Option<Limit>,
+}
+
+/// The source of an entry's limit on all shards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Origin {
+    /// The cluster's budget, or the part of it that a namespace can still get.
+    Shared,
+    /// The cluster's budget, which follows the nodes' memory.
+    Automatic,
+    /// A total that is set for the namespace.
+    Total,
 }
 
 /// A limit, and the use that counts towards it.

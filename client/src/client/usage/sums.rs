@@ -3,7 +3,7 @@
 //! The uses add up. So do the limits that the shards lend to each other, because a shard that lacks
 //! room borrows it. Any other limit is a cap, and the fullest shard represents it.
 
-use super::{Entry, Limit, Resource, Scope, Usage};
+use super::{Entry, Limit, Origin, Resource, Scope, Usage};
 use crate::limits::{USAGE_NAMESPACES_MAX, USAGE_TOPICS_MAX};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +19,8 @@ pub(super) struct Sums {
     /// budget, and has no row in the shard. The `total` of such a namespace leaves it out until
     /// [`Sums::finish`], so that the shards without its keys count too.
     spare: u64,
+    /// The namespaces' totals, by their numbers.
+    totals: BTreeMap<u64, Entry>,
 }
 
 /// The size of a namespace or topic, and its highest ratio of a limit that refuses writes.
@@ -35,8 +37,16 @@ impl Sums {
         self.spare = self.spare.saturating_add(spare);
 
         for row in rows {
-            let Some(scope) = scope_of(row) else { continue };
             let Some(resource) = Resource::from_number(row.resource) else { continue };
+            match row.scope {
+                scope::TOTAL => self.add_total(row, resource),
+                scope::AUTOMATIC => {
+                    self.entry(Scope::Cluster, &[], resource).origin = Origin::Automatic
+                }
+                _ => {}
+            }
+
+            let Some(scope) = scope_of(row) else { continue };
             let entry = self.entry(scope, row.name, resource);
             entry.used = entry.used.saturating_add(row.used);
             entry.evicts |= row.evicts;
@@ -53,23 +63,44 @@ impl Sums {
         }
     }
 
+    /// Adds a shard's use of a namespace's total.
+    fn add_total(&mut self, row: &UsageRow<'_>, resource: Resource) {
+        let scope = if row.name.is_empty() { Scope::Hidden } else { Scope::Namespace };
+        let entry =
+            self.totals.entry(row.used).or_insert_with(|| Entry::new(scope, row.name, resource));
+        entry.used = entry.used.saturating_add(row.counted);
+        entry.total =
+            Some(Limit { used: entry.used, max: row.limit, full_at: row.limit, shard: None });
+    }
+
     fn entry(&mut self, scope: Scope, name: &[u8], resource: Resource) -> &mut Entry {
-        self.entries.entry((scope, name.to_vec(), resource)).or_insert_with(|| Entry {
-            scope,
-            name: name.to_vec(),
-            resource,
-            used: 0,
-            evicts: false,
-            total: None,
-            cap: None,
-        })
+        let key = (scope, name.to_vec(), resource);
+        self.entries.entry(key).or_insert_with(|| Entry::new(scope, name, resource))
+    }
+
+    /// Gives the entries their namespaces' totals. The fullest one represents the hidden namespaces.
+    fn assign_totals(&mut self) {
+        for limited in std::mem::take(&mut self.totals).into_values() {
+            let entry = self.entry(limited.scope, &limited.name, limited.resource);
+            let is_fuller = limited.refusal_ratio() > entry.total.map_or(0.0, |it| it.ratio());
+            if entry.origin != Origin::Total || is_fuller {
+                entry.total = limited.total;
+                entry.origin = Origin::Total;
+                entry.used = entry.used.max(limited.used);
+            }
+        }
     }
 
     /// Completes the totals, and selects and sorts the entries.
-    pub(super) fn finish(self) -> Usage {
+    pub(super) fn finish(mut self) -> Usage {
+        self.assign_totals();
+
         let mut entries = Vec::from_iter(self.entries.into_values());
         for entry in &mut entries {
-            if entry.scope == Scope::Namespace && entry.total.is_some() {
+            if entry.scope == Scope::Namespace
+                && entry.origin == Origin::Shared
+                && entry.total.is_some()
+            {
                 let spare = self.spare;
                 entry.add_to_total(Limit { used: 0, max: spare, full_at: spare, shard: None });
             }
@@ -89,6 +120,19 @@ impl Sums {
 }
 
 impl Entry {
+    fn new(scope: Scope, name: &[u8], resource: Resource) -> Entry {
+        Entry {
+            scope,
+            name: name.to_vec(),
+            resource,
+            used: 0,
+            evicts: false,
+            total: None,
+            origin: Origin::Shared,
+            cap: None,
+        }
+    }
+
     fn add_to_total(&mut self, part: Limit) {
         let total = self.total.get_or_insert(Limit { used: 0, max: 0, full_at: 0, shard: None });
         total.used = total.used.saturating_add(part.used);

@@ -1,6 +1,6 @@
 //! The wording of uses, limits and warnings, shared by the command-line tool and the console.
 
-use super::{Entry, Limit, Resource, Scope};
+use super::{Entry, Limit, Origin, Resource, Scope};
 use wire::text::Readable;
 
 impl Scope {
@@ -52,6 +52,7 @@ impl Entry {
     pub fn describe_limits(&self) -> Option<String> {
         let limits = self.total.iter().chain(&self.cap).map(|limit| self.describe(limit));
         let text = limits.reduce(|total, cap| format!("{total}; {cap}"))?;
+        let text = if self.origin == Origin::Automatic { text + ", automatic" } else { text };
         Some(if self.evicts { text + ", evicts" } else { text })
     }
 
@@ -100,7 +101,14 @@ impl Entry {
 
     fn remedy(&self, limit: &Limit) -> &'static str {
         use Resource::*;
+        let is_total = self.origin == Origin::Total && limit.shard.is_none();
         match (self.scope, self.resource) {
+            (_, CacheMemory | UnevictableMemory) if is_total => {
+                "Delete keys, or raise its total with `tercet cluster limit`"
+            }
+            _ if is_total => {
+                "Consume or purge messages, or raise its total with `tercet cluster limit`"
+            }
             (_, CacheMemory | UnevictableMemory) if limit.shard.is_some() => {
                 "Delete keys, or raise its budget with `tercet cache namespace set`"
             }

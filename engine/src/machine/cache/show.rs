@@ -270,8 +270,9 @@ impl Cache {
         let row = UsageRow::new(scope::NAMESPACE, name, resource, pool.bytes);
         let row = UsageRow { evicts: pool.evicts, ..row };
 
+        // An allowance moves between the shards, so its total has a row of its own.
         match pool.reserved {
-            Some(_) => row.capped(pool.bytes, pool.bytes_max),
+            Some(_) => row.capped(pool.bytes, pool.cap),
             None if pool.evicts => row,
             None => row.lent(self.pinned_capacity(pool, 0)),
         }

@@ -59,6 +59,10 @@ fn shown_usage<'a>(rights: &Rights, row: UsageRow<'a>) -> Option<UsageRow<'a>> {
             let hidden = UsageRow { scope: scope::HIDDEN, used: row.counted, name: &[], ..row };
             (has_cap && rights.allows_all(Verb::ClusterRead)).then_some(hidden)
         }
+        scope::TOTAL if !filter.shows_namespace(row.name) => {
+            let is_monitored = !row.evicts && rights.allows_all(Verb::ClusterRead);
+            is_monitored.then_some(UsageRow { name: &[], ..row })
+        }
         _ => Some(row),
     }
 }

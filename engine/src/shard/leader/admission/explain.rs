@@ -155,7 +155,7 @@ impl Admission {
 
     fn explain_total(&self, step: &Step<'_>, at: usize) -> Option<String> {
         let account = &self.allowed[at].account;
-        let total = *step.shared.totals.get(account)?;
+        let total = *step.shared.capacity.totals.get(account)?;
         let (limit, remedy) = match account.measure {
             Measure::CacheBytes => (format!("{} of keys", size(total)), "Delete keys"),
             Measure::QueueMessages => (format!("{total} messages"), "Consume messages"),

@@ -211,8 +211,12 @@ fn answer(
     caller: Caller,
     read: &Read<'_>,
     kind: Kind,
-    body: Vec<u8>,
+    mut body: Vec<u8>,
 ) -> Served {
+    if let (Read::UsageList { .. }, State::Data(machine)) = (read, state) {
+        body = machine.usage_with_totals(&body, &step.shared.capacity);
+    }
+
     let whole_bytes = body.len();
     let body = filter::reply(&step.shared.conns.tenant_of(caller.conn).rights, read, body);
 
