@@ -6,8 +6,8 @@
 //! killed. Once, a node's disk is wiped, and once the shards split. Node 1 is never restarted, so
 //! that a leak shows.
 //!
-//! With [`Plan::WIDE`], the floods and the witnesses are two tenants. The cluster is backed up under
-//! the floods and after them, loses all its disks, and is restored.
+//! With [`Plan::WIDE`], the floods and the witnesses are two tenants. The cluster is backed up
+//! under the floods and after them, loses all its disks, and is restored.
 
 mod floods;
 mod ports;

@@ -64,8 +64,8 @@ pub(super) async fn measure(
             last = take_measurement(&data_dir, limit.bytes, resident);
             due = Instant::now() + MEASURE_EVERY;
 
-            // The first engines run on different threads, so this reaches each thread
-            // once. If a mailbox is full, drop this measurement: another follows soon.
+            // The first engines run on different threads, so this reaches each thread once. If a
+            // mailbox is full, drop this measurement: another follows soon.
             for engine in 0..plane.threads() as u32 {
                 let _ = data_plane.try_send(engine, ToCore::Measured(last));
             }

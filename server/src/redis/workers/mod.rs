@@ -90,8 +90,8 @@ impl Worker<'_> {
         (reply, lost)
     }
 
-    /// Calls `work` with a memory limit of `wanted` bytes, or with a lower one if the pool lacks the
-    /// room even for this script alone. Returns the limit.
+    /// Calls `work` with a memory limit of `wanted` bytes, or with a lower one if the pool lacks
+    /// the room even for this script alone. Returns the limit.
     fn with_limit(&mut self, wanted: usize, work: impl FnOnce(&mut Sandbox)) -> usize {
         let large = &self.workers.large;
         let beside_others = large.read().unwrap_or_else(PoisonError::into_inner);
@@ -131,7 +131,7 @@ impl Worker<'_> {
 }
 
 impl Workers {
-    /// Starts no thread yet. With little memory, fewer scripts run at once.
+    /// Creates the workers, with no thread yet. With little memory, fewer scripts run at once.
     pub fn new(pool: Arc<Pool>) -> Workers {
         let threads_max = (pool.size().memory / MEMORY_PER_THREAD).clamp(THREADS_MIN, THREADS_MAX);
         let state = Mutex::new(State { scheduler: Scheduler::new(threads_max), threads: 0 });
