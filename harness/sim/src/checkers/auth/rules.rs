@@ -16,6 +16,20 @@ const USE_QUEUE: &[Verb] = &[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage]
 const ANY_QUEUE: &[Verb] =
     &[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage, Verb::QueueInspect, Verb::QueueSubscribe];
 const ANY_CACHE: &[Verb] = &[Verb::CacheRead, Verb::CacheWrite, Verb::CacheManage];
+const ANY_USAGE: &[Verb] = &[
+    Verb::LockUse,
+    Verb::LockInspect,
+    Verb::LockForce,
+    Verb::QueuePush,
+    Verb::QueuePop,
+    Verb::QueueManage,
+    Verb::QueueInspect,
+    Verb::QueueSubscribe,
+    Verb::CacheRead,
+    Verb::CacheWrite,
+    Verb::CacheManage,
+    Verb::ClusterRead,
+];
 /// The permissions that are implied by the permission to run scripts.
 const SCRIPT_STORAGE: &[(Verb, &[u8])] =
     &[(Verb::CacheRead, b"redis-scripts/"), (Verb::CacheWrite, b"redis-scripts/")];
@@ -115,11 +129,6 @@ impl<'p> Subject<'p> {
                 it.databases >> at & 1 == 0
                     || self.may_some_under(ANY_CACHE, format!("redis{at}/").as_bytes())
             }),
-            Request::Queue(Q::UsageList(_)) => {
-                [ANY_QUEUE, ANY_CACHE, ANY_LOCK, &[Verb::ClusterRead]]
-                    .into_iter()
-                    .any(|verbs| self.may_some_under(verbs, b""))
-            }
             _ if verbs.is_empty() => true,
             Request::Lock(L::LockGuarded(LockGuarded { kind, request, .. })) => {
                 self.may(verbs, name) && encloses(kind, request)
@@ -172,6 +181,7 @@ impl<'p> Subject<'p> {
             _ if lists_namespaces(request) => {
                 self.may_some_under(ANY_CACHE, &[name, b"/"].concat())
             }
+            _ if request.facts().kind() == UsageList::KIND => self.may(ANY_QUEUE, name),
             _ if request.facts().reads => self.may(verbs_of(request), name),
             Family::Lock => self.may(ANY_LOCK, name),
             _ => false,
@@ -196,16 +206,13 @@ fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
         (_, QueuePush::KIND | QueueSend::KIND | QueueSendKeyed::KIND) => &[Verb::QueuePush],
         (
             _,
-            QueueShow::KIND
-            | QueueList::KIND
-            | SubscriptionShow::KIND
-            | SubscriptionList::KIND
-            | UsageList::KIND,
+            QueueShow::KIND | QueueList::KIND | SubscriptionShow::KIND | SubscriptionList::KIND,
         ) => ANY_QUEUE,
         // The workload's names are not those of subscriptions, so no right on a topic is needed
         // too.
         (_, QueueSubscribe::KIND) if only_waits(request) => USE_QUEUE,
         (_, QueueSubscribe::KIND) => &[Verb::QueueManage],
+        (_, UsageList::KIND) => ANY_USAGE,
         (_, QueuePeek::KIND) => &[Verb::QueuePop, Verb::QueueManage],
         (_, QueueConfigure::KIND) if only_opens(request) => USE_QUEUE,
         (_, QueueConfigure::KIND | QueueChange::KIND | QueueSchedule::KIND | QueueQuota::KIND) => {
