@@ -134,8 +134,8 @@ pub struct EngineConfig {
     pub segments_ceiling: Option<u32>,
     /// The cache budget of one shard, in bytes.
     pub cache_bytes_max: u64,
-    /// True if this node has just bootstrapped the cluster with a default `cache_bytes_max`. It then
-    /// has the cache's size follow the nodes' memory.
+    /// True if this node has just bootstrapped the cluster with a default `cache_bytes_max`. It
+    /// then has the cache's size follow the nodes' memory.
     pub has_default_cache: bool,
     /// The memory and disk budget for the queues of the whole node.
     pub queue_budget: QueueBudget,

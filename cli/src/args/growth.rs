@@ -36,8 +36,8 @@ pub enum Config {
 /// A cluster setting.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Setting {
-    /// Total cache memory of all shards, counting one replica per shard; a split does not change it.
-    /// With auto, it follows the memory of the nodes
+    /// Total cache memory of all shards, counting one replica per shard; a split does not change
+    /// it. With auto, it follows the memory of the nodes
     CacheTotal,
     /// Cache memory per shard; a split halves it
     CacheSize,
@@ -56,8 +56,8 @@ pub enum Setting {
 /// Limit what a namespace holds in all shards together
 ///
 /// The cluster moves the room to the shards that need it, so one name can use all of it. The cache
-/// memory is also reserved for the namespace, and the command fails if the cache has no such room. A
-/// lower limit deletes no message, and evicts only from a namespace that allows eviction. Omitted
+/// memory is also reserved for the namespace, and the command fails if the cache has no such room.
+/// A lower limit deletes no message, and evicts only from a namespace that allows eviction. Omitted
 /// limits stay as they are, and `tercet usage` shows them. Needs feature level 24.
 #[derive(Group, Debug)]
 #[command(after_help = "Examples:\n  tercet cluster limit shop --cache 64MiB\n  \

@@ -57,8 +57,8 @@ impl Demand {
         Demand { limit, floor: used, need: used + used / 2, want: 2 * used }
     }
 
-    /// The lowest limit at which no write is refused. One queue, or one namespace that never evicts,
-    /// must leave some of the limit free.
+    /// The lowest limit at which no write is refused. One queue, or one namespace that never
+    /// evicts, must leave some of the limit free.
     pub fn edge(&self) -> u64 {
         self.floor + self.need.saturating_sub(self.floor) / 3
     }

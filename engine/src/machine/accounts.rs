@@ -1,5 +1,5 @@
-//! The shard's part of the [accounts](crate::budget::accounts) of namespaces and tenants: their use,
-//! the allowances that grants set, and what a write would add.
+//! The shard's part of the [accounts](crate::budget::accounts) of namespaces and tenants: their
+//! use, the allowances that grants set, and what a write would add.
 
 use super::Machine;
 use super::tenancy::QueueCount;

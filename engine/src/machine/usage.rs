@@ -59,7 +59,8 @@ impl Machine {
         (page.cursor, page.rows)
     }
 
-    /// Adds the operator's choices, which only the meta shard stores, to the first page of a report.
+    /// Adds the operator's choices, which only the meta shard stores, to the first page of a
+    /// report.
     pub fn usage_with_totals(&self, body: &[u8], capacity: &Capacity) -> Vec<u8> {
         let page = QueueRows::decode(body).expect("the state machine has just encoded it");
         let mut rows = page.rows.to_vec();

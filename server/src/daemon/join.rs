@@ -117,11 +117,7 @@ pub(super) fn join(
         manifest = restore.finish(&config, &dir, manifest, &startup)?;
     }
 
-    // The initial member with the lowest id chooses the cache's size. A restore has set one.
-    let first_member = manifest.initial_members.iter().min_by_key(|it| it.node);
-    let has_chosen =
-        is_new && first_member.is_some_and(|it| it.incarnation == manifest.incarnation);
-    config.has_default_cache = has_chosen && config.cache_bytes_max.is_none();
+    config.has_default_cache = is_new && chooses_default_cache(&config, &manifest);
 
     super::ignored::warn_of_flags(&config, &manifest);
     startup.set("it reads its write-ahead logs and snapshots");
@@ -142,6 +138,14 @@ pub(super) fn join(
         stop,
         security,
     }))
+}
+
+/// True if this node chooses the size of a new cluster's cache, and has none set. The initial
+/// member with the lowest id chooses. A restore sets a size.
+fn chooses_default_cache(config: &Config, manifest: &Manifest) -> bool {
+    let first_member = manifest.initial_members.iter().min_by_key(|it| it.node);
+    let is_first = first_member.is_some_and(|it| it.incarnation == manifest.incarnation);
+    is_first && config.cache_bytes_max.is_none()
 }
 
 /// Locks the data directory and reads its manifest, if it has one. Checks that the directory may be

@@ -78,7 +78,8 @@ impl Sums {
         self.entries.entry(key).or_insert_with(|| Entry::new(scope, name, resource))
     }
 
-    /// Gives the entries their namespaces' totals. The fullest one represents the hidden namespaces.
+    /// Gives the entries their namespaces' totals. The fullest one represents the hidden
+    /// namespaces.
     fn assign_totals(&mut self) {
         for limited in std::mem::take(&mut self.totals).into_values() {
             let entry = self.entry(limited.scope, &limited.name, limited.resource);

@@ -134,7 +134,8 @@ impl Engine {
             };
 
             // Automatic sizes follow the majority. A node that has too little memory for them is
-            // left behind once it is full. A budget for queues that is below the default was chosen.
+            // left behind once it is full. A budget for queues that is below the default was
+            // chosen.
             let is_outvoted = self.is_smaller_than_majority(meta, node, &shards);
             if !is_outvoted {
                 add(CACHE, cache_bytes);

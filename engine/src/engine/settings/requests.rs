@@ -306,8 +306,8 @@ impl Engine {
         Ok(self.change_cost(findings, meta, &after))
     }
 
-    /// Checks that the cache has room for the totals that a change raises, beside the keys that never
-    /// evict and the budgets of each shard.
+    /// Checks that the cache has room for the totals that a change raises, beside the keys that
+    /// never evict and the budgets of each shard.
     fn check_reservations(&self, meta: &Meta, new: &Configured) -> Result<(), Refusal> {
         let totals = &*new.capacity.totals;
         let mut raised = totals.iter().filter(|(account, total)| {

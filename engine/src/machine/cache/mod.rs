@@ -38,7 +38,6 @@ pub(super) mod replacement;
 pub(super) mod budget;
 mod shadow;
 mod show;
-mod allowances;
 mod batch;
 pub(super) mod prefetch;
 

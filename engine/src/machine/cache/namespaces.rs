@@ -13,6 +13,8 @@
 //! - A budget is raised only if the shard's limit, after loans, covers all claims.
 //! - If no namespace has a policy, reads and writes skip the namespace lookup.
 
+mod allowances;
+
 use super::compat::writes_evict;
 use super::{COMMON, Cache, HitCounts, Pool, entry_deadline};
 use crate::budget::accounts::UNLIMITED;
@@ -359,7 +361,7 @@ impl Cache {
     }
 
     /// Gives a namespace a pool of its own, and keeps its policy. A Redis database does not evict.
-    pub(super) fn add_pool(&mut self, registry: &SessionRegistry, name: &[u8]) {
+    fn add_pool(&mut self, registry: &SessionRegistry, name: &[u8]) {
         let old_row = self.namespaces.find(name).map(|slot| self.take_namespace(slot));
         let PoolChoice { pool, pooled_above } = self.choose_pool(registry, old_row.as_ref(), true);
         let policy = old_row.as_ref().map_or(Policy::DEFAULT, |it| it.policy);

@@ -150,8 +150,8 @@ impl Meta {
         }
     }
 
-    /// The largest cache that a majority of each shard's voters can hold. Returns `None` if the size
-    /// is not automatic, or a voter has not announced its memory.
+    /// The largest cache that a majority of each shard's voters can hold. Returns `None` if the
+    /// size is not automatic, or a voter has not announced its memory.
     fn automatic_cache_bytes(&self) -> Option<u64> {
         let placement = self.placement().filter(|_| self.capacity.is_automatic)?;
         let shards = u64::from(self.target_shards());

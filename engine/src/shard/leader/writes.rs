@@ -70,8 +70,8 @@ impl Leader {
             return step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
 
-        // The write may have to wait for room, or for a service. Whichever of them stages or refuses
-        // the write is responsible for its reply.
+        // The write may have to wait for room, or for a service. Whichever of them stages or
+        // refuses the write is responsible for its reply.
         match self.admission.admit(&mut self.base.with(replica), step, proposal, command) {
             Verdict::Admitted => {}
             Verdict::AtShare => return self.on_write_at_share(replica, step, proposal, command),

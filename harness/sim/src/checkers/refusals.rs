@@ -12,8 +12,8 @@ use engine::machine::{Machine, QueueCount};
 use wire::Code;
 use wire::cluster::Measure;
 
-/// The bytes by which the writes in progress, and the leader's estimates of them, may exceed what is
-/// stored.
+/// The bytes by which the writes in progress, and the leader's estimates of them, may exceed what
+/// is stored.
 const IN_PROGRESS_BYTES: u64 = 24 << 10;
 
 /// A write that was refused.

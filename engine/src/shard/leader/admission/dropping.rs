@@ -1,9 +1,10 @@
-//! Frees room before a write is refused: expired data goes, and subscriptions that drop their oldest
-//! messages give way.
+//! Frees room before a write is refused: expired data goes, and subscriptions that drop their
+//! oldest messages give way.
 //!
 //! The largest such subscription of a tenant gives way if that lets the tenant's write pass. The
 //! largest of the shard does while the queues are nearly full, here and in the cluster, and such
-//! subscriptions hold more than is free. A loan to another shard lowers the limit, so they give way to its queues too.
+//! subscriptions hold more than is free. A loan to another shard lowers the limit, so they give way
+//! to its queues too.
 
 use super::Admission;
 use super::limits::Limit;
@@ -54,6 +55,9 @@ impl Admission {
             return true;
         }
 
+        // A steady load returns to the same use before each drop.
+        dropping.before_drop.take_if(|(used, _)| *used != queue_use(machine));
+
         // During a split, the use includes the other half's queues.
         let may_drop = machine.rules().full_dropping && machine.phase() == Phase::Serving;
         if !may_drop || step.now < dropping.stalled_until {
@@ -95,8 +99,8 @@ impl Admission {
 }
 
 impl Dropping {
-    /// Continues the count if a resource has little `free` room. Once it is complete, returns the partition
-    /// that must give way, and the bytes that can be dropped.
+    /// Continues the count if a resource has little `free` room. Once it is complete, returns the
+    /// partition that must give way, and the bytes that can be dropped.
     fn choose<'a>(
         &mut self,
         machine: &'a Machine,

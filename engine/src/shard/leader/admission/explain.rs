@@ -1,5 +1,5 @@
-//! Words a refusal for lack of room. The text names the limit, its largest user as far as the caller
-//! may know it, and the remedy.
+//! Words a refusal for lack of room. The text names the limit, its largest user as far as the
+//! caller may know it, and the remedy.
 
 use super::Admission;
 use super::limits::Limit;

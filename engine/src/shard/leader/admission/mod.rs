@@ -1,15 +1,16 @@
 //! The leader's one decision on room: whether a write is proposed, waits, or is refused.
 //!
-//! A write must fit three kinds of [`Limit`]: the shard's part of each resource, the shard's part of
-//! its namespace's totals, and its tenant's share of the cluster. If one lacks room:
+//! A write must fit three kinds of [`Limit`]: the shard's part of each resource, the shard's part
+//! of its namespace's totals, and its tenant's share of the cluster. If one lacks room:
 //!
 //! 1. The shard finishes removing expired data, and asks the meta shard's leader for a loan
 //!    ([`requests`]). That leader takes the room from unused limits, and then from keys that can be
 //!    evicted.
 //! 2. Subscriptions that drop their oldest messages give way ([`dropping`]).
 //! 3. The write waits for that. So do the later writes of its principal, which keep their order.
-//! 4. Once the request is denied, the write is proposed, and the state machine refuses it if it does
-//!    not fit. So a retry gets the same answer as the first attempt. [`explain`] words the refusal.
+//! 4. Once the request is denied, the write is proposed, and the state machine refuses it if it
+//!    does not fit. So a retry gets the same answer as the first attempt. [`explain`] words the
+//!    refusal.
 //! 5. If no answer arrives in time, the write gets `Busy`, because room may still be found.
 //!
 //! Writes are counted against a *credit*, which is a small part of the room under the limits. Only
@@ -79,7 +80,8 @@ pub struct Admission {
 pub enum Verdict {
     /// The write goes on.
     Admitted,
-    /// The write goes on, but may claim no more of the cache, because its tenant has used its share.
+    /// The write goes on, but may claim no more of the cache, because its tenant has used its
+    /// share.
     AtShare,
     /// The write was held back or refused.
     Intercepted,

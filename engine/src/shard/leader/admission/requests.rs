@@ -1,8 +1,9 @@
 //! The leader's exchange with the [ledger](crate::budget::ledger): it reports the shard's use, asks
 //! for room, and proposes grants.
 //!
-//! A shard has one open *request*, which lists the limits that lack room. It ends when they all have
-//! room, or when a statement denies it. Writes are held back only during its first [`WAIT_MAX`].
+//! A shard has one open *request*, which lists the limits that lack room. It ends when they all
+//! have room, or when a statement denies it. Writes are held back only during its first
+//! [`WAIT_MAX`].
 
 use super::limits::{Limit, ROUNDING_BYTES, bounded};
 use super::{Admission, NEVER};

@@ -149,8 +149,8 @@ impl Tight {
         }
     }
 
-    /// During the faults, sometimes raises a node's resident memory, pauses or resumes splits, and sets
-    /// or removes the totals. Afterwards, it resumes the splits.
+    /// During the faults, sometimes raises a node's resident memory, pauses or resumes splits, and
+    /// sets or removes the totals. Afterwards, it resumes the splits.
     fn operate(&mut self, world: &mut World) {
         if world.now < self.operate_at {
             return;
@@ -409,8 +409,8 @@ fn namespace_of(service: Service) -> &'static str {
     if service == Service::Pinned { TIGHT_PINNED } else { TIGHT }
 }
 
-/// The totals of the workers' namespaces, if other features keep `kept_bytes` of the cache. They are
-/// left out where little of the cache remains.
+/// The totals of the workers' namespaces, if other features keep `kept_bytes` of the cache. They
+/// are left out where little of the cache remains.
 fn totals(budget: u64, kept_bytes: u64) -> Limits {
     let mut totals =
         Limits::from([(Account::new(TIGHT.as_bytes(), Measure::QueueBytes), budget / 2)]);

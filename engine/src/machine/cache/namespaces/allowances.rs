@@ -1,12 +1,12 @@
 //! The shard's parts of the namespaces' totals of cache memory.
 //!
-//! An allowance gives its namespace a pool of its own, and acts as that pool's budget. A budget that
-//! is set for each shard still caps the pool.
+//! An allowance gives its namespace a pool of its own, and acts as that pool's budget. A budget
+//! that is set for each shard still caps the pool.
 
-use super::namespaces::{COMMON_PART, Namespace};
-use super::{COMMON, Cache};
+use super::{COMMON_PART, Namespace};
 use crate::budget::accounts::{Balance, UNLIMITED};
 use crate::limits::NAMESPACE_ROWS_MAX;
+use crate::machine::cache::{COMMON, Cache};
 use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
@@ -36,7 +36,8 @@ impl Cache {
         Balance { allowance, used: pool.bytes, incoming: 0, cap, evicts: pool.evicts }
     }
 
-    /// Sets or removes a namespace's allowance. It rises only as far as the shard's limit covers it.
+    /// Sets or removes a namespace's allowance. It rises only as far as the shard's limit covers
+    /// it.
     pub(in crate::machine) fn set_allowance(
         &mut self,
         registry: &mut SessionRegistry,
