@@ -137,8 +137,10 @@ fn a_member_that_is_interrupted_after_the_bootstrap_serves_only_once_it_has_rest
     lose_everything(&mut cluster);
 
     // Node 3 verifies its copy, which is gone by the time that the cluster is founded.
+    // Its log also has the first cluster's start.
+    let logged = cluster.log(3).len();
     cluster.spawn(3, &["--restore-from", &copy]).expect("it starts");
-    cluster.await_log(3, "waiting for node 1");
+    wait::until("node 3 waits", || cluster.log(3)[logged..].contains("waiting for node 1"));
     std::fs::remove_file(&copy).expect("the copy is removed");
     (1..=2).for_each(|node| cluster.spawn(node, &["--restore-from", &file]).expect("it starts"));
     cluster.await_log(3, "E124 ");
