@@ -19,7 +19,11 @@ fn one_node(memory: &str) -> Nodes {
 }
 
 fn redis(cluster: &Nodes) -> Resp {
-    Resp::connect(cluster.nodes()[0].resp.unwrap(), cluster.credentials(), TIMEOUT).unwrap()
+    Resp::connect(redis_port(cluster), cluster.credentials(), TIMEOUT).expect("it connects")
+}
+
+fn redis_port(cluster: &Nodes) -> SocketAddr {
+    cluster.nodes()[0].resp.expect("the node serves Redis clients")
 }
 
 /// The pool's reservations for one use, in bytes.
@@ -29,9 +33,9 @@ fn reserved(cluster: &Nodes, name: &str) -> u64 {
 
 /// Opens a connection, and sends `bytes` on it.
 fn send(address: SocketAddr, bytes: &str) -> TcpStream {
-    let mut socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    socket.write_all(bytes.as_bytes()).unwrap();
+    let mut socket = TcpStream::connect(address).expect("it connects");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("the timeout is valid");
+    socket.write_all(bytes.as_bytes()).expect("the node reads");
     socket
 }
 
@@ -39,7 +43,7 @@ fn send(address: SocketAddr, bytes: &str) -> TcpStream {
 fn queue_values(cluster: &Nodes, count: usize) -> TcpStream {
     let value = "x".repeat(VALUE_BYTES);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${VALUE_BYTES}\r\n{value}\r\n");
-    let mut socket = send(cluster.nodes()[0].resp.unwrap(), "MULTI\r\n");
+    let mut socket = send(redis_port(cluster), "MULTI\r\n");
 
     // The node may close the connection before all values are sent.
     let _refused = socket.write_all(set.repeat(count).as_bytes());
@@ -56,10 +60,10 @@ fn last_reply(mut socket: TcpStream) -> String {
 /// The output that the kernel holds for each connection to `address`, in bytes.
 fn kernel_output(address: SocketAddr) -> Vec<u64> {
     let port = format!(":{:04X}", address.port());
-    let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux lists its sockets");
     let rows = table.lines().map(|line| Vec::from_iter(line.split_whitespace()));
     let queues = rows.filter(|row| row[1].ends_with(&port)).map(|row| row[4]);
-    queues.map(|it| u64::from_str_radix(&it[..8], 16).unwrap()).collect()
+    queues.map(|it| u64::from_str_radix(&it[..8], 16).expect("it is hexadecimal")).collect()
 }
 
 #[test]
