@@ -530,9 +530,8 @@ messages! { PEERS:
         statement: bytes = &[0; 61],
     }
 
-    /// Asks the meta shard's leader to size the cache automatically, unless a setting has been
-    /// changed. The node that chose a new cluster's default size sends it, from feature level 24
-    /// on.
+    /// Asks the meta shard's leader to size the cache automatically, unless a size has been set.
+    /// The node that chose a new cluster's default size sends it, from feature level 24 on.
     0x171 SizeAutomatically {
         /// The sender's id.
         node: u32 = 1,

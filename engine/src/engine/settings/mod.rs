@@ -98,10 +98,10 @@ impl Engine {
         self.check_liveness(now, effects);
     }
 
-    /// Asks the meta leader to make a new cluster's cache automatic, until it has, or until any
-    /// setting has been changed.
+    /// Asks the meta leader to make a new cluster's cache automatic, until it has, or until a
+    /// size has been set.
     fn ask_for_automatic_size(&mut self, now: Time, effects: &mut Effects) {
-        if self.meta.settings().version > 0 || self.meta.capacity().is_automatic {
+        if self.meta.has_settings() && !self.has_first_cache_size(&self.meta) {
             self.config.has_default_cache = false;
         } else if self.meta.has_settings() && self.meta.level().rules().totals {
             let message = SizeAutomatically { node: self.config.node.0 };
@@ -113,12 +113,18 @@ impl Engine {
         }
     }
 
-    /// Makes the cache automatic, if this engine leads the meta shard and no setting has been
-    /// changed, not even by an entry that is still to be applied.
+    /// True if the cache still has the fixed size with which the cluster started.
+    fn has_first_cache_size(&self, meta: &Meta) -> bool {
+        let first_bytes = self.config.bootstrap_settings().cache_total_bytes;
+        meta.settings().cache_total_bytes == first_bytes && !meta.capacity().is_automatic
+    }
+
+    /// Makes the cache automatic, if this engine leads the meta shard and no size has been
+    /// set, not even by an entry that is still to be applied.
     fn on_size_automatically(&mut self, now: Time, effects: &mut Effects) {
         let Some(at) = self.led_position_of(GroupId::META) else { return };
         let is_applied = self.shards[at].raft().last_index() == self.shards[at].applied();
-        let is_unchanged = self.led_meta().is_some_and(|meta| meta.settings().version == 0);
+        let is_unchanged = self.led_meta().is_some_and(|meta| self.has_first_cache_size(meta));
         if !is_applied || !is_unchanged {
             self.broadcast_at = self.broadcast_at.min(now + PROPOSE_RETRY);
             return;

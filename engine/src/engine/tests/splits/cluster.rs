@@ -264,6 +264,12 @@ impl Cluster {
         self.running.values().map(|it| &it.engine)
     }
 
+    /// Changes the configuration of a node's running engines.
+    pub fn adjust_running(&mut self, node: usize, adjust: fn(&mut EngineConfig)) {
+        let own = self.running.iter_mut().filter(|((at, _), _)| *at == node);
+        own.for_each(|(_, it)| adjust(&mut it.engine.config));
+    }
+
     /// The latest layout that any engine knows.
     pub fn layout(&self) -> Layout {
         self.engines().map(Engine::layout).max().unwrap_or(Layout::even(self.shards))

@@ -248,6 +248,16 @@ fn a_new_clusters_cache_is_half_of_the_majoritys_memory_until_a_size_is_set() {
 }
 
 #[test]
+fn a_new_clusters_cache_becomes_automatic_although_another_setting_changed_first() {
+    let mut site = Site::new(Cluster::adjusted(3, 1, 2, with_unequal_memory));
+    assert_eq!(site.configure(Change::LocksMax(1_000)), None);
+
+    site.cluster.adjust_running(0, |config| config.has_default_cache = true);
+    site.run(2_000);
+    assert_eq!(site.cache_total(), 512 * MIB);
+}
+
+#[test]
 fn another_cluster_keeps_its_size_until_its_operator_chooses_the_automatic_one() {
     let mut site = Site::new(Cluster::adjusted(3, 1, 2, with_unequal_memory));
     assert_eq!(site.cache_total(), 128 * MIB);
