@@ -98,11 +98,13 @@ pub(super) struct Refusal {
     pub(super) code: Code,
     /// The slot of the subscription that has no room, if the topic has subscriptions.
     pub(super) full: Option<QueueId>,
+    /// The slot of the topic, if it has subscriptions and its namespace has no room.
+    pub(super) at_quota: Option<QueueId>,
 }
 
 impl From<Code> for Refusal {
     fn from(code: Code) -> Refusal {
-        Refusal { code, full: None }
+        Refusal { code, full: None, at_quota: None }
     }
 }
 

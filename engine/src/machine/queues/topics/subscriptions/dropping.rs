@@ -1,8 +1,8 @@
 //! Subscriptions that drop their oldest messages, so that they stop no producer.
 //!
 //! Such a subscription drops messages while it exceeds its own capacity. It also *gives way* when
-//! its topic has reached its share of the shard, or when the leader tells it to
-//! (`shard/leader/admission/dropping.rs`).
+//! its topic has reached its share of the shard or its namespace's quota or total, or when the
+//! leader tells it to (`shard/leader/admission/dropping.rs`).
 //!
 //! Its *history* goes first: the retained messages, and then the dead letters that have expired.
 //! Waiting messages follow. Messages in flight and failed dead letters are never dropped.
@@ -75,6 +75,17 @@ impl Queues {
         let live = row.sub_queue(SubQueue::Live).filter(|it| self.queues[*it].drops_oldest());
         let droppable = live.map_or(0, |queue| self.droppable_in(queue, row.side));
         crate::budget::scale(size, droppable, row.counts.messages())
+    }
+
+    /// The subscription of a topic that can free the most of its namespace's quota. Temporary ones
+    /// use none of it.
+    pub(super) fn most_droppable_in_quota(&self, topic: QueueId) -> Option<QueueId> {
+        let droppable = |queue: &QueueId| {
+            let sides = [SubQueue::Kept, SubQueue::Dead, SubQueue::Live];
+            sides.map(|side| self.droppable_in(*queue, side)).iter().sum::<u64>()
+        };
+        let dropping = self.with_subscriptions(topic).filter(|it| self.queues[*it].drops_oldest());
+        dropping.filter(|it| !self.is_temporary(*it)).max_by_key(droppable)
     }
 
     /// Drops up to `most` messages by which a subscription exceeds its capacity. Returns true if it

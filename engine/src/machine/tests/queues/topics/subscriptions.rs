@@ -265,6 +265,23 @@ fn a_namespace_quota_counts_each_copy() {
 }
 
 #[test]
+fn a_subscription_that_drops_messages_gives_way_at_its_namespaces_quota() {
+    let mut kit = Kit::topic(ONE, "");
+    let quota = &Quota { messages_max: 4, ..Quota::NONE }.to_bytes();
+    kit.asks(1, QueueQuota { call: Call::NONE, namespace: b"ns", quota });
+    kit.subscribe("a", Subscription { drops_oldest: true, ..PLAIN });
+    for text in ["-1", "-2", "-3"] {
+        kit.drained();
+        kit.sent(draft(text));
+    }
+    kit.drained();
+
+    assert_eq!(kit.fill("ns/t"), Some((0, Code::Busy)), "the send must be repeated");
+    kit.sent(draft("-4"));
+    assert_eq!(kit.drain("a"), "-2 -3 -4");
+}
+
+#[test]
 fn a_listener_takes_none_of_the_producers_quota_and_is_limited_to_it() {
     let mut kit = Kit::topic(ONE, "");
     let quota = &Quota { messages_max: 2, ..Quota::NONE }.to_bytes();
