@@ -5,7 +5,8 @@
 //!
 //! 1. Room for the writes that wait.
 //! 2. A little for every shard, and up to 1/16 of its share for the keys that it has.
-//! 3. The headroom without which data that cannot be evicted would soon be refused.
+//! 3. The headroom without which data that cannot be evicted would soon be refused, first in the
+//!    shards in which writes wait.
 //! 4. 1/16 of each share, so that an idle shard can take its first writes.
 //! 5. Room for that data to grow, and then for all data.
 //! 6. What is left of each share.
@@ -14,6 +15,7 @@
 //! some shard wants more than its share, and one name can hold the same in any number of shards.
 
 use super::{Demand, scale};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 /// An idle shard keeps `1 / KEPT_PART` of its share until another would soon refuse writes.
@@ -54,12 +56,14 @@ impl Bound {
 }
 
 /// Returns each shard's part. `held` has the highest limit that each shard may have now. An
-/// increase takes only what no shard holds. `weights` has the relative sizes of the shards' ranges.
+/// increase takes only what no shard holds. `weights` has the relative sizes of the shards' ranges,
+/// and `waiting` lists the shards in which writes wait for room.
 pub(super) fn divide(
     bounds: &[Bound],
     demands: &[Demand],
     weights: &[u64],
     held: &[u64],
+    waiting: &BTreeSet<usize>,
 ) -> Vec<Part> {
     let mut shares = alloc::vec![u64::MAX; demands.len()];
     let mut is_over = alloc::vec![false; demands.len()];
@@ -72,7 +76,7 @@ pub(super) fn divide(
         }
     }
 
-    let targets = targets(bounds, demands, &shares);
+    let targets = targets(bounds, demands, &shares, waiting);
     let mut affordable = held.to_vec();
     raise_in_turn(bounds, &mut affordable, |shard| demands[shard].floor.min(targets[shard]));
     raise(bounds, &mut affordable, |shard| targets[shard]);
@@ -101,7 +105,12 @@ pub(super) fn divide(
     }))
 }
 
-fn targets(bounds: &[Bound], demands: &[Demand], shares: &[u64]) -> Vec<u64> {
+fn targets(
+    bounds: &[Bound],
+    demands: &[Demand],
+    shares: &[u64],
+    waiting: &BTreeSet<usize>,
+) -> Vec<u64> {
     let kept = |shard: usize| shares[shard] / KEPT_PART;
     let raise_to = |limits: &mut [u64], goal: &dyn Fn(usize) -> u64| {
         raise(bounds, limits, |shard| goal(shard).min(shares[shard]));
@@ -119,6 +128,9 @@ fn targets(bounds: &[Bound], demands: &[Demand], shares: &[u64]) -> Vec<u64> {
         demands[shard].want.clamp(shares[shard] / LEAST_PART, kept(shard))
     });
 
+    raise_to(&mut limits, &|shard| {
+        if waiting.contains(&shard) { demands[shard].edge() } else { 0 }
+    });
     raise_to(&mut limits, &|shard| demands[shard].edge());
     raise_to(&mut limits, &|shard| demands[shard].floor.midpoint(demands[shard].need));
     raise(bounds, &mut limits, kept);
@@ -186,7 +198,7 @@ mod tests {
 
     fn targets_of(bounds: &[(u64, &[usize])], demands: [Demand; 3]) -> Vec<u64> {
         let bounds = bounds.iter().map(|&(bytes, it)| Bound { bytes, shards: it.to_vec() });
-        targets(&Vec::from_iter(bounds), &demands, &[1_600; 3])
+        targets(&Vec::from_iter(bounds), &demands, &[1_600; 3], &BTreeSet::new())
     }
 
     const ALL: (u64, &[usize]) = (4_800, &[0, 1, 2]);
@@ -216,7 +228,8 @@ mod tests {
             let mut demands = alloc::vec![Demand::default(); shards];
             demands[0] = Demand::of_unevictable(BYTES, BYTES / 8 * 7);
 
-            let limits = targets(&bounds, &demands, &alloc::vec![BYTES / shards as u64; shards]);
+            let shares = alloc::vec![BYTES / shards as u64; shards];
+            let limits = targets(&bounds, &demands, &shares, &BTreeSet::new());
             assert!(limits[0] >= BYTES - BYTES / LEAST_PART, "{shards} shards: {}", limits[0]);
         }
     }
@@ -228,11 +241,22 @@ mod tests {
             [(99, 98), (1, 1), (0, 1)].map(|(it, used)| Demand::of_unevictable(it, used));
 
         for _lend_then_borrow in 0..2 {
-            let parts = divide(&bounds, &demands, &[1; 3], &demands.map(|it| it.limit));
+            let parts =
+                divide(&bounds, &demands, &[1; 3], &demands.map(|it| it.limit), &BTreeSet::new());
             demands.iter_mut().zip(parts).for_each(|(demand, part)| demand.limit = part.next);
         }
 
         assert_eq!(demands.map(|it| it.limit), [98, 1, 1]);
+    }
+
+    #[test]
+    fn a_full_shard_gives_its_headroom_to_one_whose_writes_wait() {
+        let bounds = [Bound { bytes: 4_800, shards: Vec::from_iter(0..2) }];
+        let demands = [3_600, 900].map(|used| Demand::of_unevictable(used, used));
+
+        let parts = divide(&bounds, &demands, &[1; 2], &[3_600, 900], &BTreeSet::from([1]));
+
+        assert!(parts[1].next >= demands[1].edge(), "{parts:?}");
     }
 
     #[test]
@@ -243,7 +267,7 @@ mod tests {
 
         for _lend_then_borrow in 0..2 {
             let held = Vec::from_iter(demands.iter().map(|it| it.limit));
-            let parts = divide(&bounds, &demands, &[1; 96], &held);
+            let parts = divide(&bounds, &demands, &[1; 96], &held, &BTreeSet::new());
             demands.iter_mut().zip(parts).for_each(|(demand, part)| demand.limit = part.next);
         }
 

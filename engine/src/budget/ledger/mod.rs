@@ -30,7 +30,7 @@ pub use super::plan::Bound;
 use super::plan::{Part, divide};
 use super::{CACHE, Grant, PerResource, RESOURCES, Report};
 use crate::time::Time;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use statements::Correspondence;
 use totals::Allowances;
@@ -76,6 +76,11 @@ struct Record {
 }
 
 impl Record {
+    /// True if writes wait for room in the shard.
+    fn has_request(&self) -> bool {
+        self.details.as_ref().is_some_and(|it| it.request > 0)
+    }
+
     /// The highest limit that the shard may have now.
     fn held(&self, resource: usize) -> u64 {
         let granted = self.open.as_ref().map_or(0, |it| it.limits[resource]);
@@ -140,6 +145,8 @@ impl Ledger {
         let base = u64::from(terms.layout.base());
         let weights = Vec::from_iter(records.iter().map(|it| 2 * base / it.report.modulus));
         let mut allowances = Allowances::plan(terms.totals, &records, &weights);
+        let waiting =
+            BTreeSet::from_iter((0..records.len()).filter(|it| records[*it].has_request()));
         let parts = RESOURCES.map(|resource| {
             let mut demands = Vec::from_iter(records.iter().map(|it| it.report.demands[resource]));
             if resource == CACHE {
@@ -147,7 +154,7 @@ impl Ledger {
             }
 
             let held = Vec::from_iter(records.iter().map(|it| it.held(resource)));
-            divide(&terms.bounds[resource], &demands, &weights, &held)
+            divide(&terms.bounds[resource], &demands, &weights, &held, &waiting)
         });
         allowances.fit_into(&records, &parts[CACHE]);
 

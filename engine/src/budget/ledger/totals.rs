@@ -7,7 +7,7 @@ use super::{Ledger, Record};
 use crate::budget::accounts::{Account, Balance, Limits, UNLIMITED};
 use crate::budget::plan::{Bound, Part, divide};
 use crate::budget::{CACHE, Demand, cache_covering, scale};
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use wire::cluster::Measure;
 
@@ -154,6 +154,7 @@ fn divide_total(
         &Vec::from_iter(demands),
         &Vec::from_iter(weights),
         &Vec::from_iter(held),
+        &BTreeSet::new(),
     );
     Some(balances.into_iter().zip(parts).collect())
 }
