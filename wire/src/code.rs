@@ -159,7 +159,7 @@ codes! {
     /// The topic still has messages or schedules.
     84 TopicInUse "topic-in-use" "the topic still has messages or schedules. Stop its producers, empty it, and delete it again",
     /// The namespace has reached its quota.
-    85 NamespaceFull "namespace-full" "the queues of this namespace have reached their shared quota. Consume messages, or raise the quota",
+    85 NamespaceFull "namespace-full" "the queues of this namespace have reached their shared quota or total. Consume messages, or raise the limit that tercet usage shows",
     /// The queue has used its share of queue memory.
     86 QueueMemory "queue-memory" "the queue has used its share of the memory budget for queues. Acknowledge or purge messages, or raise --queue-memory",
     /// The delivery belongs to another session.

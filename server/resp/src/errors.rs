@@ -43,7 +43,7 @@ pub const TRANSACTION_TOO_SLOW: Reply =
 pub const CROSSSLOT: Reply = error("CROSSSLOT Keys in request don't hash to the same slot");
 /// A write would exceed the database's memory budget.
 pub const OOM: Reply = error(
-    "OOM command not allowed when used memory > 'maxmemory'. The database is at its cache budget, or a node is short of memory or disk space: see tercet status",
+    "OOM command not allowed when used memory > 'maxmemory'. The database is at a limit of the cache, or a node is short of memory or disk space: see tercet usage and tercet status",
 );
 /// Every attempt of a transaction conflicted with a concurrent write.
 pub const CONTENDED: Reply =
