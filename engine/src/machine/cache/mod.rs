@@ -519,7 +519,7 @@ impl Cache {
         expect: Precondition,
     ) -> Outcome {
         if !self.fits_empty_pool(key, value.len()) {
-            return Outcome::refused(Code::OverBudget);
+            return self.refuse_size(key, value.len());
         }
 
         let found = self.live_entry(registry, &probe, key);
@@ -651,7 +651,7 @@ impl Cache {
         // Check the size again, because the namespace may have been given a smaller budget since
         // the entry was written.
         if !self.fits_empty_pool(key, kept_bytes) {
-            return Outcome::refused(Code::OverBudget);
+            return self.refuse_size(key, kept_bytes);
         }
 
         let deadline = entry_deadline(ttl_ms, registry.expiry_clock());
@@ -673,7 +673,7 @@ impl Cache {
             return Outcome::refused(Code::TooLarge);
         }
         if !self.fits_empty_pool(key, kept_bytes + more.len()) {
-            return Outcome::refused(Code::OverBudget);
+            return self.refuse_size(key, kept_bytes + more.len());
         }
         if self.is_full(registry, Some(slot), key, kept_bytes + more.len()) {
             return Outcome::refused(Code::StateFull);
@@ -699,7 +699,7 @@ impl Cache {
 
         let text = alloc::format!("{sum}");
         if !self.fits_empty_pool(key, text.len()) {
-            return Outcome::refused(Code::OverBudget);
+            return self.refuse_size(key, text.len());
         }
         if self.is_full(registry, found, key, text.len()) {
             return Outcome::refused(Code::StateFull);

@@ -158,7 +158,7 @@ impl Cache {
         };
 
         if !self.fits_empty_pool(key, value.len()) {
-            return Outcome::refused(Code::OverBudget);
+            return self.refuse_size(key, value.len());
         }
 
         let probe = self.entries.probe(key);

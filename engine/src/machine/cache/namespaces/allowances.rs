@@ -6,12 +6,13 @@
 use super::{COMMON_PART, Namespace};
 use crate::budget::accounts::{Balance, UNLIMITED};
 use crate::limits::NAMESPACE_ROWS_MAX;
-use crate::machine::cache::{COMMON, Cache};
+use crate::machine::Outcome;
+use crate::machine::cache::{COMMON, Cache, ENTRY_OVERHEAD_BYTES};
 use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
 use wire::cache::redis;
-use wire::name;
+use wire::{Code, name};
 
 /// The permissions with which a tenant can make a namespace claim more of the cache.
 const VERBS_THAT_CLAIM: Verbs = Verbs::of(&[Verb::CacheWrite, Verb::CacheManage]);
@@ -65,6 +66,17 @@ impl Cache {
             self.size_pools();
             self.pools[pool].tolerated = self.pools[pool].bytes;
         }
+    }
+
+    /// Refuses an entry that does not fit its empty pool. If only an allowance is too small, the
+    /// entry may fit later.
+    #[cold]
+    pub(in crate::machine::cache) fn refuse_size(&self, key: &[u8], value_bytes: usize) -> Outcome {
+        let pool = &self.pools[self.pool_of_write(key)];
+        let bytes = (key.len() + value_bytes) as u64 + ENTRY_OVERHEAD_BYTES;
+        let balance = self.balance(name::namespace(key));
+        let may_fit = balance.is_some_and(|it| it.limit().is_some()) && bytes <= pool.cap;
+        Outcome::refused(if may_fit { Code::StateFull } else { Code::OverBudget })
     }
 
     /// True if a write of this key may claim more of the shard's limit, because the key cannot be

@@ -118,7 +118,7 @@ impl Admission {
         let resource = match (code, lacking) {
             (Code::QueueMemory, _) => QUEUE_MEMORY,
             (Code::QueueDisk, _) => QUEUE_DISK,
-            (Code::NamespaceFull | Code::StateFull | Code::OverBudget, Some(Limit::Total(at))) => {
+            (Code::NamespaceFull | Code::StateFull, Some(Limit::Total(at))) => {
                 return self.explain_total(step, at);
             }
             (Code::StateFull | Code::BudgetUnfit, Some(Limit::Share(principal, CACHE))) => {
