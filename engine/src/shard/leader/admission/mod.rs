@@ -206,15 +206,20 @@ impl Admission {
         let is_freeing = self.free_room(cx, step, wanted);
         let has_lenders = step.shared.layout.count() > 1;
 
-        let mut awaits_room = false;
-        for (limit, amount, unapplied) in lacking {
-            // A shard that is alone has all the room there is, once the totals have reached it.
+        // A shard that is alone has all the room there is, once the totals have reached it.
+        let may_get_more = |limit: Limit| {
             let may_borrow = has_lenders || matches!(limit, Limit::Total(_));
-            if is_freeing || (may_borrow && !self.requests.is_denied(step.now, limit)) {
+            may_borrow && !self.requests.is_denied(step.now, limit)
+        };
+        let awaits_room = is_freeing || lacking.iter().any(|(limit, ..)| may_get_more(*limit));
+
+        // The request has the denied limits too. A grant for one limit ends all denials, so
+        // separate requests could take turns forever.
+        for (limit, amount, unapplied) in lacking {
+            if awaits_room {
                 let is_additive = self.is_additive(cx.replica, limit);
                 let wanted = requests::Wanted { amount, unapplied, is_additive };
                 self.requests.ask(step.now, proposal.sender.principal, limit, wanted);
-                awaits_room = true;
             }
             self.explanations.lacking.push(limit);
         }
