@@ -146,15 +146,23 @@ fn divide_total(
         granted.copied().filter(|it| *it != UNLIMITED).unwrap_or(0)
     };
     let held = balances.iter().zip(records).map(|(balance, it)| balance.held().max(granted(it)));
+    let held = Vec::from_iter(held);
     let weights = balances.iter().zip(weights).map(|(it, weight)| weight * it.cap.min(1));
     let demands = balances.iter().map(|it| it.demand(total));
 
-    let parts = divide(
+    let mut parts = divide(
         &[Bound { bytes: total, shards: Vec::from_iter(0..records.len()) }],
         &Vec::from_iter(demands),
         &Vec::from_iter(weights),
-        &Vec::from_iter(held),
+        &held,
         &BTreeSet::new(),
     );
+
+    // A shard may have used more than its allowance, which rises to that only once the sum fits.
+    if held.iter().sum::<u64>() > total {
+        for (part, balance) in parts.iter_mut().zip(&balances) {
+            part.next = part.next.min(balance.limit().unwrap_or(part.next));
+        }
+    }
     Some(balances.into_iter().zip(parts).collect())
 }
