@@ -117,8 +117,9 @@ impl BudgetChecker {
             "the shard has lent what it uses of resource {resource}: {new:?}"
         );
 
-        let timer_bytes = if resource == CACHE { excuses.timer_bytes } else { 0 };
-        if new.floor > new.limit.max(old.floor) + timer_bytes {
+        // The cache's floor is 8/7 of its claims, which can round to one byte above their limit.
+        let excused_bytes = if resource == CACHE { excuses.timer_bytes + 1 } else { 0 };
+        if new.floor > new.limit.max(old.floor) + excused_bytes {
             hold!(
                 resource == CACHE && excuses.reserves,
                 "the shard grows beyond its limit of resource {resource}: {new:?}"

@@ -12,9 +12,10 @@ use engine::machine::{Machine, QueueCount};
 use wire::Code;
 use wire::cluster::Measure;
 
-/// The bytes by which the writes in progress, and the leader's estimates of them, may exceed what
-/// is stored.
-const IN_PROGRESS_BYTES: u64 = 24 << 10;
+/// The bytes by which a leader's estimate of one write in progress may exceed what is stored.
+const IN_PROGRESS_BYTES: u64 = 16 << 10;
+/// The most workers that write to one namespace's total.
+const WRITERS_PER_TOTAL: u64 = 2;
 
 /// A write that was refused.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +25,8 @@ pub(crate) struct Refusal {
     pub namespace: &'static str,
     /// True if the writer is limited to a share.
     pub is_tenant: bool,
+    /// The number of workers that write in this stage.
+    pub writers: u64,
 }
 
 /// The committed state of the cluster, and its limits.
@@ -69,7 +72,8 @@ impl Cluster<'_> {
     }
 
     fn is_at_total(&self, account: &Account) -> bool {
-        self.totals.get(account).is_some_and(|it| self.use_of(account) + IN_PROGRESS_BYTES >= *it)
+        let most = self.use_of(account) + WRITERS_PER_TOTAL * IN_PROGRESS_BYTES;
+        self.totals.get(account).is_some_and(|total| most >= *total)
     }
 
     /// True if so much of a resource is used that the writer may be refused. One name stops at 8/9
@@ -81,7 +85,7 @@ impl Cluster<'_> {
         let droppable: u64 = self.machines().map(|it| droppable(it, resource)).sum();
 
         let least = if refusal.is_tenant { capacity / 4 * 3 } else { capacity / 6 * 5 };
-        used + IN_PROGRESS_BYTES >= least && droppable <= capacity / 4
+        used + refusal.writers * IN_PROGRESS_BYTES >= least && droppable <= capacity / 4
     }
 }
 

@@ -488,11 +488,13 @@ impl Workload for Tight {
         }
 
         let is_checked = self.stage >= Stage::Borrowing(0);
+        let is_pair = matches!(self.stage, Stage::Borrowing(_) | Stage::Bystanding);
+        let writers = if is_pair { 2 } else { HOGS.len() as u64 };
         for position in 0..self.workers.len() {
             let worker = &mut self.workers[position];
             if let Some(code) = worker.refusal.take().filter(|_| is_checked) {
                 let is_tenant = position >= HOGS.start && is_tenant(world);
-                let refusal = Refusal { code, namespace: worker.namespace, is_tenant };
+                let refusal = Refusal { code, namespace: worker.namespace, is_tenant, writers };
                 self.cluster(world).check(refusal)?;
             }
         }
