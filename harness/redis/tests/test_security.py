@@ -16,7 +16,7 @@ from harness.redis.tests.support import MIB, ONE_FROM_LUA, RELEASE, SHARDS, TIME
 
 @pytest.fixture(scope="module")
 def cluster():
-    with running(SHARDS, secure=True) as cluster:
+    with running(SHARDS, "--memory 4GiB", secure=True) as cluster:
         yield cluster
         cluster.check_alive()
 
