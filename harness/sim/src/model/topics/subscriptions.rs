@@ -131,6 +131,12 @@ impl Partition {
         self.subscriber.as_ref().is_some_and(|it| it.is_temporary)
     }
 
+    /// True for a subscription that drops messages when its namespace's quota is reached.
+    fn gives_way_at_quota(&self) -> bool {
+        let has_quota = self.quota < u64::MAX && !self.is_temporary();
+        self.level >= Level::TOTALS && self.drops_oldest() && has_quota
+    }
+
     /// The most live messages. A temporary subscription holds at most its namespace's whole quota.
     pub fn messages_max(&self) -> u64 {
         self.policy.messages_max.min(if self.is_temporary() { self.quota } else { u64::MAX })
@@ -298,12 +304,17 @@ impl<'a> Step<'a> {
 
 impl TopicModel {
     /// Notes for each partition whether its topic is beyond its share, before a log entry's request
-    /// is applied. A partition that the entry tells to give way counts as such.
+    /// is applied. A partition that the entry tells to give way counts as such. So does a topic
+    /// with a subscription that may have to give way at its namespace's quota.
     pub(super) fn note_crowding(&mut self, entry: &Entry<'_>) {
+        let under_quota = self.partitions.iter().filter(|(_, it)| it.gives_way_at_quota());
+        let under_quota = BTreeSet::from_iter(under_quota.map(|(place, _)| place.topic()));
+
         for (place, it) in &mut self.partitions {
             let all = [place.topic()].into_iter().chain(place.topic().subscriptions());
             let gives_way = entry.header.kind == kind::GIVE_WAY && entry.payload == place.name();
             it.fan.is_crowded = gives_way
+                || under_quota.contains(&place.topic())
                 || Room::is_crowded(&self.shadow, &all.map(Place::name).collect::<Vec<_>>());
             it.fan.is_used = true;
         }
