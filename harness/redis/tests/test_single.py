@@ -36,7 +36,9 @@ def test_readers_never_see_a_part_of_a_transaction(cluster, raw, count):
 
         with repeating([by_transaction, by_script]):
             while len(seen) < 10:
-                (value,) = set(raw("MGET", *keys))
+                values = raw("MGET", *keys)
+                assert isinstance(values, list), values
+                (value,) = set(values)
                 seen.add(value)
 
 
