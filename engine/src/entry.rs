@@ -142,8 +142,8 @@ pub mod kind {
     /// Applies a new subscription's filter to its copies of retained messages, and assigns them to
     /// their groups. The payload is described in `machine/queues/topics/subscriptions/backfill.rs`.
     pub const BACKFILL: Kind = Kind(0x8021);
-    /// Makes a subscription that drops its oldest messages drop some, because a tenant or the shard
-    /// lacks room. Payload: the name of the subscription's partition.
+    /// Makes a subscription that drops its oldest messages drop some, because a limit lacks room.
+    /// The payload is described in `machine/queues/topics/subscriptions/dropping.rs`.
     pub const GIVE_WAY: Kind = Kind(0x8022);
     /// Encloses the write of a tenant that has used its share of the cache. Between two of these,
     /// no write may claim more of the cache. Payload: 1 before the write, and 0 after it.

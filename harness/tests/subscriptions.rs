@@ -50,6 +50,25 @@ fn a_backfill_reads_page_files_and_subscriptions_outlive_a_split_and_a_restore()
     Ok(())
 }
 
+#[test]
+fn a_subscription_whose_backfill_cannot_fit_is_refused_and_its_topic_goes_on() -> TestResult {
+    let cluster = Setup::one_node().flags(&["--queue-memory", "4MiB"]).start();
+    let topic = create(&cluster, "orders", FOUR)?;
+    for _ in 0..40 {
+        let sent = topic.send_all((0..1_000).map(|_| Outgoing::new("order"))).wait()?;
+        sent.into_iter().try_for_each(|it| it.map(drop))?;
+    }
+
+    let subscribed = topic.subscribe("all", SubscriptionOptions::new().from_retained()).wait();
+    let error = subscribed.err().expect("the copies need more than is free");
+    assert_eq!(error.code(), Some(Code::QueueMemory), "{error}");
+    assert!(error.to_string().contains("raise --queue-memory"), "{error}");
+
+    let shown = topic.subscription("all").stats().wait();
+    assert_eq!(shown.err().and_then(|it| it.code()), Some(Code::SubscriptionUnknown));
+    topic.send(Outgoing::new("order")).wait().map(drop)
+}
+
 /// Receives and acks `count` messages, checks that there are no more, and returns their payloads in
 /// sorted order.
 fn drain(topic: &Topic, count: usize) -> Result<Vec<String>, Error> {

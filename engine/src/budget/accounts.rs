@@ -15,6 +15,9 @@ use wire::cluster::{Measure, Total};
 
 /// The allowance with which a shard counts a namespace's use, without limiting it yet.
 pub const UNLIMITED: u64 = u64::MAX;
+/// Subscriptions drop `1 / SPARE_PART` of a limit more than is needed, so that the next writes do
+/// not wait.
+pub const SPARE_PART: u64 = 64;
 
 /// One quantity of one namespace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -37,6 +40,8 @@ pub struct Balance {
     pub used: u64,
     /// The amount that waiting writes would add.
     pub incoming: u64,
+    /// The part of `used` that subscriptions can drop.
+    pub droppable: u64,
     /// The highest use that the shard permits with any allowance. It is 0 if the namespace's names
     /// are all in other shards.
     pub cap: u64,
@@ -88,6 +93,19 @@ pub struct Statement {
     pub elsewhere: PerResource<Fill>,
     /// The use of the active tenants in those shards.
     pub tenants: BTreeMap<PrincipalId, TenantUse>,
+    /// The use to which the shard's subscriptions should lower each account whose total is reached.
+    pub ceilings: Limits,
+}
+
+/// The amount that subscriptions should drop under a limit, of which `used` is taken. Returns `None`
+/// if there is room for `incoming` and a little more, or if the `droppable` amount would not help.
+pub fn excess(limit: u64, used: u64, incoming: u64, droppable: u64) -> Option<u64> {
+    let spare = limit / SPARE_PART;
+    let lacking = |more: u64| {
+        let lacking = (used + more).saturating_sub(limit);
+        (1..=droppable).contains(&lacking).then_some(lacking)
+    };
+    lacking(incoming).or(lacking(spare)).map(|lacking| lacking + spare)
 }
 
 impl Account {
@@ -162,7 +180,7 @@ impl Details {
         put_count(out, self.balances.len());
         for (account, balance) in &self.balances {
             account.write(balance.allowance.unwrap_or(0), out);
-            for number in [balance.used, balance.incoming, balance.cap] {
+            for number in [balance.used, balance.incoming, balance.droppable, balance.cap] {
                 out.put_u64(number);
             }
             out.put(&[balance.allowance.is_some().into(), balance.evicts.into()]);
@@ -178,10 +196,11 @@ impl Details {
         let mut balances = BTreeMap::new();
         for _ in 0..from.u32().ok()? {
             let (account, allowance) = Account::read(from)?;
-            let [used, incoming, cap] = take_numbers(from)?;
+            let [used, incoming, droppable, cap] = take_numbers(from)?;
             let [has_allowance, evicts] = take_flags(from)?;
             let allowance = has_allowance.then_some(allowance);
-            balances.insert(account, Balance { allowance, used, incoming, cap, evicts });
+            let balance = Balance { allowance, used, incoming, droppable, cap, evicts };
+            balances.insert(account, balance);
         }
 
         let tenants = read_tenants(from)?;
@@ -200,6 +219,7 @@ impl Statement {
             out.put_u64(fill.capacity);
         }
         write_tenants(&self.tenants, &mut out);
+        write_limits(&self.ceilings, &mut out);
         out
     }
 
@@ -210,7 +230,8 @@ impl Statement {
         let [wants_report] = take_flags(from)?;
         let elsewhere = [take_numbers(from)?, take_numbers(from)?, take_numbers(from)?]
             .map(|[used, capacity]| Fill { used, capacity });
-        Some(Statement { denied, wants_report, elsewhere, tenants: read_tenants(from)? })
+        let tenants = read_tenants(from)?;
+        Some(Statement { denied, wants_report, elsewhere, tenants, ceilings: read_limits(from)? })
     }
 }
 
@@ -252,7 +273,14 @@ mod tests {
         let tenant =
             TenantUse { bytes: [1, 2, 3], lacking: [4, 5, 6], is_counted: true, is_active: false };
         let tenants = BTreeMap::from([(PrincipalId(7), tenant)]);
-        let balance = Balance { allowance: Some(0), used: 8, incoming: 9, cap: 10, evicts: true };
+        let balance = Balance {
+            allowance: Some(0),
+            used: 8,
+            incoming: 9,
+            droppable: 7,
+            cap: 10,
+            evicts: true,
+        };
         let details = Details {
             request: 11,
             used: [12, 13, 14],
@@ -270,7 +298,8 @@ mod tests {
         assert_eq!(Details::read(&mut Reader::new(&bytes[..bytes.len() - 1])), None);
 
         let elsewhere = [1, 2, 3].map(|used| Fill { used, capacity: 10 * used });
-        let statement = Statement { denied: 15, wants_report: true, elsewhere, tenants };
+        let ceilings = Limits::from([(Account::new(b"c", Measure::QueueBytes), 16)]);
+        let statement = Statement { denied: 15, wants_report: true, elsewhere, tenants, ceilings };
         let bytes = statement.encode();
         assert_eq!(Statement::decode(&bytes), Some(statement));
         assert_eq!(Statement::decode(&bytes[..bytes.len() - 1]), None);

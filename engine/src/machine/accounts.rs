@@ -1,12 +1,12 @@
 //! The shard's part of the [accounts](crate::budget::accounts) of namespaces and tenants: their
 //! use, the allowances that grants set, and what a write would add.
 
-use super::Machine;
 use super::tenancy::QueueCount;
+use super::{BackfillDemand, Droppable, Machine, Unit};
 use crate::budget::accounts::{Account, Balance, Details, Limits, UNLIMITED};
 use crate::budget::{PerResource, cache_covering};
-use crate::limits::NAMESPACES_MAX;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 use wire::auth::Rights;
 use wire::cluster::Measure;
 use wire::command::{CacheOp, Command, Op};
@@ -20,7 +20,7 @@ impl Machine {
     pub fn budget_details(&self) -> Details {
         Details {
             used: self.pinned(),
-            has_all_namespaces: self.cache.namespaces_fill().used >= NAMESPACES_MAX as u64,
+            has_all_namespaces: !self.cache.has_free_row(),
             balances: self.balances(),
             ..Details::default()
         }
@@ -36,6 +36,20 @@ impl Machine {
         let of_cache = self.cache.balances().map(|(name, it)| (name, Measure::CacheBytes, it));
         let all = of_cache.chain(self.queues.balances());
         all.map(|(name, measure, balance)| (Account::new(name, measure), balance)).collect()
+    }
+
+    /// The accounts whose writes the leader must count: those with an allowance, and those with a
+    /// quota at which a subscription may give way.
+    pub fn limited_accounts(&self) -> BTreeSet<Account> {
+        let allowed = self.balances().into_iter().filter(|(_, it)| it.allowance.is_some());
+        let quotas = self.queues.yielding_quotas().filter(|_| self.rules().full_dropping);
+        let quotas = quotas.map(|(name, measure)| Account::new(name, measure));
+        allowed.map(|(account, _)| account).chain(quotas).collect()
+    }
+
+    /// A number that changes whenever [`Machine::limited_accounts`] may.
+    pub fn accounts_version(&self) -> u64 {
+        self.budget_version() + self.queues.quota_changes()
     }
 
     /// The state of a namespace's account, if the shard counts it.
@@ -130,6 +144,17 @@ impl Machine {
         }
     }
 
+    /// An estimate of the cache's limit that a new policy takes by forbidding the eviction of the
+    /// keys that its namespace already has.
+    pub fn newly_pinned(&self, command: &Command<'_>) -> u64 {
+        match &command.op {
+            Op::Cache(CacheOp::Configure(change)) => {
+                cache_covering(self.cache.bytes_pinned_by(change.namespace, change.eviction))
+            }
+            _ => 0,
+        }
+    }
+
     /// The part of [`Machine::pinned`] in the cache that counts for a tenant with `rights`.
     pub fn cache_pinned_by(&self, rights: &Rights) -> u64 {
         cache_covering(self.cache.claimed_by(rights))
@@ -140,15 +165,35 @@ impl Machine {
         self.queues.count_bytes(count, rights)
     }
 
-    /// The name of the subscription's partition that can drop the most of `resource`, according to
-    /// a count with the same `rights`.
-    pub fn most_droppable(
+    /// The part of `resource` that subscriptions can drop, according to a count with the same
+    /// `rights`.
+    pub fn droppable(
         &self,
         count: &QueueCount,
         resource: usize,
         rights: Option<&Rights>,
-    ) -> Option<&[u8]> {
-        self.queues.most_droppable(count, resource, rights)
+    ) -> Option<Droppable<'_>> {
+        self.queues.droppable(count, resource, rights)
+    }
+
+    /// The part of an account that subscriptions can drop.
+    pub fn droppable_in(&self, account: &Account) -> Option<Droppable<'_>> {
+        let unit = match account.measure {
+            Measure::QueueBytes => Unit::Bodies,
+            Measure::QueueMessages => Unit::Messages,
+            _ => return None,
+        };
+        self.queues.droppable_in_namespace(&account.namespace, unit)
+    }
+
+    /// The payload of the entry that has the largest subscription of `from` drop about `amount`.
+    pub fn give_way_entry(&self, from: Droppable<'_>, amount: u64) -> Vec<u8> {
+        self.queues.give_way_entry(from, amount)
+    }
+
+    /// The memory that the shard's loading subscriptions need.
+    pub fn backfill_demand(&self) -> BackfillDemand {
+        self.queues.backfill_demand()
     }
 
     /// True while more data has expired than the last entry could remove.

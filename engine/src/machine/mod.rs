@@ -100,8 +100,8 @@ pub use queues::schedules::ScheduleTick;
 pub use queues::show::MessageView;
 #[cfg(any(test, feature = "simulator"))]
 pub use queues::topics::BackfillCopy;
-pub use queues::topics::BackfillTurn;
 pub use queues::topics::control::control_message_level;
+pub use queues::topics::{BackfillDemand, BackfillTurn, Droppable, Unit};
 pub use sessions::Usage;
 pub use snapshot::backup::{TOKENS_SKIPPED, Times};
 pub use snapshot::digest::Digest;

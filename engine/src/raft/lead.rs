@@ -47,6 +47,25 @@ impl Raft {
         Ok(self.append(kind, principal, time, payload))
     }
 
+    /// Proposes all of `entries` or none, and returns the index of the first.
+    ///
+    /// # Errors
+    /// As [`Raft::propose`].
+    pub fn propose_together(
+        &mut self,
+        time: Elapsed,
+        entries: &[(Kind, &[u8])],
+    ) -> Result<Index, Refused> {
+        let bytes = entries.iter().map(|(_, payload)| ENTRY_HEADER_BYTES + payload.len()).sum();
+        self.check_room(bytes, self.limits.uncommitted)?;
+
+        let first = self.last_index().next();
+        for (kind, payload) in entries {
+            self.append(*kind, 0, time, payload);
+        }
+        Ok(first)
+    }
+
     /// Proposes an empty entry that is open until the next proposal or flush. Returns the bytes
     /// that [`Raft::grow`] may add to it: at least `bytes`, and more only while the entry stays
     /// within `bytes_max`.

@@ -44,6 +44,8 @@ pub enum Detector {
     Tight,
     Splits,
     Upgrades,
+    /// The simulator with little room, and with tenants.
+    Tenants,
     /// The simulator's drill of a half-broken node.
     SickNode,
     /// The simulation of Raft alone, with membership changes.

@@ -168,7 +168,7 @@ impl Ledger {
         }));
 
         let grants = self.open_grants(&parts, &allowances, expects_more.contains(&true));
-        Plan { grants, statements: self.statements(now, &terms.bounds, &expects_more) }
+        Plan { grants, statements: self.statements(now, terms, &expects_more) }
     }
 
     /// Opens a grant for each shard whose limits should change. If any limit should rise, each

@@ -5,8 +5,8 @@
 //! expects no loan, every shard has reported since the request arrived, every active tenant is
 //! counted, and no shard is freeing room.
 
-use super::{Bound, Ledger, Record};
-use crate::budget::accounts::{Details, Statement, TenantUse};
+use super::{Bound, Ledger, Record, Terms};
+use crate::budget::accounts::{Account, Balance, Details, Limits, Statement, TenantUse, excess};
 use crate::budget::{PerResource, RESOURCES, scale};
 use crate::limits::TENANTS_COUNTED_MAX;
 use crate::share::Fill;
@@ -58,18 +58,26 @@ impl Ledger {
     pub(super) fn statements(
         &mut self,
         now: Time,
-        bounds: &PerResource<Vec<Bound>>,
+        terms: &Terms<'_>,
         expects_more: &[bool],
     ) -> Vec<(u32, Statement)> {
         let all: Option<Vec<_>> = self.records.values().map(|it| it.details.as_ref()).collect();
         let Some(details) = all else { return Vec::new() };
 
         let active = active_tenants(&details);
-        let statements = uses_elsewhere(bounds, &details, &active);
+        let mut statements = uses_elsewhere(&terms.bounds, &details, &active);
+        let mut is_freeing = details.iter().any(|it| it.is_freeing);
+        for (account, total) in terms.totals {
+            if let Some((shard, ceiling)) = ceiling_of(&details, account, *total) {
+                statements[shard].ceilings.insert(account.clone(), ceiling);
+                is_freeing = true;
+            }
+        }
+
         let has_counts = Vec::from_iter(details.iter().map(|shard| {
             active.keys().all(|it| shard.tenants.get(it).is_some_and(|it| it.is_counted))
         }));
-        let is_conclusive = !has_counts.contains(&false) && !details.iter().any(|it| it.is_freeing);
+        let is_conclusive = !has_counts.contains(&false) && !is_freeing;
 
         let deniable = |(record, expects_more): (&Record, &bool)| {
             record.correspondence.request.filter(|_| !expects_more && record.open.is_none())
@@ -107,6 +115,18 @@ impl Ledger {
     }
 }
 
+/// If subscriptions must give way at a total, returns the shard in which they hold the most, and the
+/// use that it should keep.
+fn ceiling_of(details: &[&Details], account: &Account, total: u64) -> Option<(usize, u64)> {
+    let balances = details.iter().map(|it| it.balances.get(account));
+    let balances: Vec<_> = balances.collect::<Option<_>>()?;
+    let sum = |part: fn(&Balance) -> u64| balances.iter().map(|it| part(it)).sum();
+
+    let excess = excess(total, sum(|it| it.used), sum(|it| it.incoming), sum(|it| it.droppable))?;
+    let (shard, largest) = balances.iter().enumerate().max_by_key(|(_, it)| it.droppable)?;
+    Some((shard, largest.used.saturating_sub(excess)))
+}
+
 /// The tenants that are active in any shard, without their bytes.
 fn active_tenants(details: &[&Details]) -> BTreeMap<PrincipalId, TenantUse> {
     let rows = details.iter().flat_map(|shard| &shard.tenants);
@@ -137,7 +157,9 @@ fn uses_elsewhere(
     active: &BTreeMap<PrincipalId, TenantUse>,
 ) -> Vec<Statement> {
     let elsewhere = [Fill::UNLIMITED; 3];
-    let blank = Statement { denied: 0, wants_report: false, elsewhere, tenants: active.clone() };
+    let tenants = active.clone();
+    let ceilings = Limits::new();
+    let blank = Statement { denied: 0, wants_report: false, elsewhere, tenants, ceilings };
     let mut statements = alloc::vec![blank; details.len()];
 
     for resource in RESOURCES {
@@ -165,7 +187,8 @@ fn uses_elsewhere(
     statements
 }
 
-/// True if a shard that still has the `old` statement could misjudge a tenant's share.
+/// True if a shard that still has the `old` statement could misjudge a tenant's share, or
+/// would not give way.
 fn differs(old: &Statement, new: &Statement) -> bool {
     let is_far = |resource: usize, before: u64, after: u64| {
         let Fill { used, capacity } = new.elsewhere[resource];
@@ -181,5 +204,6 @@ fn differs(old: &Statement, new: &Statement) -> bool {
         before.is_counted != after.is_counted
             || RESOURCES.into_iter().any(|it| is_far(it, before.bytes[it], after.bytes[it]))
     };
-    has_new_fill || new.tenants.iter().any(has_changed)
+    let has_new_ceiling = !new.ceilings.is_empty() && new.ceilings != old.ceilings;
+    has_new_fill || has_new_ceiling || new.tenants.iter().any(has_changed)
 }

@@ -50,7 +50,8 @@ impl Ledger {
     /// True if each shard has a pool for this account of the cache, or room for another.
     pub fn can_count(&self, account: &Account) -> bool {
         let mut all = self.records.values().filter_map(|it| it.details.as_ref());
-        all.all(|it| !it.has_all_namespaces || it.balances.contains_key(account))
+        wire::cache::redis::is_database(&account.namespace)
+            || all.all(|it| !it.has_all_namespaces || it.balances.contains_key(account))
     }
 }
 

@@ -7,7 +7,6 @@ use crate::engine::Engine;
 use crate::engine::clients::Frame;
 use crate::entry::kind;
 use crate::ids::{GroupId, NodeId};
-use crate::limits::NAMESPACES_MAX;
 use crate::machine::meta::{Configured, Meta, Node, Refusal, Standing};
 use crate::placement::Replicas;
 use crate::shard::Caller;
@@ -324,10 +323,8 @@ impl Engine {
             return Err(Refusal::new(Code::Busy, text.into()));
         };
         if !raised.all(|(account, _)| self.ledger.can_count(account)) {
-            let text = format!(
-                "{NAMESPACES_MAX} other cache namespaces have a policy, which is the limit"
-            );
-            return Err(Refusal::new(Code::StateFull, text));
+            let text = "too many other cache namespaces have had a policy or a total";
+            return Err(Refusal::new(Code::StateFull, text.into()));
         }
 
         let cache = new.settings.cache_total_bytes;

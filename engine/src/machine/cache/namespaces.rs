@@ -40,6 +40,7 @@ use wire::{Code, name};
 
 /// At least `1 / COMMON_PART` of a shard's budget stays with the common pool.
 pub(super) const COMMON_PART: u64 = 8;
+const DATABASES: usize = redis::DATABASES as usize;
 
 /// A namespace that has a policy.
 pub(super) struct Namespace {
@@ -98,6 +99,13 @@ impl Namespace {
         } else {
             EvictionPolicy::fixed(self.policy.eviction, self.on_full)
         }
+    }
+
+    /// False for a Redis database, and for a row that only keeps the pool of a total.
+    fn counts_as_policy(&self) -> bool {
+        let is_default =
+            self.policy == Policy::DEFAULT && self.eviction() == EvictionPolicy::S3Fifo;
+        !is_default && !redis::is_database(&self.name)
     }
 
     fn has_budget(&self) -> bool {
@@ -272,10 +280,13 @@ impl Cache {
         // A namespace gets a pool of its own if it has a budget, and some requests force one.
         let forces_pool = forces_own_pool(registry, name, requested_on_full);
         let needs_own_pool = policy.bytes_max > 0 || forces_pool;
+        if !name.contains(&b'/') && !self.has_room_for_policy(registry, name) {
+            return Outcome::refused(Code::StateFull);
+        }
         if let Err(code) = self.validate_policy(name, policy, eviction, found, forces_pool) {
             return Outcome::refused(code);
         }
-        if registry.rules().reserved_budgets && self.lacks_claim(registry, name, policy) {
+        if registry.rules().reserved_budgets && self.lacks_claim(registry, name, policy, eviction) {
             return Outcome::refused(Code::BudgetUnfit);
         }
 
@@ -353,11 +364,47 @@ impl Cache {
     }
 
     /// True if the shard's limit, or the writer's share, has no room for what a new policy claims.
-    fn lacks_claim(&self, registry: &SessionRegistry, name: &[u8], policy: Policy) -> bool {
+    fn lacks_claim(
+        &self,
+        registry: &SessionRegistry,
+        name: &[u8],
+        policy: Policy,
+        eviction: EvictionPolicy,
+    ) -> bool {
         let added = self.added_claim(name, policy);
         let claimed: u64 = self.pools.iter().map(|it| it.claim(0)).sum();
         let is_lent = claimed + added > self.limit - self.limit / COMMON_PART;
-        added > 0 && (is_lent || registry.shortage.has(Shortage::SHARE))
+
+        let is_at_share = registry.shortage.has(Shortage::SHARE);
+        (added > 0 && (is_lent || is_at_share))
+            || (is_at_share && self.begins_pinning(name, Some(eviction)))
+    }
+
+    /// True if the policy forbids eviction in a namespace that allows it so far.
+    fn begins_pinning(&self, name: &[u8], eviction: Option<EvictionPolicy>) -> bool {
+        eviction.is_some_and(|it| !evicts(it.on_full())) && evicts(self.on_full(name))
+    }
+
+    /// True if the namespace has a policy already, or may get one. From feature level 24 on, that
+    /// holds for every Redis database.
+    fn has_room_for_policy(&self, registry: &SessionRegistry, name: &[u8]) -> bool {
+        let row = self.namespaces.find(name).map(|slot| &self.namespaces[slot]);
+        if !registry.rules().totals {
+            return row.is_some() || self.namespaces.len() < NAMESPACES_MAX;
+        }
+
+        let has_room = self.policies() < NAMESPACES_MAX && (row.is_some() || self.has_free_row());
+        has_room || redis::is_database(name) || row.is_some_and(Namespace::counts_as_policy)
+    }
+
+    fn policies(&self) -> usize {
+        self.namespaces.iter().filter(|(_, it)| it.counts_as_policy()).count()
+    }
+
+    /// True if another namespace can get a row, beside one for each Redis database.
+    pub(in crate::machine) fn has_free_row(&self) -> bool {
+        let others = self.namespaces.iter().filter(|(_, it)| !redis::is_database(&it.name));
+        others.count() + DATABASES < NAMESPACE_ROWS_MAX
     }
 
     /// Gives a namespace a pool of its own, and keeps its policy. A Redis database does not evict.
@@ -491,9 +538,6 @@ impl Cache {
         if name.contains(&b'/') {
             return Err(Code::BadMessage);
         }
-        if found.is_none() && self.namespaces.len() >= NAMESPACES_MAX {
-            return Err(Code::StateFull);
-        }
 
         let old_row = found.map(|slot| &self.namespaces[slot]);
         let old_budget = old_row.map_or(0, |old| old.policy.bytes_max);
@@ -545,7 +589,7 @@ impl Cache {
     }
 
     pub(in crate::machine) fn namespaces_fill(&self) -> Fill {
-        Fill::of(self.namespaces.len(), NAMESPACES_MAX)
+        Fill::of(self.policies(), NAMESPACES_MAX)
     }
 
     pub(in crate::machine) fn budgets_fill(&self) -> Fill {
@@ -675,5 +719,5 @@ fn evicts(on_full: OnFull) -> bool {
     on_full == OnFull::Evict
 }
 
-const _: () = assert!(NAMESPACES_MAX + wire::cluster::TOTALS_MAX <= NAMESPACE_ROWS_MAX);
+const _: () = assert!(NAMESPACES_MAX + DATABASES + wire::cluster::TOTALS_MAX <= NAMESPACE_ROWS_MAX);
 const _: () = assert!(NAMESPACE_ROWS_MAX < u8::MAX as usize);

@@ -9,7 +9,7 @@ use crate::budget::accounts::Balance;
 use crate::machine::tenancy::Setter;
 use wire::cluster::Measure;
 use wire::command::QueueOp;
-use wire::queues::{Body, Draft, Quota, Row};
+use wire::queues::{Body, Draft, Quota, Row, SubscriptionAction};
 
 impl QuotaRow {
     /// The row of a namespace that has no limit and no messages.
@@ -44,18 +44,33 @@ impl QuotaRow {
             }
             _ => (self.bytes_allowed, self.bytes, self.quota.bytes_max),
         };
-        Balance { allowance, used, incoming: 0, cap, evicts: false }
+        Balance { allowance, used, incoming: 0, droppable: 0, cap, evicts: false }
     }
 }
 
 impl Queues {
     /// The balance of each of the namespaces' accounts that has an allowance.
     pub(in crate::machine) fn balances(&self) -> impl Iterator<Item = (&[u8], Measure, Balance)> {
-        let all = self.quotas.iter().flat_map(|row| {
+        self.all_balances().filter(|(_, _, balance)| balance.allowance.is_some())
+    }
+
+    /// The accounts that have a quota at which a subscription may give way.
+    pub(in crate::machine) fn yielding_quotas(&self) -> impl Iterator<Item = (&[u8], Measure)> {
+        let capped = self.all_balances().filter(|(_, _, balance)| balance.cap < u64::MAX);
+        let accounts = capped.map(|(name, measure, _)| (name, measure));
+        accounts.filter(|(name, _)| self.droppers_of(name).next().is_some())
+    }
+
+    /// A number that changes whenever [`Queues::yielding_quotas`] may.
+    pub(in crate::machine) fn quota_changes(&self) -> u64 {
+        self.quota_changes
+    }
+
+    fn all_balances(&self) -> impl Iterator<Item = (&[u8], Measure, Balance)> {
+        self.quotas.iter().flat_map(|row| {
             [Measure::QueueBytes, Measure::QueueMessages]
                 .map(|it| (&*row.name, it, row.balance(it)))
-        });
-        all.filter(|(_, _, balance)| balance.allowance.is_some())
+        })
     }
 
     /// The balance of a namespace's account, if the shard counts it.
@@ -89,7 +104,7 @@ impl Queues {
     }
 
     /// Returns the queue to which an operation pushes, and upper bounds on the messages and bytes
-    /// that this adds to its namespace.
+    /// that this adds to its namespace. A wait for a new subscription stands for its backfill.
     pub(in crate::machine) fn pushed_by<'a>(
         &self,
         op: &QueueOp<'a>,
@@ -101,6 +116,11 @@ impl Queues {
                 let sizes = drafts.map(|draft| draft.body(0).bytes());
                 let (count, bytes) = sizes.fold((0, 0), |(count, sum), it| (count + 1, sum + it));
                 (send.name, count, bytes)
+            }
+            QueueOp::Subscribe(it) if it.how == SubscriptionAction::Await => {
+                let queue = self.queues.find(it.name).filter(|it| !self.is_temporary(*it))?;
+                let uncopied = self.uncopied(queue);
+                return Some((it.name, uncopied.count as u64, uncopied.bytes));
             }
             _ => return None,
         };

@@ -98,13 +98,11 @@ pub(super) struct Refusal {
     pub(super) code: Code,
     /// The slot of the subscription that has no room, if the topic has subscriptions.
     pub(super) full: Option<QueueId>,
-    /// The slot of the topic, if it has subscriptions and its namespace has no room.
-    pub(super) at_quota: Option<QueueId>,
 }
 
 impl From<Code> for Refusal {
     fn from(code: Code) -> Refusal {
-        Refusal { code, full: None, at_quota: None }
+        Refusal { code, full: None }
     }
 }
 
@@ -325,6 +323,8 @@ impl Queues {
         if request.namespace.contains(&b'/') {
             return Err(Code::BadMessage);
         }
+
+        self.quota_changes += 1;
 
         // An empty quota asks to remove the current one.
         let requested = if request.quota.is_empty() {

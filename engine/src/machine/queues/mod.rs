@@ -141,6 +141,11 @@ pub(super) struct Queues {
     /// Maps (slot of the topic's partition, partition number) to each subscription that is loading
     /// retained messages.
     backfills: BTreeMap<(QueueId, u64), QueueId>,
+    /// The subscriptions' partitions that give way at their namespace's limits, by namespace and
+    /// partition number. Derived state.
+    droppers: BTreeMap<(Box<[u8]>, u64), QueueId>,
+    /// The number of times that a quota or `droppers` has changed. Not replicated state.
+    quota_changes: u64,
     /// The copies that backfills have made, once the simulator has asked for them.
     #[cfg(any(test, feature = "simulator"))]
     pub(super) recorded_copies: Option<Vec<topics::BackfillCopy>>,
@@ -349,6 +354,8 @@ impl Queues {
             due_partitions: BTreeMap::new(),
             temporary_subscriptions: BTreeMap::new(),
             backfills: BTreeMap::new(),
+            droppers: BTreeMap::new(),
+            quota_changes: 0,
             #[cfg(any(test, feature = "simulator"))]
             recorded_copies: None,
             totals: Totals::NONE,

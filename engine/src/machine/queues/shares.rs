@@ -3,6 +3,7 @@
 
 use super::NO_POLICY;
 use super::capacity::{HANDLE_BYTES, MEMO_BYTES, SCHEDULE_BYTES};
+use super::topics::{Droppable, Unit};
 use super::{Queue, Queues};
 use crate::budget::{QUEUE_DISK, QUEUE_MEMORY};
 use crate::limits::{
@@ -115,17 +116,21 @@ impl Queues {
         QueueCount { is_complete: end == self.queues.slots(), slots: end, ..count }
     }
 
-    /// See [`Machine::most_droppable`](crate::machine::Machine::most_droppable).
-    pub(in crate::machine) fn most_droppable(
+    /// See [`Machine::droppable`](crate::machine::Machine::droppable).
+    pub(in crate::machine) fn droppable(
         &self,
         count: &QueueCount,
         resource: usize,
         rights: Option<&Rights>,
-    ) -> Option<&[u8]> {
+    ) -> Option<Droppable<'_>> {
+        let unit = if resource == QUEUE_DISK { Unit::Bodies } else { Unit::Memory };
+        let amount = count.droppable[resource];
+
         // The slot may have been reused since the count.
         let (_, slot) = count.most_droppable[resource];
         let live = &self.queues[self.queues.get(QueueId(slot))?.sub_queue(SubQueue::Live)?];
-        (is_counted(rights, &live.name) && live.drops_oldest()).then_some(&live.name)
+        let is_valid = amount > 0 && is_counted(rights, &live.name) && live.drops_oldest();
+        is_valid.then_some(Droppable { unit, amount, largest: &live.name })
     }
 
     /// Calls `add` with the amount by which a request would grow each shared table. The amount of
@@ -172,11 +177,13 @@ impl Queues {
                 how: SubscriptionAction::Set,
                 version: NO_POLICY,
                 name,
+                subscription,
                 ..
             }) => {
                 let topic = Address::parse(name).and_then(|it| self.coordinator(it.topic));
-                let partitions = topic.map_or(0, |(_, it)| it.policy.partitions.into());
-                add(SharedTable::Partitions, partitions);
+                let Some((topic, coordinator)) = topic else { return };
+                add(SharedTable::Partitions, coordinator.policy.partitions.into());
+                add(SharedTable::QueueMemory, self.backfill_bytes_of_new(topic, subscription));
             }
             // An empty quota removes the current one.
             Q::Quota(it) if !it.quota.is_empty() => {

@@ -216,18 +216,11 @@ impl Leader {
         proposal: &Proposal<'_>,
         command: &Command<'_>,
     ) -> bool {
-        // The leader's own entries have a reserve, so the last one fits if the write does.
-        if !step.has_room(proposal.body.len()) {
-            return false;
-        }
-        let opened = self.base.with(replica).propose_own(step, kind::AT_SHARE, &[1]);
-        if opened.is_none() {
-            return false;
-        }
-
-        let is_proposed = self.propose(replica, step, proposal, command);
-        self.base.with(replica).propose_own(step, kind::AT_SHARE, &[0]);
-        is_proposed
+        let Proposal { kind, body, .. } = *proposal;
+        let entries = [(kind::AT_SHARE, &[1][..]), (kind, body), (kind::AT_SHARE, &[0])];
+        let Some(first) = replica.propose_together(step, &entries) else { return false };
+        self.on_proposed(step, first.next(), proposal, command);
+        true
     }
 
     /// Proposes a write. Returns false, without replying to the client, if the WAL has no room or
@@ -242,7 +235,18 @@ impl Leader {
     ) -> bool {
         let Some(index) = self.run.propose(replica, step, proposal, command) else { return false };
         assert!(index > replica.applied, "what is proposed is still to be applied");
+        self.on_proposed(step, index, proposal, command);
+        true
+    }
 
+    #[inline(always)]
+    fn on_proposed(
+        &mut self,
+        step: &mut Step<'_>,
+        index: Index,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) {
         self.services.on_proposed(command, index);
         if proposal.sender.is_authenticated() && !matches!(command.op, Op::Cache(_)) {
             self.principals.on_proposed(index, proposal.sender.principal, command);
@@ -250,7 +254,6 @@ impl Leader {
 
         let caller = step.shared.conns.timings.on_proposed(step.now, proposal.caller);
         self.base.calls.propose(index, caller, proposal.call);
-        true
     }
 
     /// Refuses staged writes whose deadline has passed. If a leadership transfer has failed,

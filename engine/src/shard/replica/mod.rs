@@ -288,6 +288,24 @@ impl Replica {
         Some(index)
     }
 
+    /// Proposes all of `entries` or none, and returns the index of the first.
+    pub(super) fn propose_together(
+        &mut self,
+        step: &mut Step<'_>,
+        entries: &[(Kind, &[u8])],
+    ) -> Option<Index> {
+        // The leader's own entries have a reserve in the WAL, so the others fit if the largest does.
+        let largest = entries.iter().map(|(_, payload)| payload.len()).max()?;
+        if !step.has_room(largest) {
+            return None;
+        }
+
+        let time = self.raft.clock(step.now);
+        let first = self.raft.propose_together(time, entries).ok()?;
+        entries.iter().for_each(|(_, payload)| step.take_room(payload.len()));
+        Some(first)
+    }
+
     /// Passes a peer's message to Raft.
     #[inline]
     pub(super) fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message<'_>) {

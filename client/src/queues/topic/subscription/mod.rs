@@ -188,6 +188,10 @@ impl Topic {
             }
             let version = written?;
 
+            if stored.is_none() && after.from_retained {
+                return self.await_backfill(version).await;
+            }
+
             // Wait for the other partitions. Read their count from the subscription, because the
             // client may have no right to read the topic.
             return self.await_change(version, CountFrom::Subscription).await;
@@ -280,22 +284,57 @@ impl Topic {
         Ok(())
     }
 
-    /// Waits until every partition has applied the change with this version. The partitions are
-    /// counted after the change, because only those added later fetch the subscriptions before they
-    /// accept messages.
+    /// Waits until every partition has applied the change with this version.
     async fn await_change(&self, version: u64, count_from: CountFrom) -> Result<(), Error> {
-        let wait = async {
-            let known = match count_from {
-                CountFrom::Subscription => self.read_policy().await?,
-                CountFrom::Topic => self.whole_topic().read_policy().await?,
-            };
-            let partitions = known.policy.partitions;
-            let how = SubscriptionAction::Await;
-            let wait = |it| self.change_subscription(it, how, version, &Subscription::DEFAULT);
-            all((1..partitions).map(wait)).await.map(drop)
+        match self.await_partitions(1, version, count_from).await {
+            // The partition has the change, although an earlier backfill waits for room.
+            Err(error) if lacks_room(&error) => Ok(()),
+            waited => waited.map_err(|it| self.partly_changed(&it)),
+        }
+    }
+
+    /// Waits until every partition of a new subscription has room for its copies of the topic's
+    /// messages. If one has none, deletes the subscription again.
+    async fn await_backfill(self, version: u64) -> Result<(), Error> {
+        match self.await_partitions(0, version, CountFrom::Subscription).await {
+            Err(error) if lacks_room(&error) => {
+                let deleted = self.clone().unsubscribe().await;
+                Err(if deleted.is_ok() { error } else { self.partly_changed(&error) })
+            }
+            waited => waited.map_err(|it| self.partly_changed(&it)),
+        }
+    }
+
+    /// Waits for a change in the partitions from `first` on. They are counted after the change,
+    /// because only those added later fetch the subscriptions before they accept messages.
+    async fn await_partitions(
+        &self,
+        first: u32,
+        version: u64,
+        count_from: CountFrom,
+    ) -> Result<(), Error> {
+        let known = match count_from {
+            CountFrom::Subscription => self.read_policy().await?,
+            CountFrom::Topic => self.whole_topic().read_policy().await?,
         };
-        wait.await
-            .map_err(|it| partial_failure(self.subject(CHANGE), "partition 0 has the change", &it))
+
+        let how = SubscriptionAction::Await;
+        let wait = |it| self.change_subscription(it, how, version, &Subscription::DEFAULT);
+        let waits = Vec::from_iter((first..known.policy.partitions).map(wait));
+
+        // A lack of room must not end the wait for the remaining partitions.
+        let mut result = Ok(());
+        for wait in waits {
+            match wait.await {
+                Err(error) if !lacks_room(&error) => return Err(error),
+                waited => result = result.and(waited.map(drop)),
+            }
+        }
+        result
+    }
+
+    fn partly_changed(&self, error: &Error) -> Error {
+        partial_failure(self.subject(CHANGE), "partition 0 has the change", error)
     }
 
     /// Waits until the subscription has copied the retained messages, but no longer than the
@@ -326,4 +365,9 @@ impl Topic {
             _ => unreachable!("the core has checked the answer's kind"),
         })
     }
+}
+
+/// True if a partition has refused a wait because its backfill does not fit.
+fn lacks_room(error: &Error) -> bool {
+    matches!(error.code(), Some(Code::QueueMemory | Code::NamespaceFull))
 }

@@ -274,6 +274,25 @@ fn a_subscription_that_drops_messages_gives_way_to_another_queue() {
 }
 
 #[test]
+fn a_tenant_cannot_pass_its_share_by_forbidding_the_eviction_of_keys_that_it_has() {
+    let mut site = site();
+    let value = vec![0; 500_000];
+    for (namespace, count) in [("a-large", 105), ("a-small", 5)] {
+        for nth in 0..count {
+            let key = format!("{namespace}/{nth}");
+            site.ask(A, put_of([0; 16], 0, key.as_bytes(), &value)).token();
+        }
+    }
+
+    let codes = ["a-large", "a-small"].map(|namespace| {
+        let default = wire::cache::namespaces::Policy::DEFAULT;
+        let policy = wire::cache::namespaces::Policy { bytes_max: 1_000, ..default };
+        site.ask(A, policy.request_with(OnFull::Refuse, CALL, namespace.as_bytes())).code
+    });
+    assert_eq!(codes, [Some(Code::BudgetUnfit), None]);
+}
+
+#[test]
 fn locks_that_only_keep_a_value_count_for_the_tenant_that_may_use_them() {
     let mut site = site();
     site.shrink(Locks, 8);

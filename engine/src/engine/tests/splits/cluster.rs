@@ -140,7 +140,7 @@ impl Cluster {
             seed: self.starts,
             segment_bytes: SEGMENT_BYTES as u64,
             // Use a small memory budget for queue pages, so that most pages are only on disk.
-            queue_budget: QueueBudget { pages_bytes: 64 << 10, ..QueueBudget::AMPLE },
+            queue_budget: QueueBudget { pages_bytes: 64 << 10, ..config.queue_budget },
             ..config
         }
     }

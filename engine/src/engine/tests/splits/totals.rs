@@ -4,7 +4,12 @@ use super::*;
 use crate::budget::accounts::Account;
 use wire::cache::namespaces::Policy;
 use wire::cluster::{Change, Measure, Total};
-use wire::message::{CacheSetPolicy, ClusterConfigure, OnFull, QueuePush};
+use wire::message::{
+    CacheSetPolicy, ClusterConfigure, OnFull, QueueConfigure, QueuePush, QueueQuota, QueueSend,
+    QueueSubscribe,
+};
+use wire::queues::subscription::Address;
+use wire::queues::{self, Draft, PolicyAction, Quota, Row, Subscription, SubscriptionAction};
 
 const MIB: u64 = 1 << 20;
 
@@ -89,6 +94,50 @@ impl Site {
         self.ask(self.group_of(queue), QueuePush::KIND, &|b| push.encode(b))
     }
 
+    /// Creates a topic with one partition.
+    fn create_topic(&mut self, name: &str, policy: queues::Policy) {
+        let policy = &queues::Policy { partitions: 1, settled: 1, ..policy }.to_bytes();
+        let call = self.call();
+        let how = PolicyAction::Set;
+        let request =
+            QueueConfigure { call, version: 0, partition: 0, how, name: name.as_bytes(), policy };
+        let answer = self.ask(self.group_of(name), QueueConfigure::KIND, &|b| request.encode(b));
+        assert_eq!(answer.code, None);
+    }
+
+    fn subscribe(
+        &mut self,
+        (topic, subscription): (&str, &str),
+        how: SubscriptionAction,
+        settings: Subscription<'_>,
+    ) -> Option<Code> {
+        let address = Address {
+            topic: topic.as_bytes(),
+            subscription: subscription.as_bytes(),
+            partition: 0,
+        };
+        let name = &address.name();
+        let subscription = &settings.to_bytes();
+        let request = QueueSubscribe { call: self.call(), version: 0, how, name, subscription };
+        self.ask(self.group_of(topic), QueueSubscribe::KIND, &|b| request.encode(b)).code
+    }
+
+    /// Creates a topic whose only subscription drops its oldest messages.
+    fn create_dropping_topic(&mut self, topic: &str) {
+        self.create_topic(topic, queues::Policy::DEFAULT);
+        let dropping = Subscription { drops_oldest: true, ..Subscription::DEFAULT };
+        assert_eq!(self.subscribe((topic, "stalled"), SubscriptionAction::Set, dropping), None);
+        let deleted =
+            self.subscribe((topic, "default"), SubscriptionAction::Delete, Subscription::DEFAULT);
+        assert_eq!(deleted, None);
+    }
+
+    fn send(&mut self, topic: &str, count: usize) -> Option<Code> {
+        let drafts = &Draft::of(b"x").to_bytes().repeat(count);
+        let send = QueueSend { call: self.call(), version: 0, name: topic.as_bytes(), drafts };
+        self.ask(self.group_of(topic), QueueSend::KIND, &|b| send.encode(b)).code
+    }
+
     fn put(&mut self, key: &str) -> Option<Code> {
         let sequence = self.call().sequence;
         let put = put_of(SESSION, sequence, key.as_bytes(), &[0; 30_000]);
@@ -140,6 +189,66 @@ fn a_total_counts_the_messages_that_precede_it_and_ends_when_it_is_removed() {
 
     assert_eq!(site.limit("shop", Measure::QueueMessages, 0), None);
     assert_eq!(site.push("shop/old").code, None);
+}
+
+#[test]
+fn a_subscription_that_drops_messages_gives_way_to_every_queue_under_its_total() {
+    for shards in [1, 6] {
+        let mut site = Site::new(Cluster::new(1, 1, shards));
+        assert_eq!(site.limit("shop", Measure::QueueMessages, 200), None);
+        site.create_dropping_topic("shop/events");
+        (0..300).for_each(|_| assert_eq!(site.send("shop/events", 1), None));
+
+        for number in 0..200 {
+            assert_eq!(site.push(&format!("shop/{}", number % 10)).code, None, "push {number}");
+            let used = site.used("shop", Measure::QueueMessages);
+            assert!((190..=200).contains(&used), "{used} messages are left");
+        }
+        assert_eq!(site.push("shop/0").code, Some(Code::NamespaceFull));
+    }
+}
+
+#[test]
+fn a_subscription_that_drops_messages_gives_way_to_every_queue_under_its_quota() {
+    let mut site = Site::new(Cluster::new(1, 1, 1));
+    site.create_dropping_topic("shop/events");
+    let quota = &Quota { messages_max: 10, ..Quota::NONE }.to_bytes();
+    let request = QueueQuota { call: site.call(), namespace: b"shop", quota };
+    assert_eq!(site.ask(GroupId::of_shard(0), QueueQuota::KIND, &|b| request.encode(b)).code, None);
+
+    (0..20).for_each(|_| assert_eq!(site.send("shop/events", 1), None));
+    (0..10).for_each(|_| assert_eq!(site.push("shop/jobs").code, None));
+    assert_eq!(site.push("shop/jobs").code, Some(Code::NamespaceFull));
+}
+
+#[test]
+fn the_wait_for_a_backfill_borrows_its_room_or_is_refused() {
+    let mut site = Site::new(Cluster::adjusted(1, 1, 8, |_, it| it.queue_budget.rows_bytes = MIB));
+    site.create_topic("orders", queues::Policy::DEFAULT);
+    (0..60).for_each(|_| assert_eq!(site.send("orders", 100), None));
+
+    // The topic and each subscription need 28 % of the memory.
+    let from_retained = Subscription { from_retained: true, ..Subscription::DEFAULT };
+    let codes = ["a", "b", "c"].map(|name| {
+        assert_eq!(site.subscribe(("orders", name), SubscriptionAction::Set, from_retained), None);
+        let code = site.subscribe(("orders", name), SubscriptionAction::Await, from_retained);
+        site.run(1_000);
+        code
+    });
+    assert!(codes[0].is_none() && codes[2] == Some(Code::QueueMemory), "{codes:?}");
+    assert_eq!(site.send("orders", 100), None);
+}
+
+#[test]
+fn totals_that_were_removed_leave_room_for_policies_and_for_every_redis_database() {
+    let mut site = Site::new(Cluster::with_cache(1, 1, 1, MIB));
+    for number in 0..5 {
+        assert_eq!(site.limit(&format!("old{number}"), Measure::CacheBytes, MIB / 2), None);
+        assert_eq!(site.limit(&format!("old{number}"), Measure::CacheBytes, 0), None);
+    }
+
+    (0..crate::limits::NAMESPACES_MAX).for_each(|it| site.forbid_eviction(&format!("new{it}")));
+    (0..16).for_each(|database| site.forbid_eviction(&format!("redis{database}")));
 }
 
 #[test]

@@ -5,12 +5,14 @@
 
 use super::{COMMON_PART, Namespace};
 use crate::budget::accounts::{Balance, UNLIMITED};
-use crate::limits::NAMESPACE_ROWS_MAX;
+use crate::limits::SHARE_SLOTS_MAX;
 use crate::machine::Outcome;
 use crate::machine::cache::{COMMON, Cache, ENTRY_OVERHEAD_BYTES};
+use crate::machine::collections::table::Row as _;
 use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
+use wire::cache::namespaces::EvictionPolicy;
 use wire::cache::redis;
 use wire::{Code, name};
 
@@ -34,7 +36,7 @@ impl Cache {
         let pool = &self.pools[namespace.pool];
         let cap = if self.is_absent(&namespace.name) { 0 } else { pool.cap };
         let allowance = namespace.allowance;
-        Balance { allowance, used: pool.bytes, incoming: 0, cap, evicts: pool.evicts }
+        Balance { allowance, used: pool.bytes, incoming: 0, droppable: 0, cap, evicts: pool.evicts }
     }
 
     /// Sets or removes a namespace's allowance. It rises only as far as the shard's limit covers
@@ -46,7 +48,7 @@ impl Cache {
         allowance: Option<u64>,
     ) {
         let has_row_or_room =
-            self.namespaces.find(name).is_some() || self.namespaces.len() < NAMESPACE_ROWS_MAX;
+            self.namespaces.find(name).is_some() || redis::is_database(name) || self.has_free_row();
         if self.balance(name).is_none() && allowance.is_some() && has_row_or_room {
             self.add_pool(registry, name);
         }
@@ -89,6 +91,29 @@ impl Cache {
                 !pool.evicts && pool.reserved.is_none_or(|reserved| reserved < pool.bytes_max)
             }
         }
+    }
+
+    /// The bytes that a namespace would newly claim with this eviction policy, for the keys that it
+    /// has. Those in the common pool are estimated from a sample.
+    pub(in crate::machine) fn bytes_pinned_by(
+        &self,
+        name: &[u8],
+        eviction: Option<EvictionPolicy>,
+    ) -> u64 {
+        if !self.begins_pinning(name, eviction) {
+            return 0;
+        }
+
+        let stride = self.entries.slots().div_ceil(SHARE_SLOTS_MAX).max(1);
+        let slots = (0..self.entries.slots()).step_by(stride as usize);
+        let sample = slots.filter_map(|slot| self.entries.get(slot));
+        let own =
+            sample.filter(|it| usize::from(it.pool) == COMMON && name::namespace(it.key()) == name);
+        let common = own.map(|it| it.cost()).sum::<u64>() * u64::from(stride);
+
+        let pool = self.own_pool(name);
+        let unclaimed = pool.map_or(0, |it| it.bytes.saturating_sub(it.claim(0)));
+        common.min(self.pools[COMMON].bytes) + unclaimed
     }
 
     /// The bytes that are reserved or cannot be evicted, in the namespaces in which a tenant with

@@ -17,8 +17,8 @@ pub(super) mod subscriptions;
 use self::dead_letters::DeadLetters;
 #[cfg(any(test, feature = "simulator"))]
 pub use self::subscriptions::BackfillCopy;
-pub use self::subscriptions::BackfillTurn;
 use self::subscriptions::Subscriber;
+pub use self::subscriptions::{BackfillDemand, BackfillTurn, Droppable, Unit};
 use super::NO_POLICY;
 use super::delivery::DeliveryResult;
 use super::{Queue, Queues};

@@ -1,20 +1,23 @@
 //! Frees room before a write is refused: expired data goes, and subscriptions that drop their
 //! oldest messages give way.
 //!
-//! The largest such subscription of a tenant gives way if that lets the tenant's write pass. The
-//! largest of the shard does while the queues are nearly full, here and in the cluster, and such
-//! subscriptions hold more than is free. A loan to another shard lowers the limit, so they give way
-//! to its queues too.
+//! Under each limit, the largest such subscription drops what is needed and a little more:
+//!
+//! - At a tenant's share, and at a namespace's quota, if that makes room.
+//! - At a namespace's total, once the meta shard's leader has chosen this shard.
+//! - While the queues are nearly full, here and in the cluster, and such subscriptions hold more than
+//!   is free. A loan to another shard lowers the limit, so they give way to its queues too.
 
 use super::Admission;
-use super::limits::Limit;
+use super::limits::{Allowed, Limit};
 use super::requests::incoming;
 use super::tenants::queue_use;
+use crate::budget::accounts::{Balance, SPARE_PART, excess};
 use crate::budget::{CACHE, Demand, PerResource, RESOURCES};
 use crate::entry::kind;
 use crate::ids::Index;
 use crate::limits::{QUEUE_SHARE_OF_FREE, SHARE_SLOTS_MAX};
-use crate::machine::{Machine, Phase, QueueCount};
+use crate::machine::{Droppable, Machine, Phase, QueueCount};
 use crate::shard::leader::base::Context;
 use crate::shard::step::Step;
 use crate::time::{Duration, Time};
@@ -58,55 +61,84 @@ impl Admission {
         // A steady load returns to the same use before each drop.
         dropping.before_drop.take_if(|(used, _)| *used != queue_use(machine));
 
-        // During a split, the use includes the other half's queues.
-        let may_drop = machine.rules().full_dropping && machine.phase() == Phase::Serving;
-        if !may_drop || step.now < dropping.stalled_until {
+        if !dropping.may_drop(machine, step.now) {
             return false;
         }
 
         let wanted = Vec::from_iter(wanted);
-        let of_tenant = self.tenants.take_partition_to_drop(machine, step, &wanted);
+        let of_owner = self.tenants.take_excess(machine, step, &wanted).or_else(|| {
+            let quota = |at| wanted.iter().find(|(limit, _)| *limit == Limit::Quota(at));
+            let mut accounts = self.allowed.iter_mut().enumerate();
+            accounts.find_map(|(at, it)| it.take_excess(machine, quota(at).map_or(0, |it| it.1)))
+        });
         let incoming = incoming(machine, &wanted);
         let demands = machine.demands(incoming);
 
-        // The free room of each resource that is nearly full, unless a loan can change that.
-        let free = RESOURCES.map(|resource| {
+        // The demand for each resource that is nearly full, unless a loan can change that.
+        let crowded = RESOURCES.map(|resource| {
             let Demand { floor, limit, .. } = demands[resource];
             if resource == CACHE || !is_nearly_full(floor, limit) {
                 return None;
             }
             let whole = self.tenants.fill(machine, step, resource)?.whole;
             let is_crowded = is_nearly_full(whole.used + incoming[resource], whole.capacity);
-            is_crowded.then_some(limit.saturating_sub(floor))
+            is_crowded.then_some(demands[resource])
         });
 
-        let chosen = of_tenant.or_else(|| dropping.choose(machine, step.now, free));
-        let Some((name, droppable)) = chosen else { return dropping.may_find_more() };
+        let chosen = of_owner.or_else(|| dropping.choose(machine, step.now, crowded));
+        let Some((droppable, excess)) = chosen else { return dropping.may_find_more() };
 
-        let before = (queue_use(machine), droppable);
+        let before = (queue_use(machine), droppable.amount);
         if dropping.before_drop.replace(before) == Some(before) {
             dropping.before_drop = None;
             dropping.stalled_until = step.now + STALLED_PAUSE;
             return false;
         }
 
-        let name = name.to_vec();
-        dropping.proposed = cx.propose_own(step, kind::GIVE_WAY, &name);
+        let entry = machine.give_way_entry(droppable, excess);
+        dropping.proposed = cx.propose_own(step, kind::GIVE_WAY, &entry);
         self.attend_after =
             dropping.proposed.map_or(self.attend_after, |it| it.min(self.attend_after));
         true
     }
 }
 
+impl Allowed {
+    /// Returns the messages that must give way at the account's total, or at its quota so that
+    /// `incoming` fits, and the amount to drop.
+    fn take_excess<'a>(
+        &mut self,
+        machine: &'a Machine,
+        incoming: u64,
+    ) -> Option<(Droppable<'a>, u64)> {
+        let Balance { used, cap, .. } = self.balance(machine)?;
+        let above_ceiling = self.ceiling.take().filter(|it| *it < used).map(|it| used - it);
+        let at_quota = |droppable| excess(cap, used, incoming, droppable);
+
+        // The subscriptions are visited only if a limit is reached.
+        above_ceiling.or(at_quota(used))?;
+        let droppable = machine.droppable_in(&self.account)?;
+        Some((droppable, above_ceiling.max(at_quota(droppable.amount))?))
+    }
+}
+
 impl Dropping {
-    /// Continues the count if a resource has little `free` room. Once it is complete, returns the
-    /// partition that must give way, and the bytes that can be dropped.
+    /// False during a split, when the use includes the other half's queues, and for a while after a
+    /// subscription has dropped nothing.
+    pub fn may_drop(&self, machine: &Machine, now: Time) -> bool {
+        let is_serving = machine.phase() == Phase::Serving;
+        machine.rules().full_dropping && is_serving && now >= self.stalled_until
+    }
+
+    /// Continues the count if a resource is `crowded`. Once it is complete, returns the messages that
+    /// must give way, and the amount to drop.
     fn choose<'a>(
         &mut self,
         machine: &'a Machine,
         now: Time,
-        free: PerResource<Option<u64>>,
-    ) -> Option<(&'a [u8], u64)> {
+        crowded: PerResource<Option<Demand>>,
+    ) -> Option<(Droppable<'a>, u64)> {
+        let free = crowded.map(|it| it.map(|it| it.limit.saturating_sub(it.floor)));
         let holds_too_much = |droppable: &PerResource<u64>| {
             RESOURCES.into_iter().find(|it| free[*it].is_some_and(|free| droppable[*it] > free))
         };
@@ -130,7 +162,13 @@ impl Dropping {
         self.count_at = now + PAUSE_PER_STEP * (1 + count.slots / SHARE_SLOTS_MAX);
 
         let resource = holds_too_much(&count.droppable)?;
-        Some((machine.most_droppable(&count, resource, None)?, count.droppable[resource]))
+        let droppable = machine.droppable(&count, resource, None)?;
+        let Demand { floor, limit, .. } = crowded[resource]?;
+
+        // It is enough if the queues are no longer nearly full, or if as much is free as is left.
+        let above_threshold = floor.saturating_sub(nearly_full_at(limit));
+        let above_free = (droppable.amount - free[resource]?) / 2;
+        Some((droppable, above_threshold.min(above_free) + limit / SPARE_PART))
     }
 
     /// True while a large shard is counted, and has been seen to hold messages that can be dropped.
@@ -145,4 +183,9 @@ impl Dropping {
 pub fn is_nearly_full(used: u64, limit: u64) -> bool {
     let free = limit.saturating_sub(used);
     2 * used / QUEUE_SHARE_OF_FREE >= free
+}
+
+/// The use from which [`is_nearly_full`] holds.
+fn nearly_full_at(limit: u64) -> u64 {
+    limit / (QUEUE_SHARE_OF_FREE + 2) * QUEUE_SHARE_OF_FREE
 }

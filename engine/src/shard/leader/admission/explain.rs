@@ -30,15 +30,11 @@ const CALLS_MAX: usize = 1024;
 const SEARCH_EVERY: Duration = Duration::from_secs(1);
 /// The length at which a name is cut, so that the remedy still fits an error's text.
 const NAME_BYTES_SHOWN: usize = 48;
-/// The permissions with which a caller may know of a queue or namespace.
-const VERBS_THAT_SEE: Verbs = Verbs::of(&[
-    Verb::QueuePush,
-    Verb::QueuePop,
-    Verb::QueueManage,
-    Verb::CacheRead,
-    Verb::CacheWrite,
-    Verb::CacheManage,
-]);
+/// The permissions with which a caller may know of a queue, and of a namespace.
+const VERBS_THAT_SEE_QUEUES: Verbs =
+    Verbs::of(&[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage]);
+const VERBS_THAT_SEE_KEYS: Verbs =
+    Verbs::of(&[Verb::CacheRead, Verb::CacheWrite, Verb::CacheManage]);
 
 /// The leader's knowledge of why writes may be refused.
 #[derive(Default)]
@@ -86,11 +82,11 @@ impl Explanations {
         }
 
         let Some(name) = self.largest[resource].as_deref() else { return String::new() };
-        let (kind, scope) = match resource {
-            CACHE => ("namespace", Scope::Namespace(name)),
-            _ => ("queue", Scope::Name(name)),
+        let (kind, verbs, scope) = match resource {
+            CACHE => ("namespace", VERBS_THAT_SEE_KEYS, Scope::Namespace(name)),
+            _ => ("queue", VERBS_THAT_SEE_QUEUES, Scope::Name(name)),
         };
-        if rights.meets(Need { verbs: VERBS_THAT_SEE, scope }) {
+        if rights.meets(Need { verbs, scope }) {
             format!(" In this shard, {kind} {} uses the most.", quoted(name))
         } else {
             format!(" In this shard, another principal's {kind} uses the most.")
@@ -116,6 +112,14 @@ impl Admission {
         }
 
         let resource = match (code, lacking) {
+            (Code::QueueMemory, Some(Limit::Backfill)) => {
+                let fill = self.tenants.fill(machine, step, QUEUE_MEMORY)?.whole;
+                return Some(format!(
+                    "the memory for queues has no room for this subscription's copies of the topic's messages: {} of {} are used. Use a filter, purge retained messages, or raise --queue-memory on every node",
+                    size(fill.used),
+                    size(fill.capacity)
+                ));
+            }
             (Code::QueueMemory, _) => QUEUE_MEMORY,
             (Code::QueueDisk, _) => QUEUE_DISK,
             (Code::NamespaceFull | Code::StateFull, Some(Limit::Total(at))) => {

@@ -10,7 +10,9 @@ use crate::shard::leader::base::stage::Proposal;
 use crate::shard::replica::Replica;
 use crate::shard::step::Step;
 use wire::auth::PrincipalId;
-use wire::command::Command;
+use wire::cluster::Measure;
+use wire::command::{Command, Op, QueueOp};
+use wire::queues::SubscriptionAction;
 
 /// The assumed growth of the cache for each byte of a write that adds keys which cannot be evicted.
 const PINNED_PER_BYTE: u64 = 2;
@@ -27,18 +29,36 @@ pub(super) enum Limit {
     Shard(usize),
     /// The shard's limit on the cache, for a namespace's new budget.
     Reservation,
-    /// The allowance at this position of [`Admission::allowed`].
+    /// The shard's limit on the memory for queues, for its backfills.
+    Backfill,
+    /// The quota of the account at this position of [`Admission::allowed`].
+    Quota(usize),
+    /// The allowance of the account at this position.
     Total(usize),
     /// A tenant's share of a resource.
     Share(PrincipalId, usize),
 }
 
-/// The leader's state for one of the shard's allowances.
+impl Limit {
+    /// True if a loan may raise the limit. A shard that is alone has all the room there is, once the
+    /// totals have reached it.
+    pub fn may_rise(self, step: &Step<'_>) -> bool {
+        match self {
+            Limit::Quota(_) => false,
+            Limit::Total(_) => true,
+            _ => step.shared.layout.count() > 1,
+        }
+    }
+}
+
+/// The leader's state for one of the shard's limited accounts.
 pub(super) struct Allowed {
     pub account: Account,
     pub unapplied: Unapplied,
     /// The namespace's use at the last report.
     pub reported: u64,
+    /// The use to which subscriptions should lower the account, because its total is reached.
+    pub ceiling: Option<u64>,
 }
 
 impl Allowed {
@@ -67,6 +87,7 @@ impl Admission {
         self.claim(Limit::Shard(QUEUE_MEMORY), pushed);
         self.claim(Limit::Shard(QUEUE_DISK), pushed);
         self.claim(Limit::Reservation, reserved);
+        self.claim(Limit::Backfill, awaits_subscription(command).into());
 
         if !self.allowed.is_empty() {
             machine.namespace_growth(command, bytes, &mut |namespace, measure, amount| {
@@ -75,6 +96,9 @@ impl Admission {
                 });
                 if let Ok(at) = found {
                     self.claim(Limit::Total(at), amount);
+                    if measure != Measure::CacheBytes {
+                        self.claim(Limit::Quota(at), amount);
+                    }
                 }
             });
         }
@@ -86,7 +110,8 @@ impl Admission {
 
             // Only a log entry of this level can keep a write from claiming more of the cache.
             if machine.rules().totals {
-                self.claim(Limit::Share(principal, CACHE), cache_covering(pinned) + reserved);
+                let of_policy = reserved.max(machine.newly_pinned(command));
+                self.claim(Limit::Share(principal, CACHE), cache_covering(pinned) + of_policy);
             }
             machine.growth(principal, command, &mut |table, amount| match table {
                 SharedTable::QueueMemory => {
@@ -115,7 +140,9 @@ impl Admission {
                     self.tenants.charge(replica, principal, resource, amount)
                 }
                 // The log itself shows what is unapplied.
-                Limit::Shard(_) | Limit::Reservation => {}
+                Limit::Shard(_) | Limit::Reservation | Limit::Backfill => {}
+                // Its total has the same claim.
+                Limit::Quota(_) => {}
             }
         }
     }
@@ -127,8 +154,8 @@ impl Admission {
             _ if !self.is_additive(replica, limit) => 0,
             Limit::Shard(CACHE) => PINNED_PER_BYTE * log_bytes,
             Limit::Shard(_) => log_bytes,
-            Limit::Reservation => 0,
-            Limit::Total(at) => self.allowed[at].unapplied.get(replica),
+            Limit::Reservation | Limit::Backfill => 0,
+            Limit::Total(at) | Limit::Quota(at) => self.allowed[at].unapplied.get(replica),
             Limit::Share(principal, resource) => {
                 self.tenants.unapplied(replica, principal, resource)
             }
@@ -166,6 +193,13 @@ impl Admission {
                 let needed = machine.pinned()[CACHE] + amount + ROUNDING_BYTES;
                 needed > lowest(CACHE, machine.cache_limit())
             }
+            Limit::Backfill => {
+                let (_, room) = machine.queue_room();
+                machine.backfill_demand().limit > lowest(QUEUE_MEMORY, room.rows_bytes)
+            }
+            Limit::Quota(at) => {
+                self.allowed[at].balance(machine).is_some_and(|it| it.used + amount > it.cap)
+            }
             Limit::Total(at) => {
                 let allowed = &self.allowed[at];
                 let Some(balance) = allowed.balance(machine) else { return false };
@@ -182,24 +216,24 @@ impl Admission {
         }
     }
 
-    /// Keeps `allowed` equal to the shard's allowances.
+    /// Keeps `allowed` equal to the shard's limited accounts.
     pub(super) fn follow_allowances(&mut self, machine: &Machine) {
         if !self.requests.has_new_limits(machine) {
             return;
         }
 
-        let balances = machine.balances();
-        let accounts = balances.iter().filter(|(_, it)| it.allowance.is_some()).map(|(it, _)| it);
-        if accounts.clone().eq(self.allowed.iter().map(|it| &it.account)) {
+        let accounts = machine.limited_accounts();
+        if accounts.iter().eq(self.allowed.iter().map(|it| &it.account)) {
             return;
         }
 
         // Positions in `allowed` change, so whatever names one is forgotten.
-        self.requests.forget_totals();
+        self.requests.forget_accounts();
         self.explanations.forget();
-        self.allowed = accounts
-            .map(|it| Allowed { account: it.clone(), unapplied: Unapplied::default(), reported: 0 })
-            .collect();
+        let unapplied = Unapplied::default();
+        let allowed = |account| Allowed { account, unapplied, reported: 0, ceiling: None };
+        self.allowed = accounts.into_iter().map(allowed).collect();
+        self.credit = 0;
     }
 }
 
@@ -209,6 +243,11 @@ pub(super) fn bounded(machine: &Machine, mut incoming: PerResource<u64>) -> PerR
     incoming[QUEUE_MEMORY] =
         incoming[QUEUE_MEMORY].min(limits.rows_bytes.div_ceil(ROWS_PART).max(1));
     incoming
+}
+
+/// True if the command waits for a change of a subscription, which may have begun a backfill.
+fn awaits_subscription(command: &Command<'_>) -> bool {
+    matches!(&command.op, Op::Queue(QueueOp::Subscribe(it)) if it.how == SubscriptionAction::Await)
 }
 
 /// True if the command, or a write of its batch, adds messages.

@@ -1,7 +1,7 @@
 //! The leader's one decision on room: whether a write is proposed, waits, or is refused.
 //!
 //! A write must fit three kinds of [`Limit`]: the shard's part of each resource, the shard's part
-//! of its namespace's totals, and its tenant's share of the cluster. If one lacks room:
+//! of its namespace's quota and totals, and its tenant's share of the cluster. If one lacks room:
 //!
 //! 1. The shard finishes removing expired data, and asks the meta shard's leader for a loan
 //!    ([`requests`]). That leader takes the room from unused limits, and then from keys that can be
@@ -41,7 +41,7 @@ use explain::Explanations;
 use limits::{Allowed, Limit};
 use requests::Requests;
 use tenants::Tenants;
-use wire::command::{CacheOp, Command, Op};
+use wire::command::{CacheOp, Command, Op, QueueOp};
 
 /// The largest credit, in bytes of requests.
 const CREDIT_BYTES_MAX: u64 = 64 << 10;
@@ -66,7 +66,7 @@ pub struct Admission {
     pub wake_at: Time,
     pressure: Pressure,
     requests: Requests,
-    /// The shard's allowances.
+    /// The shard's accounts that have an allowance, or a quota at which subscriptions give way.
     allowed: Vec<Allowed>,
     tenants: Tenants,
     dropping: Dropping,
@@ -123,9 +123,8 @@ impl Admission {
         proposal: &Proposal<'_>,
         command: &Command<'_>,
     ) -> Verdict {
-        // A budget claims far more than its request's size.
         self.credit -= proposal.body.len() as i64;
-        if self.credit >= 0 && !matches!(command.op, Op::Cache(CacheOp::Configure(_))) {
+        if self.credit >= 0 && !changes_limits(command) {
             return Verdict::Admitted;
         }
         self.inspect(cx, step, proposal, command)
@@ -204,13 +203,9 @@ impl Admission {
 
         let wanted = lacking.iter().map(|(limit, amount, more)| (*limit, amount + more));
         let is_freeing = self.free_room(cx, step, wanted);
-        let has_lenders = step.shared.layout.count() > 1;
 
-        // A shard that is alone has all the room there is, once the totals have reached it.
-        let may_get_more = |limit: Limit| {
-            let may_borrow = has_lenders || matches!(limit, Limit::Total(_));
-            may_borrow && !self.requests.is_denied(step.now, limit)
-        };
+        let may_get_more =
+            |limit: Limit| limit.may_rise(step) && !self.requests.is_denied(step.now, limit);
         let awaits_room = is_freeing || lacking.iter().any(|(limit, ..)| may_get_more(*limit));
 
         // The request has the denied limits too. A grant for one limit ends all denials, so
@@ -302,7 +297,7 @@ impl Admission {
         }
 
         // A new policy can change the demand, so the write after it reviews that again.
-        let changes_policy = matches!(command.op, Op::Cache(CacheOp::Configure(_)));
+        let changes_policy = changes_limits(command);
         self.until_review -= request_bytes as i64;
         if self.until_review >= 0 && !changes_policy {
             return;
@@ -320,4 +315,13 @@ impl Admission {
             self.credit = core::mem::take(&mut self.until_review);
         }
     }
+}
+
+/// True if a command may claim far more than its request's size, or change what others may claim.
+#[inline]
+fn changes_limits(command: &Command<'_>) -> bool {
+    matches!(
+        command.op,
+        Op::Cache(CacheOp::Configure(_)) | Op::Queue(QueueOp::Subscribe(_) | QueueOp::Quota(_))
+    )
 }

@@ -8,10 +8,10 @@
 use super::limits::{Limit, ROUNDING_BYTES, bounded};
 use super::{Admission, NEVER};
 use crate::budget::accounts::Statement;
-use crate::budget::{CACHE, Demand, Grant, PerResource};
+use crate::budget::{CACHE, Demand, Grant, PerResource, QUEUE_MEMORY};
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};
-use crate::machine::Machine;
+use crate::machine::{BackfillDemand, Machine};
 use crate::shard::leader::base::Context;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
@@ -146,13 +146,13 @@ impl Requests {
 
     /// Returns true once for each change of the shard's limits.
     pub fn has_new_limits(&mut self, machine: &Machine) -> bool {
-        self.seen_version.replace(machine.budget_version()) != self.seen_version
+        self.seen_version.replace(machine.accounts_version()) != self.seen_version
     }
 
-    pub fn forget_totals(&mut self) {
+    pub fn forget_accounts(&mut self) {
         self.denied.clear();
         if let Some(request) = &mut self.open {
-            request.wanted.retain(|limit, _| !matches!(limit, Limit::Total(_)));
+            request.wanted.retain(|limit, _| !matches!(limit, Limit::Total(_) | Limit::Quota(_)));
         }
     }
 
@@ -220,9 +220,15 @@ impl Admission {
         details.is_freeing = is_freeing;
         details.tenants = self.tenants.report(machine, step.now, &wanted);
 
+        let may_drop = self.dropping.may_drop(machine, step.now);
         for allowed in &mut self.allowed {
             allowed.reported = allowed.balance(machine).map_or(0, |it| it.used);
+            if let Some(balance) = details.balances.get_mut(&allowed.account) {
+                let droppable = machine.droppable_in(&allowed.account).filter(|_| may_drop);
+                balance.droppable = droppable.map_or(0, |it| it.amount);
+            }
         }
+        self.reserve_for_backfills(machine, step, &mut report.demands[QUEUE_MEMORY]);
         for (limit, amount) in wanted {
             match limit {
                 Limit::Reservation => {
@@ -233,9 +239,9 @@ impl Admission {
                 }
                 Limit::Total(at) => {
                     let balance = details.balances.get_mut(&self.allowed[at].account);
-                    balance.expect("the shard has its allowances").incoming = amount;
+                    balance.into_iter().for_each(|it| it.incoming = amount);
                 }
-                Limit::Shard(_) | Limit::Share(..) => {}
+                Limit::Shard(_) | Limit::Backfill | Limit::Quota(_) | Limit::Share(..) => {}
             }
         }
         self.requests.reported = report.demands;
@@ -247,6 +253,21 @@ impl Admission {
         }
         let message = BudgetReport { group: cx.replica.group.0, report: &bytes };
         step.shared.envelopes.put(GroupId::META, BudgetReport::KIND, |b| message.encode(b));
+    }
+
+    /// Adds the backfills to the shard's `demand` for the queues' memory. Room that they have is not
+    /// lent. If the cluster has too little for them, they ask for none, and so take none from writes.
+    fn reserve_for_backfills(&self, machine: &Machine, step: &Step<'_>, demand: &mut Demand) {
+        let BackfillDemand { bytes, limit } = machine.backfill_demand();
+        let Some(fill) = self.tenants.fill(machine, step, QUEUE_MEMORY) else { return };
+
+        if limit <= demand.limit {
+            demand.floor += bytes;
+        } else if limit > fill.whole.capacity.saturating_sub(fill.used_elsewhere) {
+            return;
+        }
+        demand.need = demand.need.max(limit).max(demand.floor);
+        demand.want = demand.want.max(demand.need);
     }
 
     /// Reports early if the shard should borrow before writes must wait or keys are evicted, or if
@@ -313,6 +334,9 @@ impl Admission {
 
         self.tenants.on_statement(step.now, &statement, policy);
         self.tenant_credit = 0;
+        for allowed in &mut self.allowed {
+            allowed.ceiling = statement.ceilings.get(&allowed.account).copied();
+        }
         self.requests.is_report_due |= statement.wants_report;
 
         if self.requests.open.is_some() && statement.denied == self.requests.number {
@@ -334,10 +358,8 @@ impl Admission {
         lacking.retain(|(limit, amount)| self.lacks(cx.replica, step, *limit, *amount));
 
         let is_freeing = self.free_room(cx, step, lacking.iter().copied());
-        let may_borrow = |(limit, _): &(Limit, u64)| {
-            step.shared.layout.count() > 1 || matches!(limit, Limit::Total(_))
-        };
-        let is_over = lacking.is_empty() || (!is_freeing && !lacking.iter().any(may_borrow));
+        let may_borrow = lacking.iter().any(|(limit, _)| limit.may_rise(step));
+        let is_over = lacking.is_empty() || (!is_freeing && !may_borrow);
         if is_over && self.requests.open.is_some() {
             // The last report has the waiting writes, which may never be applied.
             self.requests.close();

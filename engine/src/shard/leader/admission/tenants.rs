@@ -12,10 +12,10 @@
 
 use super::limits::Limit;
 use super::unapplied::Unapplied;
-use crate::budget::accounts::{Statement, TenantUse};
+use crate::budget::accounts::{SPARE_PART, Statement, TenantUse};
 use crate::budget::{CACHE, PerResource, QUEUE_DISK, QUEUE_MEMORY, RESOURCES};
 use crate::limits::SHARE_SLOTS_MAX;
-use crate::machine::{Machine, QueueCount};
+use crate::machine::{Droppable, Machine, QueueCount};
 use crate::shard::replica::Replica;
 use crate::shard::step::Step;
 use crate::share::Fill;
@@ -263,29 +263,30 @@ impl Tenants {
         uses.collect()
     }
 
-    /// Returns a subscription's partition whose messages keep its tenant from a write, here or in
-    /// another shard. Each count yields one at most.
-    pub fn take_partition_to_drop<'a>(
+    /// Returns the messages that keep their tenant from a write, here or in another shard, and the
+    /// amount to drop. Each count yields one at most.
+    pub fn take_excess<'a>(
         &mut self,
         machine: &'a Machine,
         step: &Step<'_>,
         wanted: &[(Limit, u64)],
-    ) -> Option<(&'a [u8], u64)> {
+    ) -> Option<(Droppable<'a>, u64)> {
         for resource in [QUEUE_MEMORY, QUEUE_DISK] {
             let fill = self.fill(machine, step, resource)?;
             for (&principal, tenant) in &mut self.tenants {
                 let Some((count, _)) = tenant.counted else { continue };
                 let elsewhere = tenant.elsewhere.map_or(0, |it| it.lacking[resource]);
                 let amount = lacking_of(wanted, principal, resource).max(elsewhere);
-                let droppable = count.droppable[resource];
 
                 let room_after = |freed| tenant.room(machine, resource, fill, freed);
                 let helps =
-                    droppable > 0 && room_after(0) < amount && amount <= room_after(droppable);
-                let name = machine.most_droppable(&count, resource, Some(&tenant.rights));
-                if let Some(name) = name.filter(|_| helps) {
+                    |it: &Droppable<'_>| room_after(0) < amount && amount <= room_after(it.amount);
+                let droppable = machine.droppable(&count, resource, Some(&tenant.rights));
+                if let Some(droppable) = droppable.filter(helps) {
+                    let spare = fill.whole.capacity / SPARE_PART;
+                    let excess = droppable.amount + amount - room_after(droppable.amount);
                     tenant.counted.iter_mut().for_each(|(it, _)| it.droppable = [0; 3]);
-                    return Some((name, droppable));
+                    return Some((droppable, excess + spare));
                 }
             }
         }

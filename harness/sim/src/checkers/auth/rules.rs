@@ -184,6 +184,8 @@ impl<'p> Subject<'p> {
             _ if request.facts().kind() == UsageList::KIND => self.may(ANY_QUEUE, name),
             _ if request.facts().reads => self.may(verbs_of(request), name),
             Family::Lock => self.may(ANY_LOCK, name),
+            // A refusal for lack of room names the largest queue.
+            Family::Queue => self.may(ANY_QUEUE, name),
             _ => false,
         }
     }

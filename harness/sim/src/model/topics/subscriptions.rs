@@ -131,12 +131,6 @@ impl Partition {
         self.subscriber.as_ref().is_some_and(|it| it.is_temporary)
     }
 
-    /// True for a subscription that drops messages when its namespace's quota is reached.
-    fn gives_way_at_quota(&self) -> bool {
-        let has_quota = self.quota < u64::MAX && !self.is_temporary();
-        self.level >= Level::TOTALS && self.drops_oldest() && has_quota
-    }
-
     /// The most live messages. A temporary subscription holds at most its namespace's whole quota.
     pub fn messages_max(&self) -> u64 {
         self.policy.messages_max.min(if self.is_temporary() { self.quota } else { u64::MAX })
@@ -304,17 +298,13 @@ impl<'a> Step<'a> {
 
 impl TopicModel {
     /// Notes for each partition whether its topic is beyond its share, before a log entry's request
-    /// is applied. A partition that the entry tells to give way counts as such. So does a topic
-    /// with a subscription that may have to give way at its namespace's quota.
+    /// is applied. A partition that the entry tells to give way counts as such.
     pub(super) fn note_crowding(&mut self, entry: &Entry<'_>) {
-        let under_quota = self.partitions.iter().filter(|(_, it)| it.gives_way_at_quota());
-        let under_quota = BTreeSet::from_iter(under_quota.map(|(place, _)| place.topic()));
+        let ordered = entry.payload.get(4..).filter(|_| entry.header.kind == kind::GIVE_WAY);
 
         for (place, it) in &mut self.partitions {
             let all = [place.topic()].into_iter().chain(place.topic().subscriptions());
-            let gives_way = entry.header.kind == kind::GIVE_WAY && entry.payload == place.name();
-            it.fan.is_crowded = gives_way
-                || under_quota.contains(&place.topic())
+            it.fan.is_crowded = ordered.is_some_and(|name| name == place.name())
                 || Room::is_crowded(&self.shadow, &all.map(Place::name).collect::<Vec<_>>());
             it.fan.is_used = true;
         }
@@ -526,10 +516,14 @@ impl TopicModel {
     ) -> Result<Option<QueueSubscribe<'a>>, String> {
         let Some(request) = step.subscribe else { return Ok(None) };
         let (place, refused) = (Place::of(request.name), step.refused());
+        let subscriber = self.partitions.get(&place).and_then(|it| it.subscriber.as_ref());
+        let is_loading = subscriber.is_some_and(|it| it.backfill.is_some());
         let topic =
             self.partitions.entry(place.topic()).or_insert_with(|| Partition::new(place.topic()));
         if request.how == SubscriptionAction::Await {
-            hold!(refused.is_none_or(|it| it == Code::Busy), "a wait is refused with {refused:?}");
+            let lacks_room = matches!(refused, Some(Code::QueueMemory | Code::NamespaceFull));
+            let is_explained = refused == Some(Code::Busy) || (lacks_room && is_loading);
+            hold!(refused.is_none() || is_explained, "a wait is refused with {refused:?}");
             if refused.is_none() && (topic.version > 0 || topic.is_held) {
                 topic.fan.promised = topic.fan.promised.max(request.version);
                 self.cells.insert(("a subscription", "is awaited".into()));

@@ -200,6 +200,7 @@ impl Queues {
     /// Copies the next few messages from its topic to the subscription in `queue`, if the
     /// subscription is copying any: first the live messages, and then the retained ones.
     pub(super) fn continue_copying(&mut self, registry: &mut SessionRegistry, queue: QueueId) {
+        let must_pause = self.must_pause_backfill(registry, queue);
         for _ in 0..MESSAGES_PER_STEP {
             let &Subscriber { topic, backfill, .. } = self.subscriber(queue);
             let Some(Backfill { source: Some(side), cursor, original_id_max, .. }) =
@@ -213,7 +214,7 @@ impl Queues {
             match next_message.filter(|it| it.id <= original_id_max) {
                 None => self.backfill_mut(queue).finish_source(side),
                 // Without memory for another copy, try again later.
-                Some(_) if self.validate_memory(Some(queue)).is_err() => {
+                Some(_) if must_pause || self.validate_memory(Some(queue)).is_err() => {
                     self.subscriber_mut(queue).work_due =
                         registry.clock() + millis(NO_ROOM_RETRY_MS);
                     return;

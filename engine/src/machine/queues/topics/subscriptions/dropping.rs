@@ -1,21 +1,61 @@
 //! Subscriptions that drop their oldest messages, so that they stop no producer.
 //!
 //! Such a subscription drops messages while it exceeds its own capacity. It also *gives way* when
-//! its topic has reached its share of the shard or its namespace's quota or total, or when the
-//! leader tells it to (`shard/leader/admission/dropping.rs`).
+//! its topic has reached its share of the shard, or when the leader tells it to for any other limit
+//! (`shard/leader/admission/dropping.rs`).
 //!
 //! Its *history* goes first: the retained messages, and then the dead letters that have expired.
 //! Waiting messages follow. Messages in flight and failed dead letters are never dropped.
+//!
+//! ```text
+//! entry:  the number of messages u32 | partition's name
+//! ```
 
-use crate::limits::MESSAGES_SCANNED_MAX;
+use crate::budget::scale;
+use crate::limits::{MESSAGES_SCANNED_MAX, SHARE_SLOTS_MAX};
 use crate::machine::ApplyContext;
 use crate::machine::queues::messages::{MessageState, QueueMessage};
 use crate::machine::queues::{Queue, Queues};
 use crate::machine::sessions::{QueueId, SessionRegistry};
+use alloc::vec::Vec;
+use wire::bytes::{Put, Reader};
+use wire::name;
 use wire::queues::{Event, SubQueue};
 
-/// A subscription that gives way drops one of this many messages at once.
+/// A subscription that gives way to its own topic drops one of this many messages at once.
 const GIVES_ONE_IN: u64 = 8;
+
+/// The unit in which a limit counts messages.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unit {
+    /// Bytes of memory for rows.
+    Memory,
+    /// Bytes of bodies.
+    Bodies,
+    /// Messages.
+    Messages,
+}
+
+/// The messages under one limit that subscriptions can drop.
+#[derive(Clone, Copy, Debug)]
+pub struct Droppable<'a> {
+    /// The unit of `amount`.
+    pub unit: Unit,
+    /// An estimate of the room that they take.
+    pub amount: u64,
+    /// The name of the subscription's partition that has the most of it.
+    pub largest: &'a [u8],
+}
+
+impl Unit {
+    fn size_of(self, row: &Queue) -> u64 {
+        match self {
+            Unit::Memory => row.memory,
+            Unit::Bodies => row.counts.bytes,
+            Unit::Messages => row.counts.messages(),
+        }
+    }
+}
 
 /// Decides whether another message of one sub-queue of a subscription must be dropped.
 type MustDrop = fn(&Queues, QueueId, SubQueue) -> bool;
@@ -60,6 +100,10 @@ impl Queues {
         is_over && droppable > 0
     }
 
+    fn has_droppable_in(&self, queue: QueueId, side: SubQueue) -> bool {
+        self.droppable_in(queue, side) > 0
+    }
+
     /// An upper bound on the messages that may be dropped from one sub-queue of a subscription.
     fn droppable_in(&self, queue: QueueId, side: SubQueue) -> u64 {
         let waiting = self.queues[self.side_of(queue, side)].waiting();
@@ -74,18 +118,60 @@ impl Queues {
     pub(in crate::machine::queues) fn droppable_size(&self, row: &Queue, size: u64) -> u64 {
         let live = row.sub_queue(SubQueue::Live).filter(|it| self.queues[*it].drops_oldest());
         let droppable = live.map_or(0, |queue| self.droppable_in(queue, row.side));
-        crate::budget::scale(size, droppable, row.counts.messages())
+        scale(size, droppable, row.counts.messages())
     }
 
-    /// The subscription of a topic that can free the most of its namespace's quota. Temporary ones
-    /// use none of it.
-    pub(super) fn most_droppable_in_quota(&self, topic: QueueId) -> Option<QueueId> {
-        let droppable = |queue: &QueueId| {
-            let sides = [SubQueue::Kept, SubQueue::Dead, SubQueue::Live];
-            sides.map(|side| self.droppable_in(*queue, side)).iter().sum::<u64>()
+    /// Lists a subscription's partition in `droppers` if it may give way at its namespace's limits,
+    /// and removes it otherwise. A temporary one uses none of them.
+    pub(super) fn update_droppers(&mut self, queue: QueueId) {
+        let subscriber = self.subscriber(queue);
+        let name = &self.queues[queue].name;
+        let key = (name::namespace(name).into(), self.partition(queue).number);
+        let has_changed = if subscriber.gives_way_in_namespace() {
+            self.droppers.insert(key, queue).is_none()
+        } else {
+            self.droppers.remove(&key).is_some()
         };
-        let dropping = self.with_subscriptions(topic).filter(|it| self.queues[*it].drops_oldest());
-        dropping.filter(|it| !self.is_temporary(*it)).max_by_key(droppable)
+        self.quota_changes += u64::from(has_changed);
+    }
+
+    /// Iterates over the partitions that may give way at a namespace's limits.
+    pub(in crate::machine::queues) fn droppers_of(
+        &self,
+        namespace: &[u8],
+    ) -> impl Iterator<Item = QueueId> {
+        let all = self.droppers.range((namespace.into(), 0)..=(namespace.into(), u64::MAX));
+        all.map(|(_, queue)| *queue)
+    }
+
+    /// The messages that count towards a namespace's limits and can be dropped, if there are any. To
+    /// bound the work, only those of [`SHARE_SLOTS_MAX`] partitions are found.
+    pub(in crate::machine) fn droppable_in_namespace(
+        &self,
+        namespace: &[u8],
+        unit: Unit,
+    ) -> Option<Droppable<'_>> {
+        let droppable = |row: &Queue| self.droppable_size(row, unit.size_of(row));
+        let queues = self.droppers_of(namespace).take(SHARE_SLOTS_MAX as usize);
+        let amounts =
+            Vec::from_iter(queues.map(|it| (self.sum_sub_queues(Some(it), droppable), it)));
+
+        let amount = amounts.iter().map(|(amount, _)| amount).sum();
+        let (_, largest) = amounts.into_iter().max().filter(|_| amount > 0)?;
+        Some(Droppable { unit, amount, largest: &self.queues[largest].name })
+    }
+
+    /// Encodes the [`GIVE_WAY`](crate::entry::kind::GIVE_WAY) entry that frees about `amount`.
+    pub(in crate::machine) fn give_way_entry(&self, from: Droppable<'_>, amount: u64) -> Vec<u8> {
+        let queue = self.queues.find(from.largest);
+        let messages = self.sum_sub_queues(queue, |it| it.counts.messages());
+        let size = self.sum_sub_queues(queue, |it| from.unit.size_of(it));
+        let count = amount.div_ceil((size / messages.max(1)).max(1));
+
+        let mut out = Vec::new();
+        out.put_u32(count.clamp(1, MESSAGES_SCANNED_MAX as u64) as u32);
+        out.put(from.largest);
+        out
     }
 
     /// Drops up to `most` messages by which a subscription exceeds its capacity. Returns true if it
@@ -108,18 +194,22 @@ impl Queues {
 
         let droppable: u64 = sides(registry).iter().map(|it| self.droppable_in(queue, *it)).sum();
         let most = (droppable.div_ceil(GIVES_ONE_IN) as usize).min(MESSAGES_SCANNED_MAX);
-        self.drop_oldest(registry, queue, most, |it, queue, side| it.droppable_in(queue, side) > 0)
+        self.drop_oldest(registry, queue, most, Queues::has_droppable_in)
     }
 
     /// Applies a [`GIVE_WAY`](crate::entry::kind::GIVE_WAY) entry.
     pub(in crate::machine) fn apply_give_way(
         &mut self,
         registry: &mut SessionRegistry,
-        name: &[u8],
+        payload: &[u8],
         context: &mut ApplyContext<'_>,
     ) {
-        let Some(queue) = self.queues.find(name) else { return };
-        let has_dropped = self.give_way(registry, queue);
+        let mut from = Reader::new(payload);
+        let Ok(count) = from.u32() else { return };
+        let Some(queue) = self.queues.find(from.rest()) else { return };
+
+        let most = (count as usize).min(MESSAGES_SCANNED_MAX);
+        let has_dropped = self.drop_oldest(registry, queue, most, Queues::has_droppable_in);
         if has_dropped {
             self.serve_and_prune(registry, queue, context);
         }

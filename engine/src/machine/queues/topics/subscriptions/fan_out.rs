@@ -156,8 +156,7 @@ impl Queues {
 
         // A send that adds nothing to the count passes, even if the quota is already exceeded.
         if new_messages > 0 && self.quotas[at].lacks_room_for(new_messages, new_bytes) {
-            let code = self.when_full(topic, Code::NamespaceFull);
-            return Err(Refusal { code, full: None, at_quota: Some(topic) });
+            return Err(self.when_full(topic, Code::NamespaceFull).into());
         }
         Ok(())
     }
@@ -185,7 +184,7 @@ impl Queues {
             if row.counts.messages() + count as u64 > messages_max || used_bytes + bytes > bytes_max
             {
                 let code = self.when_full(queue, Code::QueueFull);
-                return Err(Refusal { code, full: Some(queue), at_quota: None });
+                return Err(Refusal { code, full: Some(queue) });
             }
         }
         Ok(())
@@ -272,7 +271,7 @@ impl Queues {
     fn refusal_by_largest(&self, topic: QueueId, size: fn(&Queue) -> u64, code: Code) -> Refusal {
         let largest = self.usages(topic, size).max_by_key(|&(used, _)| used);
         let (_, largest) = largest.expect("the topic is one of them");
-        Refusal { code: self.when_full(largest, code), full: Some(largest), at_quota: None }
+        Refusal { code: self.when_full(largest, code), full: Some(largest) }
     }
 
     fn when_full(&self, queue: QueueId, code: Code) -> Code {
@@ -296,24 +295,19 @@ impl Queues {
 
     /// Counts a refused send against the subscription that is full, and returns the error code. If
     /// that subscription drops its oldest messages, it makes room instead, and the code is `Busy`.
-    /// So does such a subscription of a topic whose namespace is full.
     #[cold]
     pub(in crate::machine::queues) fn note_refusal(
         &mut self,
         registry: &mut SessionRegistry,
         refusal: Refusal,
     ) -> Code {
-        let at_quota = refusal.at_quota.filter(|_| registry.rules().totals);
-        let yielding = refusal.full.or_else(|| self.most_droppable_in_quota(at_quota?));
-        if let Some(queue) = yielding
-            && self.give_way(registry, queue)
-        {
+        let Some(queue) = refusal.full else { return refusal.code };
+        if self.give_way(registry, queue) {
             self.update_serving_job(registry, queue);
             self.refresh_partition(registry, queue);
             return Code::Busy;
         }
 
-        let Some(queue) = refusal.full else { return refusal.code };
         match self.queues[queue].subscription() {
             Some(_) => self.subscriber_mut(queue).refused += 1,
             None => self.subscribers_mut(queue).refused += 1,

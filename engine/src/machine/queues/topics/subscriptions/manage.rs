@@ -41,7 +41,9 @@ impl Queues {
         let address = Address::parse(request.name).filter(|it| it.validate().is_ok());
         let address = address.ok_or(Code::SubscriptionUnfit)?;
         if request.how == SubscriptionAction::Await {
-            return self.await_change(address, request.version);
+            let version = self.await_change(address, request.version)?;
+            self.validate_backfill(registry, request.name)?;
+            return Ok(version);
         }
 
         // Every other action must go to the coordinator, which is partition 0.

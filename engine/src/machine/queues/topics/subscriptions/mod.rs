@@ -11,7 +11,7 @@
 //! - Clients change subscriptions in partition 0 (`manage.rs`). The other partitions fetch the
 //!   changes (`sync.rs`).
 //! - A subscription that starts from the retained messages copies them in the background
-//!   (`backfill.rs`).
+//!   (`backfill.rs`), if they fit (`reservation.rs`).
 //! - A deleted subscription *ends* at once: it gets and delivers nothing more. Its timer then
 //!   removes its messages, and finally the partition.
 //!
@@ -27,6 +27,7 @@ pub(in crate::machine::queues) mod codec;
 mod dropping;
 mod fan_out;
 mod manage;
+mod reservation;
 mod show;
 mod sync;
 
@@ -34,6 +35,8 @@ use self::backfill::Backfill;
 #[cfg(any(test, feature = "simulator"))]
 pub use self::backfill::BackfillCopy;
 pub use self::backfill::BackfillTurn;
+pub use self::dropping::{Droppable, Unit};
+pub use self::reservation::BackfillDemand;
 use super::{Partition, PolicyId};
 use crate::machine::ApplyContext;
 use crate::machine::queues::{Queue, Queues};
@@ -126,6 +129,10 @@ impl Subscriber {
 
     pub(in crate::machine::queues) fn has_ended(&self) -> bool {
         self.topic == QueueId::NIL
+    }
+
+    fn gives_way_in_namespace(&self) -> bool {
+        self.drops_oldest && !self.is_temporary && !self.has_ended()
     }
 
     #[inline]
@@ -288,6 +295,7 @@ impl Queues {
         let subscriber = self.subscriber_mut(queue);
         subscriber.drops_oldest = definition.settings.drops_oldest;
         subscriber.filter = definition.settings.filter.into();
+        self.update_droppers(queue);
 
         self.plan_work(registry, queue);
         self.serve_and_prune(registry, queue, context);
@@ -310,6 +318,7 @@ impl Queues {
         if is_loading {
             self.backfills.insert((topic, number), queue);
         }
+        self.update_droppers(queue);
     }
 
     /// Detaches a subscription's partition from its topic, and starts to remove its messages.
@@ -335,6 +344,7 @@ impl Queues {
         subscriber.owner = None;
         subscriber.backfill = None;
         subscriber.work_due = registry.clock();
+        self.update_droppers(queue);
 
         // The partition delivers nothing more, so cancel the job that would serve its waiters.
         self.update_serving_job(registry, queue);
@@ -415,6 +425,7 @@ impl Queues {
         let mut listed = BTreeMap::new();
         let mut temporary = BTreeMap::new();
         let mut backfills = BTreeMap::new();
+        let mut droppers = BTreeMap::new();
         for (queue, row) in self.queues.iter() {
             assert!(row.subscribers.is_none() || row.partition.is_some(), "only a topic has them");
             let Some(subscriber) = row.subscription() else { continue };
@@ -442,10 +453,14 @@ impl Queues {
             if subscriber.backfill.is_some() {
                 backfills.insert((subscriber.topic, number), queue);
             }
+            if subscriber.gives_way_in_namespace() {
+                droppers.insert((wire::name::namespace(&row.name).into(), number), queue);
+            }
         }
 
         let lists = self.queues.iter().flat_map(|(_, row)| row.subscriptions());
         assert!(lists.eq(listed.values()), "a topic lists its subscriptions by position");
         assert_eq!((&temporary, &backfills), (&self.temporary_subscriptions, &self.backfills));
+        assert_eq!(droppers, self.droppers);
     }
 }

@@ -265,23 +265,6 @@ fn a_namespace_quota_counts_each_copy() {
 }
 
 #[test]
-fn a_subscription_that_drops_messages_gives_way_at_its_namespaces_quota() {
-    let mut kit = Kit::topic(ONE, "");
-    let quota = &Quota { messages_max: 4, ..Quota::NONE }.to_bytes();
-    kit.asks(1, QueueQuota { call: Call::NONE, namespace: b"ns", quota });
-    kit.subscribe("a", Subscription { drops_oldest: true, ..PLAIN });
-    for text in ["-1", "-2", "-3"] {
-        kit.drained();
-        kit.sent(draft(text));
-    }
-    kit.drained();
-
-    assert_eq!(kit.fill("ns/t"), Some((0, Code::Busy)), "the send must be repeated");
-    kit.sent(draft("-4"));
-    assert_eq!(kit.drain("a"), "-2 -3 -4");
-}
-
-#[test]
 fn a_listener_takes_none_of_the_producers_quota_and_is_limited_to_it() {
     let mut kit = Kit::topic(ONE, "");
     let quota = &Quota { messages_max: 2, ..Quota::NONE }.to_bytes();
@@ -426,6 +409,32 @@ fn a_backfill_needs_memory_only_for_a_window_and_the_copies_that_it_keeps() {
 
     assert_eq!(kit.drain("a"), ["-rare"; 8].join(" "));
     assert_eq!(kit.fill("ns/t"), None);
+}
+
+#[test]
+fn a_backfill_that_cannot_fit_fails_the_wait_and_leaves_room_for_sends() {
+    for (filter, is_refused_at_once) in [(Vec::new(), true), (prefix_filter("x"), false)] {
+        let (mut kit, header) = (Kit::topic(RETAINING, ""), &header("x"));
+        kit.verify = Verify::Never;
+        kit.unsubscribe("default");
+        for _ in 0..8 {
+            rows(kit.send(NAME, &[Draft { headers: header, ..draft("-old") }; 1_000]));
+        }
+        let rows_bytes = kit.machine.queue_room().0 * 2;
+        kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes, ..QueueRoom::UNLIMITED }.encode());
+
+        let version = kit.subscribe("a", Subscription { filter: &filter, ..FROM_RETAINED });
+        let is_refused = |kit: &mut Kit| kit.awaits(0, version) == refused(Code::QueueMemory);
+        assert_eq!(is_refused(&mut kit), is_refused_at_once);
+        kit.finish_backfills();
+        assert!(is_refused(&mut kit));
+        (0..100).for_each(|_| _ = kit.sent(draft("-later")));
+
+        kit.apply(kind::QUEUE_ROOM, &QueueRoom::UNLIMITED.encode());
+        kit.tick(1_000);
+        kit.finish_backfills();
+        assert_eq!(kit.drain("a").matches("-old").count(), 8_000);
+    }
 }
 
 #[test]
