@@ -5,6 +5,7 @@
 //! meta shard has recorded the target shard count, and a settings change `ATTEMPTS` times.
 
 mod faults;
+mod sizes;
 
 use super::World;
 use super::events::Event;
@@ -46,6 +47,8 @@ pub(super) struct Growth {
     pub(super) changes_settings: bool,
     has_zones: bool,
     has_observer: bool,
+    /// True if the nodes announce their memory, and the operator may choose automatic sizes.
+    has_sizes: bool,
     /// True if each shard grows to five replicas before the split, provided that there are spare
     /// nodes.
     wants_five_replicas: bool,
@@ -70,6 +73,7 @@ impl Growth {
             changes_settings,
             has_zones,
             has_observer,
+            has_sizes: changes_settings && !options.has(Feature::Tight),
             wants_five_replicas: changes_settings && !has_observer,
             change: None,
             announced_at: BTreeMap::new(),
@@ -80,7 +84,9 @@ impl Growth {
     /// The profile that a node announces, with its zone and whether it may vote.
     pub(super) fn profile(&self, node: u32) -> Profile {
         let zone = if self.has_zones { ZONES[node as usize] } else { "" };
-        Profile { zone: zone.into(), is_voting: self.votes(NodeId(node + 1)), ..Profile::plain(1) }
+        let is_voting = self.votes(NodeId(node + 1));
+        let memory_bytes = if self.has_sizes { sizes::memory_of(NodeId(node + 1)) } else { 0 };
+        Profile { zone: zone.into(), is_voting, memory_bytes, ..Profile::plain(1) }
     }
 
     /// True if a node may have voting replicas.
@@ -179,10 +185,12 @@ impl World {
         // instead if this run can lose disks or has a wrong wall clock, because a shard with one
         // replica tolerates neither fault.
         let needs_majority = self.conditions.members_change || self.has_wall_clock_jumps();
+        let has_sizes = self.growth.has_sizes;
         let (other_replicas, rng) = (if needs_majority { 5 } else { 1 }, &mut self.growth.rng);
         match rng.u32(..8) {
             // The budgets of a tight run and of the Redis port are sized for their data.
             0..2 if self.host.is_some() => Change::Replicas(3),
+            0 | 2 if has_sizes && rng.u32(..4) > 0 => Change::CacheAutomatic,
             0..2 => {
                 Change::CacheTotal(CACHE_BYTES_MIN * u64::from(self.layout.target * rng.u32(1..4)))
             }
@@ -225,6 +233,10 @@ impl World {
         for group in self.groups().skip(1) {
             self.replicas(group).for_each(|(_, shard)| shard.state().verify());
             self.check_zones(group).map_err(Failure::Safety)?;
+        }
+        if meta.capacity().is_automatic {
+            sizes::check(meta).map_err(Failure::Safety)?;
+            cells.add("cache", "of automatic size");
         }
         cells.join(&self.invariants.splits.cells);
         let seen = self.invariants.models.iter().flat_map(|model| &model.split_cells);
