@@ -3,8 +3,8 @@
 //!
 //! The limits are stored only in the shards, which keep serving on them without the meta shard. A
 //! [`Ledger`] lasts for one term of the meta shard's leader, and is filled by the shards'
-//! [reports](Report). `totals` plans the allowances of namespaces, and `statements` answers the
-//! shards.
+//! [reports](Report). `totals` plans the allowances of namespaces, `statements` answers the
+//! shards, and `silence` finds the room that may be lent while some shards do not report.
 //!
 //! # Safety
 //!
@@ -17,12 +17,18 @@
 //! 2. While a grant is open, the shard counts with the higher of its old and new limit. So a
 //!    lender's decrease is committed before the borrower's increase is sent.
 //! 3. A deposed leader's grant may still be in transit. So a leader increases nothing until every
-//!    shard has accepted a grant of its term, after which the shard ignores earlier terms.
+//!    answering shard has accepted a grant of its term, after which the shard ignores earlier
+//!    terms.
+//! 4. A silent shard counts with the highest limit that it may have. If that is unknown, the sum of
+//!    the others' limits does not rise.
 //!
 //! A split, a moved replica or a smaller node can still leave a sum above its bound. Decreases then
-//! remove the excess.
+//! remove the excess. While a shard's limit is unknown, so is the excess, which then stays.
 
+mod silence;
 mod statements;
+#[cfg(test)]
+mod tests;
 mod totals;
 
 use super::accounts::{Details, Limits, Statement};
@@ -32,6 +38,7 @@ use super::{CACHE, Grant, PerResource, RESOURCES, Report};
 use crate::time::Time;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use silence::{Presence, Stake, Subset};
 use statements::Correspondence;
 use totals::Allowances;
 use wire::layout::Layout;
@@ -43,10 +50,18 @@ pub struct Ledger {
     records: BTreeMap<u32, Record>,
     /// The number of reports that have arrived in this term.
     arrivals: u64,
+    /// The time of this term's first plan.
+    began_at: Option<Time>,
+    /// The meta shard's epoch when the stakes were renewed, or `None` if they are outdated.
+    stakes_epoch: Option<u64>,
+    /// True once a shard has reported a later term.
+    is_deposed: bool,
 }
 
 /// The cluster's limits, within which a plan divides.
 pub struct Terms<'a> {
+    /// The epoch of the meta shard's state.
+    pub epoch: u64,
     /// The shards.
     pub layout: Layout,
     /// The version of the settings.
@@ -71,7 +86,11 @@ struct Record {
     report: Report,
     /// The rest of the report, or `None` below feature level 24.
     details: Option<Details>,
+    reported_at: Time,
+    /// The time of the last report that had the shard's range and settings of that time.
+    current_at: Option<Time>,
     open: Option<Grant>,
+    stake: Stake,
     correspondence: Correspondence,
 }
 
@@ -100,14 +119,30 @@ impl Ledger {
     /// sent again.
     pub fn on_report(
         &mut self,
+        now: Time,
         shard: u32,
         report: Report,
         details: Option<Details>,
     ) -> Option<Grant> {
+        self.is_deposed |= report.term > self.term;
+
+        // Settings and splits change limits without a grant.
+        let scale = |it: &Report| (it.settings, it.modulus);
+        let last = self.records.get(&shard).map(|it| it.report);
+        let is_rescaled = last.map_or(report.term == self.term, |it| {
+            report.version >= it.version && scale(&report) != scale(&it)
+        });
+        if is_rescaled {
+            self.stakes_epoch = None;
+        }
+
         let record = self.records.entry(shard).or_insert_with(|| Record {
             report,
             details: None,
+            reported_at: now,
+            current_at: None,
             open: None,
+            stake: Stake::default(),
             correspondence: Correspondence::default(),
         });
 
@@ -117,7 +152,12 @@ impl Ledger {
             record.correspondence.on_report(self.arrivals, request);
             record.report = report;
             record.details = details;
+            record.reported_at = now;
             record.open.take_if(|grant| grant.after < report.version);
+
+            if report.term != self.term {
+                record.renew_stake();
+            }
         }
         record.open.clone()
     }
@@ -125,26 +165,34 @@ impl Ledger {
     /// True if every shard of `layout` has reported with its current range, and with the `settings`
     /// of this version.
     pub fn is_complete(&self, layout: Layout, settings: u64) -> bool {
-        let is_current = |shard| {
-            let expected = (settings, u64::from(layout.range(shard).modulus));
-            let report = self.records.get(&shard).map(|it| it.report);
-            report.is_some_and(|it| (it.settings, it.modulus) == expected)
-        };
+        let is_current = |shard| self.is_current(shard, layout, settings);
         self.records.len() == layout.count() as usize && (0..layout.count()).all(is_current)
     }
 
-    /// Returns the messages to send now. There are none until the ledger is complete.
+    /// True if a shard's last report has its range in `layout`, and the `settings` of this version.
+    /// The report of a child outdates that of its parent.
+    fn is_current(&self, shard: u32, layout: Layout, settings: u64) -> bool {
+        let modulus = layout.range(shard).modulus;
+        let report = self.records.get(&shard).map(|it| it.report);
+        let has_split = self.records.contains_key(&(shard + modulus));
+        !has_split && report.is_some_and(|it| (it.settings, it.modulus) == (settings, modulus.into()))
+    }
+
+    /// Returns the messages to send now. There are none until each shard has reported or is silent.
     pub fn plan(&mut self, now: Time, terms: &Terms<'_>) -> Plan {
-        if !self.is_complete(terms.layout, terms.settings) {
-            return Plan::default();
-        }
+        let presences = self.presences(now, terms).filter(|_| !self.is_deposed);
+        let Some(presences) = presences else { return Plan::default() };
+        self.review_stakes(terms.epoch);
+
+        let shards = self.shards(&presences);
+        let answering = Subset::new(&presences, |it| it == Presence::Answering);
+        let records = Vec::from_iter(shards.records(Presence::Answering));
+        let base = u64::from(terms.layout.base());
+        let weights = Vec::from_iter(records.iter().map(|it| 2 * base / it.report.modulus));
 
         // A namespace's cache is reserved, so its allowances add to the shards' demands, and can
         // rise only as far as the shards' limits do.
-        let records = Vec::from_iter(self.records.values());
-        let base = u64::from(terms.layout.base());
-        let weights = Vec::from_iter(records.iter().map(|it| 2 * base / it.report.modulus));
-        let mut allowances = Allowances::plan(terms.totals, &records, &weights);
+        let mut allowances = Allowances::plan(terms.totals, &shards, &records, &weights);
         let waiting =
             BTreeSet::from_iter((0..records.len()).filter(|it| records[*it].has_request()));
         let parts = RESOURCES.map(|resource| {
@@ -153,41 +201,50 @@ impl Ledger {
                 allowances.add_reservations(&mut demands);
             }
 
+            let bounds = Vec::from_iter(terms.bounds[resource].iter().map(|bound| {
+                let stake = |record: &Record| record.stake.limits[resource];
+                answering.narrow(bound, shards.lendable(bound, stake, |it| it.held(resource)))
+            }));
             let held = Vec::from_iter(records.iter().map(|it| it.held(resource)));
-            divide(&terms.bounds[resource], &demands, &weights, &held, &waiting)
+            divide(&bounds, &demands, &weights, &held, &waiting)
         });
         allowances.fit_into(&records, &parts[CACHE]);
 
-        let expects_more = Vec::from_iter(records.iter().enumerate().map(|(shard, record)| {
+        let mut expecting = BTreeSet::new();
+        for (at, record) in records.iter().enumerate() {
             let limits = record.report.limits();
             let rises = |resource: usize| {
-                let Part { next, awaits_lenders, .. } = parts[resource][shard];
+                let Part { next, awaits_lenders, .. } = parts[resource][at];
                 awaits_lenders || next > limits[resource]
             };
-            RESOURCES.into_iter().any(rises) || allowances.expects_more(shard, record)
-        }));
+            if RESOURCES.into_iter().any(rises) || allowances.expects_more(at, record) {
+                expecting.insert(answering.shards[at]);
+            }
+        }
 
-        let grants = self.open_grants(&parts, &allowances, expects_more.contains(&true));
-        Plan { grants, statements: self.statements(now, &terms.bounds, &expects_more) }
+        let grants = self.open_grants(&answering, &parts, &allowances, !expecting.is_empty());
+        Plan { grants, statements: self.statements(now, &terms.bounds, &presences, &expecting) }
     }
 
-    /// Opens a grant for each shard whose limits should change. If any limit should rise, each
-    /// shard must also accept this leader's term.
+    /// Opens a grant for each `answering` shard whose limits should change. If any limit should
+    /// rise, each of them must also accept this leader's term.
     fn open_grants(
         &mut self,
+        answering: &Subset,
         parts: &PerResource<Vec<Part>>,
         allowances: &Allowances<'_>,
         has_increase: bool,
     ) -> Vec<(u32, Grant)> {
         let term = self.term;
-        let is_fenced = self.records.values().all(|it| it.report.term == term);
+        let is_fenced = answering.shards.iter().all(|it| self.records[it].report.term == term);
 
         let mut grants = Vec::new();
         for (&shard, record) in self.records.iter_mut().filter(|(_, it)| it.open.is_none()) {
+            let Some(at) = answering.position_of(shard) else { continue };
             let present_limits = record.report.limits();
             let highest = if is_fenced { [u64::MAX; 3] } else { present_limits };
-            let limits = RESOURCES.map(|it| parts[it][shard as usize].next.min(highest[it]));
-            let allowances = allowances.next_of(shard as usize, record, is_fenced);
+            let limits = RESOURCES.map(|it| parts[it][at].next.min(highest[it]));
+            let allowances = allowances.next_of(at, record, is_fenced);
 
             let changes = limits != present_limits || allowances != record.allowances();
             if changes || (has_increase && record.report.term != term) {
@@ -197,61 +254,5 @@ impl Ledger {
             }
         }
         grants
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::budget::Demand;
-
-    fn report(term: u64, version: u64, limit: u64, used: u64) -> Report {
-        let demands = [Demand::of_unevictable(limit, used); 3];
-        Report { term, version, settings: 0, modulus: 2, demands }
-    }
-
-    fn plan(ledger: &mut Ledger) -> Plan {
-        let bound = Bound { bytes: 3_200 << 10, shards: alloc::vec![0, 1] };
-        let bounds = RESOURCES.map(|_| alloc::vec![bound.clone()]);
-        let terms = Terms { layout: Layout::even(2), settings: 0, bounds, totals: &Limits::new() };
-        ledger.plan(Time::ZERO, &terms)
-    }
-
-    #[test]
-    fn a_new_leader_increases_nothing_until_every_shard_has_accepted_its_term() {
-        let mut ledger = Ledger::default();
-        ledger.enter(2);
-        let mut after = |shard, term, version, limit: u64, used: u64| {
-            ledger.on_report(shard, report(term, version, limit << 10, used << 10), None);
-            let grants = plan(&mut ledger).grants;
-            Vec::from_iter(grants.iter().map(|(shard, it)| (*shard, it.limits[0] >> 10)))
-        };
-
-        // 1,500 KiB look free, but the leader of term 1 may have granted them to shard 1.
-        assert_eq!(after(0, 1, 5, 1_600, 1_600), []);
-        assert_eq!(after(1, 1, 5, 100, 0), [(0, 1_600), (1, 100)]);
-        assert_eq!(after(0, 2, 6, 1_600, 1_600), []);
-        assert_eq!(after(1, 1, 6, 1_600, 0), [(1, 100)]);
-        assert_eq!(after(1, 1, 5, 100, 0), [], "a late report is ignored");
-        assert_eq!(after(1, 2, 7, 100, 0), [(0, 3_100)]);
-    }
-
-    #[test]
-    fn a_request_is_denied_only_once_the_other_shards_have_reported_since() {
-        let mut ledger = Ledger::default();
-        ledger.enter(2);
-        let mut after = |shard, request, is_freeing| {
-            let details = Details { request, is_freeing, ..Details::default() };
-            ledger.on_report(shard, report(2, 5, 1_600 << 10, 1_600 << 10), Some(details));
-            let statements = plan(&mut ledger).statements;
-            Vec::from_iter(
-                statements.iter().map(|(shard, it)| (*shard, it.denied, it.wants_report)),
-            )
-        };
-
-        assert_eq!(after(1, 0, false), []);
-        assert_eq!(after(0, 7, false), [(0, 0, false), (1, 0, true)]);
-        assert_eq!(after(1, 0, true), [(1, 0, false)], "shard 1 is making room");
-        assert_eq!(after(1, 0, false), [(0, 7, false), (1, 0, false)]);
     }
 }

@@ -5,6 +5,7 @@
 //! expects no loan, every shard has reported since the request arrived, every active tenant is
 //! counted, and no shard is freeing room.
 
+use super::silence::{Presence, Subset};
 use super::{Bound, Ledger, Record};
 use crate::budget::accounts::{Details, Statement, TenantUse};
 use crate::budget::{PerResource, RESOURCES, scale};
@@ -53,42 +54,56 @@ impl Correspondence {
 }
 
 impl Ledger {
-    /// Returns the statements that are due. `expects_more` says for each shard whether one of its
-    /// limits is about to rise.
+    /// Returns the statements that are due. `expecting` has the shards in which a limit is about to
+    /// rise. Shards of which no report is current are left out, with the room that they may have.
     pub(super) fn statements(
         &mut self,
         now: Time,
         bounds: &PerResource<Vec<Bound>>,
-        expects_more: &[bool],
+        presences: &[Presence],
+        expecting: &BTreeSet<u32>,
     ) -> Vec<(u32, Statement)> {
-        let all: Option<Vec<_>> = self.records.values().map(|it| it.details.as_ref()).collect();
+        let recorded = Subset::new(presences, |it| it != Presence::Unknown);
+        let records = Vec::from_iter(recorded.shards.iter().map(|it| &self.records[it]));
+        let all: Option<Vec<_>> = records.iter().map(|it| it.details.as_ref()).collect();
         let Some(details) = all else { return Vec::new() };
+
+        let shards = self.shards(presences);
+        let bounds = &RESOURCES.map(|resource| {
+            Vec::from_iter(bounds[resource].iter().map(|bound| {
+                recorded.narrow(bound, shards.recorded(bound, |it| it.stake.limits[resource]))
+            }))
+        });
 
         let active = active_tenants(&details);
         let statements = uses_elsewhere(bounds, &details, &active);
         let has_counts = Vec::from_iter(details.iter().map(|shard| {
             active.keys().all(|it| shard.tenants.get(it).is_some_and(|it| it.is_counted))
         }));
-        let is_conclusive = !has_counts.contains(&false) && !details.iter().any(|it| it.is_freeing);
+        let is_conclusive = !has_counts.contains(&false)
+            && !details.iter().any(|it| it.is_freeing)
+            && presences.iter().all(|it| *it == Presence::Answering);
 
-        let deniable = |(record, expects_more): (&Record, &bool)| {
-            record.correspondence.request.filter(|_| !expects_more && record.open.is_none())
+        let deniable = |(record, shard): (&&Record, &u32)| {
+            let expects_more = expecting.contains(shard) || record.open.is_some();
+            record.correspondence.request.filter(|_| !expects_more)
         };
-        let requests = Vec::from_iter(self.records.values().zip(expects_more).map(deniable));
+        let requests = Vec::from_iter(records.iter().zip(&recorded.shards).map(deniable));
         let newest_request = requests.iter().flatten().map(|(_, number)| *number).max();
-        let oldest_report = self.records.values().map(|it| it.correspondence.reported).min();
+        let oldest_report = records.iter().map(|it| it.correspondence.reported).min();
 
         let mut due = Vec::new();
-        for ((&shard, record), mut statement) in self.records.iter_mut().zip(statements) {
-            let own = &mut record.correspondence;
-            let is_outdated = Some(own.reported) < newest_request || !has_counts[shard as usize];
+        for (at, mut statement) in statements.into_iter().enumerate() {
+            let shard = recorded.shards[at];
+            let own = &mut self.records.get_mut(&shard).expect("it has a record").correspondence;
+            let is_outdated = Some(own.reported) < newest_request || !has_counts[at];
             let may_poll = own.polled_at.is_none_or(|at| now >= at + POLL_AGAIN_AFTER);
             statement.wants_report = is_outdated && may_poll;
             if statement.wants_report {
                 own.polled_at = Some(now);
             }
 
-            let request = requests[shard as usize];
+            let request = requests[at];
             let denied =
                 request.filter(|(_, number)| is_conclusive && Some(*number) <= oldest_report);
             statement.denied = denied.map_or(0, |(request, _)| request);

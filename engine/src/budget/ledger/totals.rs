@@ -3,6 +3,7 @@
 //! A new total first has every shard count its namespace. Only then are allowances planned, because
 //! data that is not measured may have used up the total already.
 
+use super::silence::{Presence, Shards};
 use super::{Ledger, Record};
 use crate::budget::accounts::{Account, Balance, Limits, UNLIMITED};
 use crate::budget::plan::{Bound, Part, divide};
@@ -31,6 +32,18 @@ impl Record {
     fn balance(&self, account: &Account) -> Option<Balance> {
         self.details.as_ref()?.balances.get(account).copied()
     }
+
+    /// The highest allowance that the shard may have now, or 0 if it does not limit the account.
+    pub(super) fn allowed(&self, account: &Account) -> u64 {
+        let present = self.balance(account).and_then(|it| it.limit());
+        let granted = self.open.as_ref().and_then(|it| it.allowances.get(account));
+        present.max(granted.copied().filter(|it| *it != UNLIMITED)).unwrap_or(0)
+    }
+
+    /// The highest part of a total that the shard may have, or has used.
+    fn held_of(&self, account: &Account) -> u64 {
+        self.balance(account).map_or(0, |it| it.held()).max(self.allowed(account))
+    }
 }
 
 impl Ledger {
@@ -55,10 +68,17 @@ impl Ledger {
 }
 
 impl<'a> Allowances<'a> {
-    pub(super) fn plan(totals: &'a Limits, records: &[&Record], weights: &[u64]) -> Allowances<'a> {
-        let accounts = totals
-            .iter()
-            .map(|(account, total)| (account, divide_total(account, *total, records, weights)));
+    /// Plans the allowances of the answering `shards`, which have these `records` and `weights`.
+    pub(super) fn plan(
+        totals: &'a Limits,
+        shards: &Shards<'_>,
+        records: &[&Record],
+        weights: &[u64],
+    ) -> Allowances<'a> {
+        let accounts = totals.iter().map(|(account, total)| {
+            let lendable = lendable_of(account, *total, shards);
+            (account, lendable.and_then(|it| divide_total(account, it, records, weights)))
+        });
         Allowances { accounts: accounts.collect() }
     }
 
@@ -121,6 +141,21 @@ impl<'a> Allowances<'a> {
     }
 }
 
+/// The part of a total that the answering shards may divide. Returns `None` if they have no
+/// allowances yet, and a silent shard's use is not known.
+fn lendable_of(account: &Account, total: u64, shards: &Shards<'_>) -> Option<u64> {
+    let is_limited = |it: &Record| it.balance(account).is_some_and(|it| it.limit().is_some());
+    let is_measured = shards.are_known(0..shards.count())
+        && shards.records(Presence::Silent).all(|it| it.balance(account).is_some());
+    if !is_measured && !shards.records(Presence::Answering).all(is_limited) {
+        return None;
+    }
+
+    let bound = Bound { bytes: total, shards: Vec::from_iter(0..shards.count()) };
+    let stake = |record: &Record| record.stake.allowances.get(account).copied().unwrap_or(0);
+    Some(shards.lendable(&bound, stake, |it| it.held_of(account)))
+}
+
 /// Returns each shard's balance and part of one total, or `None` if a shard does not count it yet.
 fn divide_total(
     account: &Account,
@@ -141,12 +176,7 @@ fn divide_total(
         return Some(parts.collect());
     }
 
-    let granted = |record: &Record| {
-        let granted = record.open.as_ref().and_then(|it| it.allowances.get(account));
-        granted.copied().filter(|it| *it != UNLIMITED).unwrap_or(0)
-    };
-    let held = balances.iter().zip(records).map(|(balance, it)| balance.held().max(granted(it)));
-    let held = Vec::from_iter(held);
+    let held = Vec::from_iter(records.iter().map(|it| it.held_of(account)));
     let weights = balances.iter().zip(weights).map(|(it, weight)| weight * it.cap.min(1));
     let demands = balances.iter().map(|it| it.demand(total));
 

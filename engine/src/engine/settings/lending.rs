@@ -48,7 +48,7 @@ impl Engine {
         let Some(at) = self.led_position_of(GroupId::META) else { return };
 
         self.ledger.enter(self.shards[at].raft().term().0);
-        let open = self.ledger.on_report(shard, report, Details::read(from));
+        let open = self.ledger.on_report(now, shard, report, Details::read(from));
         let grants = Vec::from_iter(open.map(|grant| (shard, grant)));
         self.send_plan(now, Plan { grants, statements: Vec::new() }, effects);
 
@@ -81,6 +81,7 @@ impl Engine {
         }
 
         let terms = Terms {
+            epoch: self.meta.epoch(),
             layout: self.meta.layout(),
             settings: self.meta.settings().version,
             bounds: self.bounds(&self.meta),
