@@ -107,6 +107,11 @@ impl Account {
     }
 }
 
+/// The allowance that is left once `amount` has gone to the other half of a split.
+pub(crate) fn ceded(allowance: Option<u64>, amount: u64) -> Option<u64> {
+    allowance.map(|it| if it == UNLIMITED { it } else { it.saturating_sub(amount) })
+}
+
 /// Appends the number of limits as a u32, and then each as a [`Total`].
 pub fn write_limits(limits: &Limits, out: &mut Vec<u8>) {
     put_count(out, limits.len());

@@ -58,12 +58,13 @@ impl Machine {
         }
     }
 
-    /// Halves each allowance at the end of a split, unless the shard's data needs more.
-    pub(super) fn halve_allowances(&mut self) {
+    /// Gives up half of the unused part of each allowance, when a split halves the shard. An
+    /// allowance then also falls by the size of each foreign row that is removed. So the halves' own
+    /// rows can together take only what their parent's could.
+    pub(super) fn divide_allowances(&mut self) {
         for (account, balance) in self.balances() {
             if let Some(limit) = balance.limit() {
-                let needed = balance.used + balance.used / 8;
-                self.set_allowance(&account, Some(needed.clamp(limit / 2, limit)));
+                self.set_allowance(&account, Some(limit.midpoint(balance.used).min(limit)));
             }
         }
     }

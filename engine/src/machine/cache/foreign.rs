@@ -53,6 +53,8 @@ impl Cache {
         let Some(slot) = self.entries.find_at(&probe, key) else { return };
 
         self.save_entry_for_snapshot(slot);
+        self.cede_if_foreign(registry, slot);
+
         let entry = &self.entries[slot];
         self.pools[usize::from(entry.pool)].unlink(registry, slot, entry);
         self.entries.remove_by(probe, slot, Blocks::remove);

@@ -837,6 +837,9 @@ impl Cache {
 
         // A snapshot in progress may still need the entry.
         self.save_entry_for_snapshot(slot);
+        if self.is_doubled {
+            self.cede_if_foreign(registry, slot);
+        }
 
         let entry = &self.entries[slot];
         let pool = &mut self.pools[usize::from(entry.pool)];

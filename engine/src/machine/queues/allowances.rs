@@ -5,7 +5,8 @@
 
 use super::Queues;
 use super::capacity::QuotaRow;
-use crate::budget::accounts::Balance;
+use crate::budget::accounts::{Balance, ceded};
+use crate::machine::sessions::QueueId;
 use crate::machine::tenancy::Setter;
 use wire::cluster::Measure;
 use wire::command::QueueOp;
@@ -85,6 +86,17 @@ impl Queues {
         if !row.has_allowance() && row.quota == Quota::NONE {
             self.quotas.remove(at);
             self.recount_quotas();
+        }
+    }
+
+    /// Lowers the allowances of row `quota` by a removed message of `bytes`, if a split has moved
+    /// its queue. The other half of the split has that room.
+    #[cold]
+    pub(super) fn cede_if_foreign(&mut self, queue: QueueId, quota: usize, bytes: u64) {
+        if self.splits_to.is_some_and(|range| !range.contains(&self.queues[queue].name)) {
+            let row = &mut self.quotas[quota];
+            row.messages_allowed = ceded(row.messages_allowed, 1);
+            row.bytes_allowed = ceded(row.bytes_allowed, bytes);
         }
     }
 

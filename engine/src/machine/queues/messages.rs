@@ -316,6 +316,9 @@ impl Queues {
         {
             add(&mut self.quotas[quota].messages, by);
             add(&mut self.quotas[quota].bytes, bytes);
+            if by < 0 && self.splits_to.is_some() {
+                self.cede_if_foreign(queue, quota, handle.bytes().into());
+            }
         }
 
         if handle.group != NIL {

@@ -150,6 +150,8 @@ pub(super) struct Queues {
     /// True while a batch of writes is being applied. The batch has already been validated as a
     /// whole.
     is_in_write_batch: bool,
+    /// The shard's range, while a split has yet to drop the queues outside it.
+    pub(super) splits_to: Option<wire::layout::Range>,
     /// The slot of the queue that the last call used. Only a lookup cache: the next call often uses
     /// the same queue.
     last_used: QueueId,
@@ -354,6 +356,7 @@ impl Queues {
             totals: Totals::NONE,
             transitions: Transitions::default(),
             is_in_write_batch: false,
+            splits_to: None,
             last_used: QueueId::NIL,
             gathered: Vec::new(),
             walk: QueuesWalk::default(),

@@ -109,7 +109,6 @@ impl Machine {
     /// Ends a split, during which both halves had the parent's limits. Each keeps half of them, or
     /// as much as its data needs.
     pub(super) fn end_split(&mut self) {
-        self.halve_allowances();
         let mut demands = self.demands([0; 3]);
         self.enter(Phase::Serving);
         self.begin_compaction();

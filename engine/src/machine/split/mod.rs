@@ -303,6 +303,7 @@ impl Machine {
 
         // Entering the phase also passes the new range to the registry.
         self.enter(Phase::Clearing);
+        self.divide_allowances();
 
         // Drop the pending changes of topics in the other half, because the other shard continues
         // them. The queues recognize those topics by the registry's range.
@@ -339,6 +340,7 @@ impl Machine {
         self.split.phase = phase;
         let narrowed = self.range().filter(|range| range.modulus > self.split.bootstrap_shards);
         self.registry.set_range(narrowed, self.has_foreign_rows());
+        self.queues.splits_to = narrowed.filter(|_| self.has_foreign_rows());
         self.enforce_settings();
     }
 

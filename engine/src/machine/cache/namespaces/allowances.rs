@@ -4,10 +4,11 @@
 //! that is set for each shard still caps the pool.
 
 use super::{COMMON_PART, Namespace};
-use crate::budget::accounts::{Balance, UNLIMITED};
+use crate::budget::accounts::{Balance, UNLIMITED, ceded};
 use crate::limits::NAMESPACE_ROWS_MAX;
 use crate::machine::Outcome;
 use crate::machine::cache::{COMMON, Cache, ENTRY_OVERHEAD_BYTES};
+use crate::machine::collections::table::Row;
 use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
@@ -65,6 +66,24 @@ impl Cache {
             self.namespaces.row_mut(slot).allowance = allowance;
             self.size_pools();
             self.pools[pool].tolerated = self.pools[pool].bytes;
+        }
+    }
+
+    /// Lowers a namespace's allowance by an entry that is about to be removed, if a split has moved
+    /// its key. The other half of the split has that room.
+    #[cold]
+    pub(in crate::machine::cache) fn cede_if_foreign(&mut self, registry: &SessionRegistry, slot: u32) {
+        let entry = &self.entries[slot];
+        if usize::from(entry.pool) == COMMON || !registry.is_foreign_row(entry.key()) {
+            return;
+        }
+        let Some(row) = self.namespaces.find(name::namespace(entry.key())) else { return };
+
+        let allowance = ceded(self.namespaces[row].allowance, entry.cost());
+        if allowance != self.namespaces[row].allowance {
+            self.save_namespace(row);
+            self.namespaces.row_mut(row).allowance = allowance;
+            self.size_pools();
         }
     }
 

@@ -2,10 +2,13 @@
 //! settings.
 
 use super::*;
+use crate::budget::Grant;
+use crate::budget::accounts::{Account, Limits};
 use crate::machine::ShardSettings;
 use crate::machine::tests::cache::eviction::lead;
 use wire::Code;
 use wire::cache::namespaces::{Policy, read_rows};
+use wire::cluster::Measure;
 use wire::message::{CacheNamespaces, CachePolicies, OnFull};
 
 const MIB: u64 = 1 << 20;
@@ -132,4 +135,76 @@ fn the_limits_on_locks_queues_and_waiters_follow_their_settings() {
     assert_eq!(more(&mut kit), codes.map(refused));
     set(&mut kit, ShardSettings { version: 2, ..ShardSettings::default() });
     assert!(more(&mut kit).iter().all(|it| !codes.map(refused).contains(it)));
+}
+
+/// Gives the namespace `n` an allowance.
+fn allow(kit: &mut Kit, measure: Measure, allowance: u64) {
+    let grant = Grant {
+        term: 1,
+        after: kit.machine.budget_version(),
+        limits: kit.machine.resource_limits(),
+        allowances: Limits::from([(Account::new(b"n", measure), allowance)]),
+    };
+    kit.apply(kind::BUDGET, &grant.encode());
+}
+
+/// The sums of the use and of the allowances of the namespace `n`.
+fn sums(halves: &[Kit; 2], measure: Measure) -> [u64; 2] {
+    let balances = halves.each_ref().map(|it| it.machine.balance(b"n", measure).unwrap());
+    [balances.iter().map(|it| it.used).sum(), balances.iter().map(|it| it.limit().unwrap()).sum()]
+}
+
+#[test]
+fn the_halves_of_a_split_take_only_their_parents_allowance_of_messages() {
+    let fill_queue = |kit: &mut Kit, shard| {
+        let queue = name_in(shard, "n/", 0);
+        while kit.push(1, &queue, 0, b"x") != refused(Code::NamespaceFull) {
+            kit.answered_below = kit.sequences[&1];
+        }
+    };
+
+    for messages in [0, 10, 30, 40] {
+        let mut kit = whole();
+        allow(&mut kit, Measure::QueueMessages, 40);
+        for _ in 0..messages {
+            token(kit.push(1, &name_in(1, "n/", 0), 0, b"x"));
+        }
+
+        let mut halves = kit.halves_in(Phase::Sweeping);
+        for (shard, half) in (0..).zip(&mut halves) {
+            fill_queue(half, shard);
+            *half = half.seeded();
+            half.lead_to(Phase::Serving);
+            fill_queue(half, shard);
+        }
+        assert_eq!(sums(&halves, Measure::QueueMessages), [40, 40], "{messages} before");
+    }
+}
+
+#[test]
+fn the_halves_of_a_split_take_only_their_parents_allowance_of_the_cache() {
+    const TOTAL: u64 = MIB / 2;
+    let tagged = |shard| format!("n/{{{}}}", name_in(shard, "t", 0));
+
+    // Foreign keys that expire must not leave their room to both halves either.
+    for ttl_ms in [0, 1_000] {
+        let mut kit = whole();
+        assert_eq!(never_evict(&mut kit, 0), done(0));
+        allow(&mut kit, Measure::CacheBytes, TOTAL);
+        for key in (0..30).map(|number| format!("{}old{number}", tagged(1))) {
+            token(kit.put_as(1, key.as_bytes(), &[0; 10_000], (0, 0), ttl_ms));
+        }
+
+        let mut halves = kit.halves_in(Phase::Sweeping);
+        for (shard, half) in (0..).zip(&mut halves) {
+            half.tick(2_000);
+            fill(half, &format!("{}during", tagged(shard)));
+            half.lead_to(Phase::Serving);
+            fill(half, &format!("{}after", tagged(shard)));
+        }
+
+        let [used, allowed] = sums(&halves, Measure::CacheBytes);
+        assert!((TOTAL - 1..=TOTAL).contains(&allowed), "{allowed} with a TTL of {ttl_ms}");
+        assert!((TOTAL - 25_000..=TOTAL).contains(&used), "{used} with a TTL of {ttl_ms}");
+    }
 }
