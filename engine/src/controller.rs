@@ -7,8 +7,9 @@
 //! | Cause | Applies to | Allowed rate |
 //! |---|---|---|
 //! | `Lag` | Writes of 4 KiB or more | [Follows](crate::budget::log::CatchUp) the lagging followers' speed and the memory left for their log |
-//! | `Wal` | All writes | Makes the WAL's remaining space last as long as the snapshots have run |
+//! | `Wal` | All writes of data | Makes the WAL's remaining space last as long as the snapshots have run |
 //! | `Memory` | Writes to the shards of a critical node | Makes the rest of a fixed allowance last 30 s |
+//! | `Split` | Any write to a splitting shard | [Halves](crate::budget::log::split_rate) with each step by which the child's lag grows |
 //!
 //! # Invariants
 //!
@@ -42,14 +43,20 @@ pub enum Cause {
     Wal,
     /// A node's resident memory is close to its budget.
     Memory,
+    /// The child of a split does not keep up with its parent's log.
+    Split,
 }
 
-/// A write that adds data.
+/// A write that may be slowed.
 #[derive(Clone, Copy)]
 pub struct Write {
     pub writer: Writer,
     /// The size of the request's body, in bytes.
     pub bytes: u64,
+    /// True if the write has a value or a message.
+    pub adds_data: bool,
+    /// True if the child of a split must copy the write.
+    pub delays_split: bool,
     /// True if the write needs memory on a node whose memory is critical.
     pub grows_critical_node: bool,
 }
@@ -67,21 +74,22 @@ pub struct Slowed {
 #[derive(Default)]
 pub struct Controller {
     /// The rate of each cause that is in effect, indexed by [`Cause`].
-    rates: [Option<FairRate>; 3],
+    rates: [Option<FairRate>; Cause::ALL.len()],
     /// The bytes admitted under each cause since they were last taken.
-    admitted_bytes: [u64; 3],
+    admitted_bytes: [u64; Cause::ALL.len()],
     /// The bytes that may be written to critical nodes in total.
     allowance_bytes: u64,
 }
 
 impl Cause {
-    const ALL: [Cause; 3] = [Cause::Lag, Cause::Wal, Cause::Memory];
+    const ALL: [Cause; 4] = [Cause::Lag, Cause::Wal, Cause::Memory, Cause::Split];
 
     fn applies_to(self, write: &Write) -> bool {
         match self {
-            Cause::Lag => write.bytes >= LARGE_BYTES,
-            Cause::Wal => true,
+            Cause::Lag => write.adds_data && write.bytes >= LARGE_BYTES,
+            Cause::Wal => write.adds_data,
             Cause::Memory => write.grows_critical_node,
+            Cause::Split => write.delays_split,
         }
     }
 }
@@ -99,11 +107,11 @@ impl Controller {
         self.rates[cause as usize].is_some()
     }
 
-    /// Sets the rate that a lagging follower or the WAL allows, in bytes per second. `None` ends
-    /// the limit.
+    /// Sets the rate that a cause allows, in bytes per second. `None` ends the limit.
     pub fn set_rate(&mut self, now: Time, cause: Cause, rate: Option<u64>) {
         assert!(cause != Cause::Memory, "the rate for memory follows from the allowance");
         match rate {
+            Some(rate) if cause == Cause::Split => self.limit(now, cause, rate),
             Some(rate) => self.limit(now, cause, rate.max(RATE_MIN)),
             None => self.end(cause),
         }

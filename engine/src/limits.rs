@@ -36,8 +36,7 @@ pub const LOG_PINNED_BYTES_MAX: usize = 64 << 20;
 /// keeps up can lag by the uncommitted entries and those in flight, and must not need a snapshot
 /// for that.
 pub const LOG_PINNED_BYTES_MIN: usize = UNCOMMITTED_BYTES_MAX + IN_FLIGHT_BYTES_MAX;
-/// The maximum bytes of log that the parent of a split keeps in memory for its child. A child that
-/// lags further gets another snapshot.
+/// The maximum bytes of log that a node keeps in memory for a split, however much memory it has.
 pub const LOG_FORKED_BYTES_MAX: usize = 512 << 20;
 /// The maximum bytes of entries in one frame from the parent of a split to its child.
 pub const FEED_BYTES_MAX: usize = 2 << 20;
@@ -45,10 +44,6 @@ pub const FEED_BYTES_MAX: usize = 2 << 20;
 /// still count as ready to take over its names. The child applies those entries while writes are
 /// paused, so this limits the pause.
 pub const FEED_READY_BYTES_MAX: usize = 4 << 20;
-/// The step by which the parent of a split is throttled when its child lags. The parent's write
-/// rate halves each time the log that it keeps for the child grows by this many bytes, or by 1/128
-/// of the node's memory if that is less.
-pub const FEED_PRESSURE_BYTES: u64 = 32 << 20;
 /// The maximum bytes of entries that were sent to one follower and are not acknowledged yet.
 pub const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 /// The maximum bytes of entries in one message to a follower.

@@ -1,4 +1,4 @@
-//! The memory in which an engine's leaders keep log entries for lagging followers.
+//! The memory in which log entries are kept for lagging followers, and for the child of a split.
 //!
 //! A majority commits without its slowest follower. Under overload it can outrun that follower, and
 //! then outrun each snapshot too. A restarted node lags in all of its shards at once, so the rules
@@ -9,7 +9,10 @@
 //! - An engine with a large state keeps *long* logs, because its snapshots take long to send.
 //! - As long logs fill up, the [controller](crate::controller) slows large writes towards the speed
 //!   at which the followers take them.
+//!
+//! A node takes part in one split at a time, whose log has a [budget](SplitLog) of its own.
 
+use crate::limits::{FEED_READY_BYTES_MAX, LOG_FORKED_BYTES_MAX, LOG_KEPT_BYTES_MAX};
 use crate::limits::{LOG_PINNED_BYTES_MAX, LOG_PINNED_BYTES_MIN, UNCOMMITTED_BYTES_MAX};
 use crate::time::{Duration, Time};
 
@@ -19,6 +22,16 @@ const HEADROOM_SECONDS: u64 = 30;
 const GAIN_PART: u64 = 4;
 /// The shortest period over which the followers' speed is measured.
 const MEASURE_FOR: Duration = Duration::from_millis(250);
+
+/// A split's logs may take `1 / SPLIT_PART` of a node's memory.
+const SPLIT_PART: u64 = 16;
+/// The longest tail of log that a split's child keeps, in bytes.
+const CHILD_TAIL_BYTES_MAX: u64 = 4 * FEED_READY_BYTES_MAX as u64;
+/// The bytes per second that a splitting shard accepts at a pressure of 1. Each further level halves
+/// them.
+const SPLIT_RATE_MAX: u64 = 32_000_000;
+/// The pressure at which a parent's log is full. Writes then pass at about 16 kB/s.
+const PRESSURE_MAX: u8 = 12;
 
 /// An engine's memory for logs, and its use.
 pub struct LogBudget {
@@ -118,6 +131,44 @@ impl CatchUp {
     }
 }
 
+/// A node's memory for the logs of a split, beyond the [`LOG_KEPT_BYTES_MAX`] of every replica.
+#[derive(Clone, Copy)]
+pub struct SplitLog {
+    /// The sum for the parent and the child, which a split's checks count.
+    pub bytes: u64,
+}
+
+impl SplitLog {
+    /// The budget of a node with `memory` bytes.
+    pub fn of(memory: u64) -> SplitLog {
+        SplitLog { bytes: (memory / SPLIT_PART).min(LOG_FORKED_BYTES_MAX as u64) }
+    }
+
+    /// The size of the tail that the child keeps until it serves. Its replicas on other nodes may
+    /// lag a little, and its first leader can then send them entries instead of a snapshot.
+    pub fn child_tail_bytes(self) -> u64 {
+        (self.bytes / 2).min(CHILD_TAIL_BYTES_MAX)
+    }
+
+    /// The most log that the parent keeps for the child. A child that lags further starts over.
+    pub fn parent_bytes_max(self) -> u64 {
+        self.bytes - self.child_tail_bytes() + LOG_KEPT_BYTES_MAX as u64
+    }
+
+    /// The pressure of a parent that keeps `pinned_bytes` for its child. Each level takes twice as
+    /// long to fill as the one before.
+    pub fn pressure(self, pinned_bytes: u64) -> u8 {
+        let level = pinned_bytes * u64::from(PRESSURE_MAX) / self.parent_bytes_max();
+        level.min(PRESSURE_MAX.into()) as u8
+    }
+}
+
+/// The bytes per second to which a splitting shard's writes must be limited at `pressure`, if any.
+pub fn split_rate(pressure: u8) -> Option<u64> {
+    let halvings = pressure.min(PRESSURE_MAX).checked_sub(1)?;
+    Some(SPLIT_RATE_MAX >> halvings)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -134,6 +185,22 @@ mod tests {
         assert_eq!(limits(900, [150, 20, 20, 20]), [180, 60, 60, 60]);
         assert_eq!(limits(900, [150, 50, 21, 20]), [149, 60, 60, 60]);
         assert_eq!(limits(10, [50, 1]), [64, 64], "a small state is sent instead");
+    }
+
+    #[test]
+    fn a_flood_of_writes_leaves_a_splits_child_minutes_within_its_part_of_the_memory() {
+        for (memory, seconds) in [(256 * MIB, 60), (1_024 * MIB, 300), (65_536 * MIB, 1_000)] {
+            let log = SplitLog::of(memory);
+            let mut pinned_bytes = 0;
+            for _ in 0..seconds * 1_000 {
+                let rate = split_rate(log.pressure(pinned_bytes)).unwrap_or(500 * MIB);
+                pinned_bytes += rate / 1_000;
+            }
+
+            assert!(pinned_bytes > log.parent_bytes_max() / 2, "writes go on");
+            assert!(pinned_bytes + log.child_tail_bytes() <= memory / 16 + MIB, "{memory}");
+            assert!(pinned_bytes <= log.parent_bytes_max(), "{memory}");
+        }
     }
 
     /// Writes as much as is allowed, up to 500 MiB/s, for `seconds`. The followers begin with

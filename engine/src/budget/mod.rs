@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`node`] | what a node has left, and which kinds of state must stop growing |
 //! | `relief` | when a node whose resident memory is critical compacts its cache, and when it shrinks it |
-//! | `log` | how many entries leaders keep for lagging followers, and when writes slow down for them |
+//! | `log` | how many entries are kept for lagging followers and splits, and when writes slow down for them |
 //! | `plan` | how much of the cache and queue budgets each shard should have |
 //! | [`ledger`] | in which order the shards' limits change, so that no budget is lent twice |
 //! | [`accounts`] | the use and limits of namespaces and tenants, as shards and the ledger exchange them |

@@ -11,6 +11,7 @@
 //! deletions indefinitely. A write to an allocated WAL segment changes no free space, but can raise
 //! the reserve. So the node is also assessed between measurements, as its WALs are written.
 
+use super::log::SplitLog;
 use alloc::format;
 use alloc::string::String;
 use core::ops::{Add, BitOr};
@@ -291,13 +292,18 @@ impl Room {
         self.host.memory - self.host.memory / 16
     }
 
-    /// The memory that the node lacks to copy a shard with `bytes` of state, while other work may
-    /// take `growth` more.
+    /// The memory that the node lacks to copy a shard with `bytes` of state and keep the log that
+    /// is written meanwhile, while other work may take `growth` more.
     pub fn lacking_for_copy(&self, bytes: u64, growth: u64) -> u64 {
-        let needed = bytes + growth;
+        let needed = bytes + self.split_log().bytes + growth;
         // A copy that exhausts the memory would be given up.
         let excess = (self.host.resident + needed + bytes / 8).saturating_sub(self.exhausted_at());
         excess.max((needed + bytes / 4).saturating_sub(self.host.memory_free))
+    }
+
+    /// The node's memory for the logs of a split.
+    pub(crate) fn split_log(&self) -> SplitLog {
+        SplitLog::of(self.host.memory)
     }
 
     /// True if a shard with `bytes` of state should not be in memory twice while a follower catches
@@ -376,15 +382,15 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_needs_slack_and_must_not_exhaust_the_memory() {
+    fn a_copy_needs_slack_and_room_for_its_log_and_must_not_exhaust_the_memory() {
         let lacking = |resident, bytes, growth| {
             let host = Measurement { resident, memory_free: HOST.memory - resident, ..HOST };
             Room::assess(host, Footprint::default(), 0, Shortage::NONE)
                 .lacking_for_copy(bytes, growth)
         };
-        assert_eq!([2_800, 2_801].map(|it| lacking(it, 8_000, 0)), [0, 1]);
-        assert_eq!([11_100, 11_101].map(|it| lacking(it, 800, 0)), [0, 1]);
-        assert_eq!(lacking(11_100, 800, 300), 300);
+        assert_eq!([2_000, 2_001].map(|it| lacking(it, 8_000, 0)), [0, 1]);
+        assert_eq!([10_300, 10_301].map(|it| lacking(it, 800, 0)), [0, 1]);
+        assert_eq!(lacking(10_300, 800, 300), 300);
     }
 
     #[test]

@@ -11,7 +11,8 @@ fn at(ms: u64) -> Time {
 }
 
 fn write_of(principal: u32, bytes: u64) -> Write {
-    Write { writer: Writer::Principal(PrincipalId(principal)), bytes, grows_critical_node: false }
+    let writer = Writer::Principal(PrincipalId(principal));
+    Write { writer, bytes, adds_data: true, delays_split: false, grows_critical_node: false }
 }
 
 fn limited(cause: Cause, rate: u64) -> Controller {
@@ -42,6 +43,14 @@ fn modest_writers_get_all_that_they_offer_and_the_others_share_the_rest_equally(
         (write_of(5, 1_000), 3),
     ];
     assert_eq!(rates(&mut limited(Cause::Wal, 20 * MB), loads), [8, 8, 1, 3]);
+}
+
+#[test]
+fn a_split_slows_only_its_own_shard_and_also_writes_without_data() {
+    let lock = Write { adds_data: false, delays_split: true, ..write_of(2, 100) };
+    let loads = [(lock, 100), (write_of(3, 5_000), 4)];
+    assert_eq!(rates(&mut limited(Cause::Split, 2 * MB), loads), [2, 20]);
+    assert_eq!(rates(&mut limited(Cause::Wal, 2 * MB), loads), [10, 2]);
 }
 
 #[test]

@@ -43,8 +43,7 @@ impl Raft {
     }
 
     /// Keeps the entries after the index `after` in memory, so that a shard split can still copy
-    /// them to the new shard. The pin is honoured only while the in-memory log fits in
-    /// [`LOG_FORKED_BYTES_MAX`](crate::limits::LOG_FORKED_BYTES_MAX). `None` removes the pin.
+    /// them to the new shard. The caller must bound their size. `None` removes the pin.
     pub fn pin_log(&mut self, after: Option<Index>) {
         self.split_needs_after = after;
     }

@@ -7,7 +7,6 @@ use super::role::{Leader, Role, Transfer};
 use super::{Raft, Refused};
 use crate::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use crate::ids::{Incarnation, Index, NodeId, Term};
-use crate::limits::LOG_FORKED_BYTES_MAX;
 use crate::time::{Duration, Elapsed, Time};
 use alloc::vec::Vec;
 use wire::{Kind, peer};
@@ -404,10 +403,8 @@ impl Raft {
             drop_to = drop_to.min(self.followers_need_after());
         }
 
-        // Keep what a shard split needs, which has a separate limit.
-        if let Some(split_needs_after) = self.split_needs_after
-            && held_bytes <= LOG_FORKED_BYTES_MAX as u64
-        {
+        // Keep what a shard split needs, which the split itself limits.
+        if let Some(split_needs_after) = self.split_needs_after {
             drop_to = drop_to.min(split_needs_after);
         }
         drop_to

@@ -172,11 +172,6 @@ impl Shard {
         proposal: &Proposal<'_>,
         command: &Command<'_>,
     ) {
-        let is_throttled = self.driver.is_some() && self.throttles(step, proposal);
-        if is_throttled {
-            return;
-        }
-
         match &mut self.leader {
             Some(leader) => leader.on_write(&mut self.replica, step, proposal, command),
             None => self.replica.redirect_to_leader(step, proposal.caller),

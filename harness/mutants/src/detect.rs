@@ -62,6 +62,7 @@ impl Detector {
             Detector::Engine => (
                 Program::EngineTests,
                 &[
+                    "budget::ledger::tests::",
                     "budget::log::tests::",
                     "controller::tests::",
                     "engine::tests::access::pressure::",

@@ -4,6 +4,7 @@
 use super::lending::{announced_memory, cache_share, configured_bytes, shards_by_node};
 use super::survey::{Findings, Holder};
 use crate::budget::ledger::Bound;
+use crate::budget::log::SplitLog;
 use crate::budget::node::state_max;
 use crate::budget::{CACHE, RESOURCES, SHARE_OF_CACHE};
 use crate::engine::Engine;
@@ -43,7 +44,7 @@ struct NodeChange {
 
 impl Findings {
     /// The cost of a split. It copies one shard at a time, so a node needs room for a copy of its
-    /// largest shard.
+    /// largest shard, and for the log that is written meanwhile.
     pub(super) fn split_cost(&self, meta: &Meta) -> Cost {
         let mut cost = self.empty_cost_with_survey_warning(meta);
         for (node, shards) in shards_by_node(meta) {
@@ -51,9 +52,11 @@ impl Findings {
             let Some(largest) = self.of(&shards).max_by_key(|it| it.memory_bytes) else { continue };
 
             let bytes = largest.memory_bytes;
+            let slack_bytes = (bytes / 4).max(bytes.min(SPLIT_SLACK_BYTES));
+            let log = SplitLog::of(announced_memory(meta, node).unwrap_or(0));
             let needs = NodeCost {
                 id: node.0,
-                memory_bytes: bytes + (bytes / 4).max(bytes.min(SPLIT_SLACK_BYTES)),
+                memory_bytes: bytes + slack_bytes + log.bytes,
                 memory_free_bytes: free.memory_bytes,
                 disk_bytes: self.of(&shards).map(|it| it.disk_bytes).fold(0, u64::max),
                 disk_free_bytes: free.disk_bytes,

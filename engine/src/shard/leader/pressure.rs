@@ -1,7 +1,8 @@
 //! The leader's part in slowing writes. It passes the writes that add data to the engine's
 //! [controller](crate::controller), and opens sessions slowly while they are short of room.
 //!
-//! Other writes, such as deletes, acks, releases and renewals, are never refused here.
+//! Other writes are slowed only for a split, whose child must copy them all. Those that give
+//! something back or renew it are never refused here.
 
 use super::base::stage::Proposal;
 use crate::budget::node::Shortage;
@@ -13,6 +14,7 @@ use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use alloc::format;
+use wire::Request;
 use wire::command::{Command, Op, SessionOp};
 
 /// The number of sessions that a shard opens per second while they are short of room.
@@ -30,6 +32,7 @@ impl Pressure {
     pub fn is_active(&self, replica: &Replica, step: &Step<'_>) -> bool {
         let State::Data(machine) = &replica.state else { return false };
         step.shared.controller.slows_all_shards()
+            || is_slowed_for_split(replica, step)
             || critical_node(replica, step).is_some()
             || machine.shortage().has(Shortage::SESSIONS)
     }
@@ -49,14 +52,16 @@ impl Pressure {
 
         let critical_node = critical_node(replica, step);
         let may_be_slowed = critical_node.is_some() || step.shared.controller.slows_all_shards();
-        if !may_be_slowed || !adds_data(command) {
+        let adds_data = may_be_slowed && adds_data(command);
+        let delays_split = is_slowed_for_split(replica, step) && !keeps_or_frees(proposal, command);
+        if !adds_data && !delays_split {
             return false;
         }
 
         // A write that adds nothing, such as the retry of an applied call, needs no more memory.
-        let grows_critical_node = critical_node.is_some() && !machine.adds_nothing(command);
+        let grows_critical_node = adds_data && critical_node.is_some() && !machine.adds_nothing(command);
         let bytes = proposal.body.len() as u64;
-        let write = Write { writer: writer_of(proposal), bytes, grows_critical_node };
+        let write = Write { writer: writer_of(proposal), bytes, adds_data, delays_split, grows_critical_node };
 
         let admitted = step.shared.controller.admit(step.now, &write);
         if let Err(slowed) = admitted {
@@ -99,6 +104,16 @@ fn critical_node(replica: &Replica, step: &Step<'_>) -> Option<NodeId> {
     nodes.find(|it| step.shared.rooms.is_critical(*it))
 }
 
+/// True if the shard prepares a split whose child lags.
+fn is_slowed_for_split(replica: &Replica, step: &Step<'_>) -> bool {
+    step.shared.controller.is_in_effect(Cause::Split) && replica.is_preparing_split()
+}
+
+/// True for a release or a renewal, whose delay could cost a client its lock.
+fn keeps_or_frees(proposal: &Proposal<'_>, command: &Command<'_>) -> bool {
+    command.op.footprint().renews || Request::facts_of(proposal.kind).is_some_and(|it| it.gives_back)
+}
+
 /// True if the command has a value or a message. A guard or a batch counts only by its operations,
 /// so that it can delete without delay.
 fn adds_data(command: &Command<'_>) -> bool {
@@ -132,6 +147,9 @@ fn refuse(
         }
         Cause::Wal => {
             "writes are slowed while snapshots free the write-ahead log. This one exceeds the caller's share of the rate, and nothing was done. Retry"
+        }
+        Cause::Split => {
+            "writes are slowed while this shard is copied for a split. This one exceeds the caller's share of the rate, and nothing was done. Retry"
         }
         Cause::Memory => {
             let node = critical_node.expect("only a critical node slows writes for memory");

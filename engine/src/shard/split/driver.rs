@@ -2,6 +2,8 @@
 //! applied state, so a new leader can continue a split that its predecessor began.
 
 use super::readiness::Readiness;
+use crate::budget::log::split_rate;
+use crate::controller::Cause;
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};
 use crate::machine::{Cut, Phase, SplitCursor};
@@ -49,6 +51,10 @@ impl Driver {
             self.readiness.note(step.now, replica.node, report);
         }
         self.readiness.review(replica, step.now);
+        if replica.is_preparing_split() {
+            let rate = split_rate(self.readiness.pressure());
+            step.shared.controller.set_rate(step.now, Cause::Split, rate);
+        }
 
         // Propose nothing until an entry of this term is applied. Before that, the log may have
         // split entries from earlier leaders that the applied state does not reflect yet.

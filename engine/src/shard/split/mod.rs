@@ -45,15 +45,13 @@ mod readiness;
 
 pub(super) use driver::Driver;
 
-use super::{Proposal, Shard, Step};
+use super::{Shard, Step};
 use crate::entry::kind;
 use crate::ids::{GroupId, Index, NodeId};
 use crate::machine::Phase;
-use crate::shard::clients::responder::Hint;
 use crate::time::Time;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use wire::Code;
 use wire::layout::Range;
 use wire::peer::{SplitAsk, SplitLive, SplitReady};
 
@@ -180,19 +178,6 @@ impl Shard {
     pub(super) fn are_members_frozen(&self) -> bool {
         let is_cutting = |it: &Driver| self.leader.is_none() || it.is_cutting(&self.replica);
         self.driver.as_deref().is_some_and(is_cutting)
-    }
-
-    /// Refuses a write if this shard must slow down so that its split's child shard can catch up.
-    /// Returns true if the write was refused.
-    #[cold]
-    pub(super) fn throttles(&mut self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
-        assert!(self.driver.is_some(), "only the driver of a split slows writes down");
-        let Some(driver) = &mut self.driver else { return false };
-        let is_admitted = driver.readiness.admit(step.now, proposal.body.len());
-        if !is_admitted {
-            step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
-        }
-        !is_admitted
     }
 
     /// Returns the time at which the split's next timer is due.

@@ -1,15 +1,12 @@
 //! Decides when the leader of a splitting shard (the parent) may propose `SPLIT`. Each parent
 //! replica copies its state and log to a replica of the new shard (the child) on its node, and
-//! reports whether that child has caught up. The leader collects these reports, and throttles
-//! client writes while a child lags.
+//! reports whether that child has caught up.
 //!
-//! Without the throttle, a child that applies entries more slowly than its parent accepts them
-//! would never be ready. The log that the parent retains for the child would also grow past its
-//! size limit. So each report carries a *pressure*, a number that rises with the child's lag, and
-//! the leader uses the highest one. Each increase by one halves the allowed write rate. The
-//! pressure is capped, so writes never stop.
+//! A child that applies entries more slowly than its parent accepts them would never be ready, and
+//! the log that the parent retains for it would outgrow its memory. So each report carries a
+//! *pressure*, a number that rises with the child's lag. The highest one sets the rate to which the
+//! [controller](crate::controller) holds the shard's writes.
 
-use crate::entry::ENTRY_HEADER_BYTES;
 use crate::ids::{Incarnation, NodeId};
 use crate::raft::{Configuration, Member};
 use crate::shard::replica::Replica;
@@ -19,22 +16,11 @@ use wire::peer::SplitReady;
 
 /// The time for which a readiness report stays valid.
 const REPORT_COUNTS_FOR: Duration = Duration::from_millis(500);
-/// The throttle's cost per byte of log at pressure 1, in nanoseconds. It allows about 32 MB/s.
-const BYTE_NANOS: u64 = 32;
-/// The cap on the pressure in a report. At this pressure, writes are throttled to about 1 MB/s.
-const PRESSURE_MAX: u8 = 6;
-/// The throttle's burst allowance, as a duration at the throttled rate.
-const BURST: Duration = Duration::from_millis(10);
 
-/// Each replica's latest report on its readiness for a split, and the write throttle that these
-/// reports control.
+/// Each replica's latest report on its readiness for a split.
 #[derive(Default)]
 pub(in crate::shard) struct Readiness {
     reports: BTreeMap<NodeId, (SplitReady, Time)>,
-    /// The state of the write rate limiter: the time at which the writes admitted so far would
-    /// finish at the allowed rate. Each admitted write advances it by `bytes / rate`. Writes are
-    /// refused while it is more than `BURST` in the future.
-    spent_until: Time,
 }
 
 impl Readiness {
@@ -94,44 +80,8 @@ impl Readiness {
         assert!(self.reports.is_empty() || !replica.state.is_paused(), "no report outlives a cut");
     }
 
-    /// Returns true if the throttle allows a write of this size now, and if so charges the write to
-    /// the throttle.
-    pub fn admit(&mut self, now: Time, bytes: usize) -> bool {
-        let pressure = self.reports.values().map(|(report, _)| report.pressure).max();
-        let Some(halvings) = pressure.unwrap_or(0).min(PRESSURE_MAX).checked_sub(1) else {
-            return true;
-        };
-        if self.spent_until > now + BURST {
-            return false;
-        }
-
-        let nanos = ((ENTRY_HEADER_BYTES + bytes) as u64 * BYTE_NANOS) << halvings;
-        self.spent_until = self.spent_until.max(now) + Duration::from_nanos(nanos);
-        assert!(self.spent_until > now, "every admitted write uses some of the rate");
-        true
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the kilobytes of writes admitted in one second of overload, when a replica reports
-    /// this `pressure`.
-    fn admitted(pressure: u8) -> usize {
-        let mut readiness = Readiness::default();
-        let (replica, incarnation) = ([1; 16], [2; 16]);
-        let report = SplitReady { replica, incarnation, child: 2, ready: 0, pressure };
-        readiness.note(Time::ZERO, NodeId(1), report);
-        let times = (0..100_000).map(|at| Time(at * 10_000));
-        times.filter(|now| readiness.admit(*now, 1_000 - ENTRY_HEADER_BYTES)).count()
-    }
-
-    #[test]
-    fn each_step_of_pressure_halves_the_rate_of_writes_down_to_a_floor() {
-        assert_eq!(admitted(0), 100_000);
-        assert!((31_000..32_000).contains(&admitted(1)));
-        assert!((15_500..16_000).contains(&admitted(2)));
-        assert!((950..1_000).contains(&admitted(u8::MAX)));
+    /// The highest pressure in the reports.
+    pub fn pressure(&self) -> u8 {
+        self.reports.values().map(|(report, _)| report.pressure).max().unwrap_or(0)
     }
 }

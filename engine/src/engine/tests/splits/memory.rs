@@ -5,10 +5,10 @@ use crate::budget::node::{Footprint, Measurement};
 
 const MIB: u64 = 1 << 20;
 
-/// A node with 10 MiB. That is enough for the 4 MB of [`filled`] and one copy of them, but not for
-/// two.
+/// A node with 11 MiB. That is enough for the 4 MB of [`filled`] and one copy of them with its log,
+/// but not for two.
 fn host(used: &Footprint, gaps: u64) -> Measurement {
-    let (memory, resident) = (10 * MIB, used.state() + used.snapshots + gaps);
+    let (memory, resident) = (11 * MIB, used.state() + used.snapshots + gaps);
     let memory_free = memory.saturating_sub(resident);
     Measurement { memory, resident, memory_free, ..Measurement::UNLIMITED }
 }
@@ -58,7 +58,7 @@ fn the_gaps_that_an_abandoned_copy_leaves_are_compacted() {
     });
     let mut uncompacted = vec![GroupId(1), GroupId(2), GroupId(3)];
     measuring(&mut load, "every cache is compacted", |cluster| {
-        cluster.measure(0, |used| host(used, 6 * MIB));
+        cluster.measure(0, |used| host(used, 7 * MIB));
         let compacts = |group| cluster.replicas(group).any(|it| it.1.replica.is_compacting);
         uncompacted.retain(|group| !compacts(*group));
         uncompacted.is_empty()
@@ -82,7 +82,7 @@ fn a_copy_waits_for_the_compaction_after_the_previous_split() {
             // Leave out the other reason to wait.
             used.snapshots = 0;
             // There is room for a copy of the shard, but not for its compaction too.
-            Measurement { memory_free: 6 * MIB, ..Measurement::UNLIMITED }
+            Measurement { memory: 32 * MIB, memory_free: 8 * MIB, ..Measurement::UNLIMITED }
         });
         cluster.layout().count() == 4
     });
@@ -133,4 +133,29 @@ fn a_child_reloads_its_copy_if_the_parent_continues_it_after_all() {
     assert!(!load.cluster.notes.iter().any(is_seeded));
     load.cluster.measure(leader, |_| Measurement::UNLIMITED);
     load.finish(2);
+}
+
+#[test]
+fn the_log_for_a_child_that_gets_nothing_stays_within_a_sixteenth_of_the_memory() {
+    const MEMORY: u64 = 64 * MIB;
+    let mut load = filled(Cluster::new(1, 2, 3));
+    load.cluster.measure(0, |_| Measurement { memory: MEMORY, ..Measurement::UNLIMITED });
+    load.split(6);
+    load.until("the child receives its seed", |it| {
+        it.replicas(GroupId::of_shard(3)).any(|it| it.1.raft().received() > 0)
+    });
+
+    // A write of any size passes in the end, so these fill the log although they are slowed.
+    load.cluster.across_delay = Duration::from_millis(500);
+    let key = parents_keys(3).next().unwrap();
+    let mut most = 0;
+    for _ in 0..6 {
+        load.put(&key, 900_000);
+        let log = load.cluster.leader(PARENT).unwrap().raft().log();
+        most = most.max(log.bytes_after(Index::ZERO));
+    }
+    assert!((2 * MIB..=MEMORY / 16).contains(&most), "{most}");
+
+    load.cluster.across_delay = Duration::ZERO;
+    load.finish(6);
 }

@@ -192,7 +192,7 @@ fn the_halves_of_a_split_take_only_their_parents_allowance_of_the_cache() {
         assert_eq!(never_evict(&mut kit, 0), done(0));
         allow(&mut kit, Measure::CacheBytes, TOTAL);
         for key in (0..30).map(|number| format!("{}old{number}", tagged(1))) {
-            token(kit.put_as(1, key.as_bytes(), &[0; 10_000], (0, 0), ttl_ms));
+            token(kit.put_if(1, &key, &[0; 10_000], ttl_ms, (0, 0)));
         }
 
         let mut halves = kit.halves_in(Phase::Sweeping);

@@ -3,19 +3,13 @@
 
 use super::{ACCEPTS_ALL, ACCEPTS_ENTRIES, ACCEPTS_NOTHING, ASK_EVERY};
 use crate::ids::{GroupId, Index};
-use crate::limits::{FEED_BYTES_MAX, FEED_READY_BYTES_MAX};
+use crate::limits::FEED_BYTES_MAX;
 use crate::machine::Phase;
 use crate::shard::replica::Replica;
 use crate::shard::step::Step;
 use crate::time::Time;
 use alloc::boxed::Box;
 use wire::peer::{FeedAsk, FeedEntries, FeedPiece};
-
-/// The size of the log tail that a split's child shard keeps in memory until it starts serving, in
-/// bytes. Another node's replica of the child that reported itself ready for the split may still
-/// lag a little. The child's first leader can then send it entries from this tail, instead of a
-/// snapshot.
-const LOG_TAIL_BYTES: usize = 4 * FEED_READY_BYTES_MAX;
 
 /// The state of a replica of a split's child shard, before the replica becomes a member of the
 /// child's Raft group.
@@ -95,7 +89,7 @@ impl Replica {
         let before = self.raft.last_index();
         self.raft.adopt_entries(step.now, feed.entries, &mut step.shared.out);
         assert!(self.raft.last_index() >= before, "the feed never shortens the log");
-        self.raft.pin_log_tail(LOG_TAIL_BYTES);
+        self.raft.pin_log_tail(step.shared.rooms.own.split_log().child_tail_bytes() as usize);
         self.process_output(step);
     }
 

@@ -4,7 +4,7 @@
 use super::{ACCEPTS_ALL, ACCEPTS_NOTHING, ASK_EVERY};
 use crate::effects::Note;
 use crate::ids::{GroupId, Index, Term};
-use crate::limits::{FEED_PRESSURE_BYTES, FEED_READY_BYTES_MAX};
+use crate::limits::FEED_READY_BYTES_MAX;
 use crate::machine::{BodyPage, Cut, Phase};
 use crate::raft::RoleName;
 use crate::shard::replica::Replica;
@@ -26,9 +26,8 @@ const CHILD_SILENT: Duration = Duration::from_secs(5);
 /// of the split. It is shorter because the parent accepts writes again, so the log that it retains
 /// for the child keeps growing. By then the child can also catch up from its own leader.
 const CHILD_SILENT_LATER: Duration = Duration::from_millis(200);
-/// A level of throttling takes 1/`PRESSURE_MEMORY_PART` of the node's memory in retained log, if
-/// that is less than [`FEED_PRESSURE_BYTES`].
-const PRESSURE_MEMORY_PART: u64 = 128;
+/// The pressure at which writes pass at 1 MB/s. Only the size of the retained log raises it further.
+const PRESSURE_OF_DELAY_MAX: u8 = 6;
 
 /// The state of a parent shard's replica while it copies data to the child shard of a split.
 pub(in crate::shard) struct Feeder {
@@ -44,6 +43,8 @@ pub(in crate::shard) struct Feeder {
     seed: Seed,
     /// The time since which the child has needed only log entries, and no snapshot.
     follows_since: Option<Time>,
+    /// True once the log for the child has outgrown its memory.
+    has_overflowed: bool,
     /// The last report of split readiness that was sent to the leader.
     pub report: Option<SplitReady>,
     /// The time at which to send the next readiness report to the leader, or the next `FeedOffer`
@@ -152,6 +153,7 @@ impl Replica {
                 answered: None,
                 seed: Seed::None,
                 follows_since: None,
+                has_overflowed: false,
                 report: None,
                 report_at: now,
             })
@@ -211,7 +213,7 @@ impl Replica {
             {
                 self.answer(step, &ask, last);
             }
-            self.pin_log_for_child(range);
+            self.pin_log_for_child(step, range);
         }
 
         self.report_to_leader(step);
@@ -230,12 +232,20 @@ impl Replica {
         assert!(!self.is_seed_due(), "no seed is made for a child that is gone");
     }
 
-    /// Keeps the entries that the child still needs in memory. It needs none after the cut, which
-    /// is the `SPLIT` entry.
-    fn pin_log_for_child(&mut self, range: Range) {
+    /// Keeps the entries that the child still needs in memory, unless they exceed the node's budget
+    /// for them. It needs none after the cut, which is the `SPLIT` entry.
+    fn pin_log_for_child(&mut self, step: &Step<'_>, range: Range) {
         let cut_index = self.cut_of(range).map_or(u64::MAX, |cut| cut.index);
-        let needed_after = self.feeder.as_ref().and_then(|it| it.needed_after());
-        self.raft.pin_log(needed_after.filter(|after| after.0 < cut_index));
+        let Some(feeder) = &mut self.feeder else { return };
+        let needed_after = feeder.needed_after().filter(|after| after.0 < cut_index);
+
+        let log = self.raft.log();
+        let needed_bytes = needed_after.map_or(0, |after| log.bytes_between(after, self.applied));
+        let fits = needed_bytes <= step.shared.rooms.own.split_log().parent_bytes_max();
+
+        // A child that has not asked yet has lost nothing.
+        feeder.has_overflowed |= !fits && feeder.ask.is_some();
+        self.raft.pin_log(needed_after.filter(|_| fits));
     }
 
     /// Decides whether the child can follow the log or needs a seed, and sends what it needs next.
@@ -420,7 +430,7 @@ impl Replica {
             incarnation: ask.incarnation,
             child: ask.child,
             ready: u8::from(is_ready),
-            pressure: u8::try_from(pressure).unwrap_or(u8::MAX),
+            pressure,
         }
     }
 
@@ -435,25 +445,29 @@ impl Replica {
 
     /// The level of write throttling to request from the leader while the child is not ready. It is
     /// the higher of two levels: one for the size of the child's backlog, and one for its duration.
-    fn pressure(&self, feeder: &Feeder, ask: &FeedAsk, step: &Step<'_>) -> u64 {
-        // One level for each `bytes_per_level` of log that is retained for the child. That log is
-        // in memory, so a node with little memory throttles sooner.
-        let memory_part = step.shared.rooms.own.host.memory.div_ceil(PRESSURE_MEMORY_PART);
-        let bytes_per_level = FEED_PRESSURE_BYTES.min(memory_part);
-        let level_by_size = self.pinned_bytes(feeder) / bytes_per_level;
+    fn pressure(&self, feeder: &Feeder, ask: &FeedAsk, step: &Step<'_>) -> u8 {
+        let level_by_size = step.shared.rooms.own.split_log().pressure(self.pinned_bytes(feeder));
 
         // If the child has a durable copy, one level for each second that it has followed the log.
+        // One that had to start over gets the highest such level at once, so that no burst of
+        // writes outruns each of its copies.
         let has_durable_copy = ask.durable > 0;
         let level_by_time = match feeder.follows_since {
+            _ if feeder.has_overflowed && feeder.needed_after().is_some() => u64::MAX,
             Some(since) if has_durable_copy => step.now.since(since).as_secs(),
             _ => 0,
         };
-        level_by_size.max(level_by_time)
+        level_by_size.max(level_by_time.min(PRESSURE_OF_DELAY_MAX.into()) as u8)
     }
 
     /// The size of the applied log entries that are retained for the child.
     fn pinned_bytes(&self, feeder: &Feeder) -> u64 {
         feeder.needed_after().map_or(0, |after| self.raft.log().bytes_between(after, self.applied))
+    }
+
+    /// True while this replica feeds the child of a split whose cut is not applied yet.
+    pub(in crate::shard) fn is_preparing_split(&self) -> bool {
+        self.feeder.as_ref().is_some_and(|it| self.awaits_cut(it.range))
     }
 
     /// The number of snapshot and log bytes that the child is known to lack. `None` unless a split
