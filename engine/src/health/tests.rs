@@ -19,6 +19,7 @@ struct Node {
     heard: Vec<(Duration, Option<Vitals>)>,
     /// The time by which each assessment is late.
     lateness: Duration,
+    is_voter: bool,
     is_short: bool,
     is_behind: bool,
     lacks_leader: bool,
@@ -32,6 +33,7 @@ impl Node {
             monitor: Monitor::new(Time::ZERO, timeout, 2 * timeout),
             heard: vec![(WELL.distance, Some(peers)); 2],
             lateness: Duration::ZERO,
+            is_voter: true,
             is_short: false,
             is_behind: false,
             lacks_leader: false,
@@ -45,7 +47,7 @@ impl Node {
             self.now = self.monitor.due_at + self.lateness;
             let seen = Observation {
                 voters: 3,
-                is_voter: true,
+                is_voter: self.is_voter,
                 heard: &self.heard,
                 is_short: self.is_short,
                 is_critical: false,
@@ -88,6 +90,17 @@ fn a_node_is_full_only_beside_a_majority_with_room() {
         node.is_short = true;
         assert_eq!(node.run(1).ailment, expected);
     }
+}
+
+#[test]
+fn a_non_voting_node_is_full_although_the_majority_has_little_room() {
+    let mut node = Node::beside(Vitals { has_little_room: true, ..WELL });
+    node.is_voter = false;
+    node.is_short = true;
+    assert_eq!([1, 5_000].map(|millis| node.run(millis).ailment), [Some(Ailment::Full); 2]);
+
+    node.is_short = false;
+    assert_eq!(node.run(5_000).ailment, None);
 }
 
 #[test]

@@ -106,8 +106,12 @@ impl Replica {
                 Some(Ailment::Full) if !self.would_shrink(node) => Some(LeftBehind::Full),
                 _ => None,
             };
-            self.raft
-                .set_left_behind(node, left_behind.filter(|_| self.has_healthy_majority(fitness)));
+
+            // A non-voting node is no help to a majority, and its shortage refuses no write.
+            let votes = self.raft.configuration().voters().any(|voter| voter.node == node);
+            let may_vote = votes || self.hosts().any(|host| host == node);
+            let is_dispensable = !may_vote || self.has_healthy_majority(fitness);
+            self.raft.set_left_behind(node, left_behind.filter(|_| is_dispensable));
         }
     }
 
