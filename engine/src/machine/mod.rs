@@ -299,6 +299,8 @@ pub struct Machine {
     /// The highest number of work steps that any one entry has taken.
     #[cfg(test)]
     most_steps: u32,
+    /// The number of calls that were answered from their session's record. Not replicated.
+    repeats: u64,
     /// The progress of the running snapshot, if any.
     snapshot_cursor: Option<snapshot::SnapshotCursor>,
 }
@@ -320,6 +322,7 @@ impl Machine {
             accepted: Vec::new(),
             #[cfg(test)]
             most_steps: 0,
+            repeats: 0,
             snapshot_cursor: None,
         }
     }

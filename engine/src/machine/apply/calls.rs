@@ -30,9 +30,16 @@ pub struct Completion {
     pub applied: Applied,
     /// The number of waiting calls that it completed.
     pub wakes: usize,
+    /// True if an earlier entry had the same call, which therefore did not run again.
+    pub is_repeat: bool,
 }
 
 impl Machine {
+    /// The number of calls that this replica has answered from their session's record.
+    pub fn repeats(&self) -> u64 {
+        self.repeats
+    }
+
     /// Applies the next calls of the log, and passes each with its result to `each`. `prefetched`
     /// is scratch space.
     #[inline]
@@ -49,10 +56,15 @@ impl Machine {
             for &LoggedCall { index, time, ref command } in calls {
                 let probe = if key_of(command).is_some() { probes.next() } else { None };
                 let before = wakes.len();
+                let repeats = self.repeats;
 
                 self.set_index(index.0);
                 let applied = self.apply_call(time, command, probe, wakes);
-                each(command, Completion { index, applied, wakes: wakes.len() - before });
+                let is_repeat = self.repeats != repeats;
+                each(
+                    command,
+                    Completion { index, applied, wakes: wakes.len() - before, is_repeat },
+                );
             }
         }
     }

@@ -117,7 +117,11 @@ impl Machine {
         let is_separate = is_separately_numbered(call);
 
         // Only a new call that has room goes on. A repeated one is answered from its record.
-        match self.registry.recall(slot, call.sequence) {
+        let status = self.registry.recall(slot, call.sequence);
+        if !matches!(status, CallStatus::New) {
+            self.repeats += 1;
+        }
+        match status {
             CallStatus::New if is_separate && !self.registry.has_room_for_separate_call(slot) => {
                 return Applied::Done(Outcome::refused(Code::Busy));
             }

@@ -12,6 +12,7 @@
 //! - A tenant stays as long as the policy has its principal, so reconnecting does not refill the
 //!   token buckets of its rate quotas.
 
+use super::caller::Caller;
 use super::rates::{Admitted, Charge, Class, Exceeded, Rates, Reply};
 use crate::anonymous::{AnonymousClients, Label};
 use crate::ids::{ConnId, SessionId};
@@ -438,6 +439,17 @@ impl Access {
     #[inline]
     pub(super) fn on_reply(&mut self, now: Time, id: TenantId, reply: &Reply) {
         self.tenants[id.0 as usize].rates.on_reply(now, reply);
+    }
+
+    /// Refunds a request to a tenant's rate quotas. Returns false if it stays charged.
+    pub(super) fn refund(
+        &mut self,
+        now: Time,
+        id: TenantId,
+        caller: Caller,
+        list_requests: Option<u32>,
+    ) -> bool {
+        self.tenants[id.0 as usize].rates.refund(now, caller, list_requests)
     }
 
     /// Applies a new access policy, and returns the connections to close. The caller must close

@@ -73,6 +73,12 @@ impl Caller {
         Caller { flags: self.flags.and(flags), ..self }
     }
 
+    /// Returns this caller with these flags removed.
+    #[must_use]
+    pub fn without(self, flags: CallerFlags) -> Caller {
+        Caller { flags: CallerFlags(self.flags.0 & !flags.0), ..self }
+    }
+
     /// Creates a caller that holds no flow control credit, and whose reply is excluded from
     /// metrics.
     pub fn of(conn: ConnId, request: u64) -> Caller {

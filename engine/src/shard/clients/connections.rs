@@ -306,6 +306,21 @@ impl Conns {
         CallerFlags::REFUNDABLE.and(CallerFlags::LISTED)
     }
 
+    /// Refunds an attempt that arrived before an earlier attempt of its call was applied. Returns
+    /// the caller with the flags that its reply then needs.
+    #[cold]
+    pub fn on_repeat(&mut self, from: Caller) -> Caller {
+        let conn = self.get(from.conn).filter(|_| from.has(CallerFlags::REFUNDABLE));
+        let Some(conn) = conn else { return from };
+
+        let tenant = conn.tenant;
+        let list_requests = conn.take_list(from);
+        let is_refunded = self.access.refund(self.latencies.now, tenant, from, list_requests);
+
+        let caller = from.without(CallerFlags::REFUNDABLE.and(CallerFlags::LISTED));
+        if is_refunded { caller.with(CallerFlags::REPEATED) } else { caller }
+    }
+
     /// Records a reply in the audit trail and charges it to the tenant, as the caller's flags
     /// require. Called for requests that have a flag in [`CallerFlags::OBSERVED`].
     #[inline(never)]

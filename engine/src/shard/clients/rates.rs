@@ -15,6 +15,8 @@
 //!   reply.
 //! - An attempt that repeats an applied call, because the reply was lost, is not charged to the
 //!   quota, and passes even if the quota is used up.
+//! - An attempt that arrives before an earlier one is applied is charged, because that one may yet
+//!   fail. It is refunded if the state machine then finds that its call has run.
 //!
 //! While a retry bucket is empty, every attempt counts against the quota. So a principal cannot get
 //! unlimited work by repeating calls or provoking refusals. Retries never use the reserve, so they
@@ -282,7 +284,8 @@ impl Rates {
     pub(super) fn on_reply(&mut self, now: Time, reply: &Reply) {
         assert!(reply.bytes >= wire::HEADER_BYTES, "the reply was sent");
         if reply.refusal.is_some_and(asks_for_retry) {
-            return self.refund(now, reply);
+            self.refund(now, reply.to, reply.list_requests);
+            return;
         }
 
         let is_repeated = reply.to.has(CallerFlags::REPEATED);
@@ -291,15 +294,15 @@ impl Rates {
     }
 
     /// Moves a request's charge from the quota to the retry buckets, unless one of those is empty.
+    /// Returns true if it did. `list_requests` is the request's [`Admitted::list_requests`].
     #[cold]
-    fn refund(&mut self, now: Time, reply: &Reply) {
-        let caller = reply.to;
+    pub(super) fn refund(&mut self, now: Time, caller: Caller, list_requests: Option<u32>) -> bool {
         if !caller.has(CallerFlags::REFUNDABLE) {
-            return;
+            return false;
         }
 
         let single = if caller.has(CallerFlags::RESERVED) { 0 } else { 1 };
-        let requests = reply.list_requests.unwrap_or(single);
+        let requests = list_requests.unwrap_or(single);
         let charge = Charge { requests, bytes: caller.bytes };
 
         let is_charged_as_retry = self.retries.try_take(now, charge);
@@ -307,6 +310,7 @@ impl Rates {
             self.quota.requests.give_back(charge.requests.into());
             self.quota.bytes.give_back(charge.bytes.into());
         }
+        is_charged_as_retry
     }
 }
 

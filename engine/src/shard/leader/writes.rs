@@ -354,8 +354,8 @@ impl Leader {
         // result, and then the `woken_count` calls that belong to it.
         let mut wakes = core::mem::take(&mut step.shared.wakes);
         let mut woken = wakes.drain(..);
-        for Completion { index, applied, wakes: woken_count } in results.drain(..) {
-            self.on_applied(replica, step, index, applied);
+        for Completion { index, applied, wakes: woken_count, is_repeat } in results.drain(..) {
+            self.on_applied(replica, step, index, applied, is_repeat);
             for Wake { session, sequence, outcome } in woken.by_ref().take(woken_count) {
                 if let Some(caller) = self.base.calls.wake(CallId { session, sequence }) {
                     self.answer(replica, step, caller, outcome);
@@ -378,8 +378,10 @@ impl Leader {
         step: &mut Step<'_>,
         index: Index,
         applied: Applied,
+        is_repeat: bool,
     ) {
         let Some((caller, call)) = self.base.calls.take(index) else { return };
+        let caller = if is_repeat { step.shared.conns.on_repeat(caller) } else { caller };
 
         // A `Caller` contains its request's timing state, so the timing hooks return a new one.
         let caller = step.shared.conns.timings.on_applied(step.now, caller, (replica.group, index));

@@ -59,8 +59,12 @@ impl Replica {
         let EntryHeader { index, time, kind, .. } = entry.header;
         assert_eq!(index, self.applied.next(), "entries are applied in order");
         self.applied = index;
+
+        let repeats = |state: &State| if let State::Data(it) = state { it.repeats() } else { 0 };
+        let repeats_before = repeats(&self.state);
         let applied = self.state.apply(index, time, kinds.read(kind), entry.payload, wakes);
-        each(None, Completion { index, applied, wakes: wakes.len() });
+        let is_repeat = repeats(&self.state) != repeats_before;
+        each(None, Completion { index, applied, wakes: wakes.len(), is_repeat });
 
         // A state check entry has the replicas hash their states for comparison. A shard that a
         // split is still forming copies its parent's log, and skips the parent's checks.

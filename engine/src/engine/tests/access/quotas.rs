@@ -3,7 +3,7 @@
 
 use super::*;
 use wire::cache::ops::{Keyed, Op};
-use wire::message::{CacheApply, CacheFetch, QueuePop, QueuePush};
+use wire::message::{CacheApply, CacheFetch, CacheList, QueuePop, QueuePush};
 
 #[test]
 fn connections_are_limited_except_those_of_gateways() {
@@ -151,6 +151,57 @@ fn a_call_whose_reply_was_lost_is_charged_once_and_answered_even_at_the_quota() 
     assert_eq!([(); 20].map(|()| attempt(&mut site)), [version; 20]);
     assert_eq!(puts_left(&mut site), 4);
     assert_eq!(attempt(&mut site), version);
+}
+
+#[test]
+fn attempts_that_arrive_before_the_first_is_applied_are_charged_once() {
+    let key = &b"a/key"[..];
+    let mut ops = Vec::new();
+    (0..2).for_each(|_| Keyed { joins: false, key, op: Op::Add(1) }.write(&mut ops));
+    let call = Call { session: [A; 16], sequence: 1, answered_below: 1 };
+    let requests: [(Request<'_>, usize); 2] = [
+        (put_of([A; 16], 1, key, b"value").into(), 1),
+        (CacheApply { call, name: key, ops: &ops }.into(), 2),
+    ];
+
+    for (mut request, charge) in requests {
+        let mut site = Site::new();
+        site.limit("a", Quota { requests_per_second: 10, ..Quota::default() });
+        site.sequence += 1;
+        request.set_call(Call { sequence: site.sequence, ..call });
+
+        (0..4).for_each(|_| site.send_raw(A, request));
+        assert_eq!(site.node.codes(), [None; 4]);
+        assert_eq!(puts_left(&mut site), 10 - charge);
+    }
+}
+
+#[test]
+fn an_attempt_that_runs_because_the_first_one_failed_is_charged() {
+    let mut site = Site::new();
+    site.limit("a", Quota { requests_per_second: 10, ..Quota::default() });
+    let call = put_of([9; 16], 1, b"a/key", b"value").into();
+
+    site.send_raw(A, call);
+    site.send_raw(A, SessionOpen { session: [9; 16], ttl_ms: 10_000 }.into());
+    site.send_raw(A, call);
+
+    assert_eq!(site.node.codes(), [Some(Code::SessionUnknown), None, None]);
+    assert_eq!(puts_left(&mut site), 10 - 2);
+}
+
+#[test]
+fn a_read_that_the_leader_asks_to_retry_is_refunded() {
+    let mut site = Site::new();
+    site.limit("a", Quota { requests_per_second: 90, ..Quota::default() });
+
+    let served = crate::limits::CACHE_SCANS_TURN_MAX;
+    let scan = CacheList { cursor: 0, rows_max: 1, prefix: b"a/" }.into();
+    (0..served + 5).for_each(|_| site.send_raw(A, scan));
+    let codes = site.node.codes();
+
+    assert_eq!(codes[served..], [BUSY; 5]);
+    assert_eq!(puts_left(&mut site), 90 - served);
 }
 
 #[test]

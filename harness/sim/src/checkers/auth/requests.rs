@@ -265,6 +265,7 @@ impl Scope<'_> {
         // A shard knows a call only if that call, or a later one, may have been proposed.
         let may_repeat = call.is_some_and(|(series, sequence)| {
             self.highest_calls.get(&series).is_some_and(|highest| sequence <= *highest)
+                || self.engine.attempts.iter().any(|it| it.call == call)
         });
         let may_exceed_quota = may_repeat || is_reserved(request.facts());
 
