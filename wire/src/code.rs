@@ -125,7 +125,7 @@ codes! {
     /// The caller does not own the entry at this version.
     46 NotOwner "not-owner" "the caller does not own the entry at this version, and nothing was written: the ownership lease expired, or the entry was already written back. Read the key again, or recompute its value",
     /// The budget is not valid for the namespace.
-    47 BudgetUnfit "budget-unfit" "the namespace budget has no room or is invalid, so some shards may not have it. Set a smaller one, or raise cache-total: budgets and keys that never evict must leave 1/8 of each shard's cache. A budget can be removed only with the eviction policy never, and lru and auto need one",
+    47 BudgetUnfit "budget-unfit" "the namespace budget has no room or is invalid. It applies to each shard, where budgets and keys that never evict must leave 1/8 of the cache. Set a smaller one, raise cache-total, or set one total for all shards with tercet cluster limit. To remove a budget, set the eviction policy never; lru and auto need one",
     /// The request was made for a layout that the Redis databases no longer have.
     48 LayoutChanged "layout-changed" "the Redis databases have another layout, or are being converted, and nothing was done. Use the key names of the present layout",
     /// The hold has ended.

@@ -66,9 +66,10 @@ impl Namespaces {
     /// [`OnFull`] setting, and ends [`EvictionPolicy::Auto`] only if `policy` asks for LRU. To let
     /// a Redis database evict, use [`Namespaces::set_with_eviction`].
     ///
-    /// Shards are updated one at a time, so repeat the call after a failure. Fails with the code
-    /// `BudgetUnfit` if the shards cannot provide the budget, and with `StateFull` if 128 other
-    /// namespaces have a policy.
+    /// Fails with the code `BudgetUnfit` if the shards cannot provide the budget, and with
+    /// `StateFull` if 128 other namespaces have a policy. Shards are updated one at a time. If one
+    /// refuses a policy with a budget, the earlier ones get their old policy back, for which a new
+    /// budget needs feature level 24. Repeat the call after any other failure.
     pub fn set(&self, namespace: impl AsRef<[u8]>, policy: Policy) -> Operation<()> {
         let name = namespace.as_ref();
         self.configure(name, policy, move |name| Op::new(policy.request(Call::NONE, name)))
@@ -209,11 +210,25 @@ impl Namespaces {
 
             // Read the shard count again after each reply, because the shard may have split before
             // it answered.
+            let mut reversals = Vec::new();
             for shard in (0..).take_while(|shard| *shard < handle.shards()) {
-                let op = request(&name);
-                handle
-                    .call_shard(op, shard, Duration::ZERO, |_, outcome| outcome.map(drop))
-                    .await?;
+                // A caller who may not list the namespace can still set its policy.
+                let may_be_undone = policy.bytes_max > 0 && shard + 1 < handle.shards();
+                let reversal = if may_be_undone {
+                    reversal_in(&handle, shard, &name).await.ok()
+                } else {
+                    None
+                };
+
+                let result = write(&handle, shard, request(&name)).await;
+                if let Err(Error::Refused { code: Code::BudgetUnfit | Code::StateFull, .. }) =
+                    result
+                {
+                    undo(&handle, reversals).await;
+                    return result;
+                }
+                result?;
+                reversals.extend(reversal.flatten().map(|op| (shard, op)));
             }
             Ok(())
         })
@@ -242,7 +257,7 @@ impl Namespaces {
                 let name = &listed.namespace.name;
                 match never_evicting.iter().find(|it| it.namespace.name == *name) {
                     Some(never) => (listed.into_never_evicting(never), OnFull::Refuse),
-                    None => (listed.into_namespace(), OnFull::Evict),
+                    None => (listed.into_evicting(), OnFull::Evict),
                 }
             };
             Ok(all.into_iter().map(with_on_full).collect())
@@ -271,6 +286,64 @@ impl Namespaces {
             Ok(all.into_iter().map(with_eviction).collect())
         })
     }
+}
+
+async fn write(handle: &Arc<Handle>, shard: u32, op: Op) -> Result<(), Error> {
+    handle.call_shard(op, shard, Duration::ZERO, |_, outcome| outcome.map(drop)).await
+}
+
+/// Sends each shard the request that restores its policy. A failure is not reported, because the
+/// caller needs the refusal that caused this. The listing then shows that the shards differ.
+async fn undo(handle: &Arc<Handle>, reversals: Vec<(u32, Op)>) {
+    for (shard, op) in reversals {
+        _ = write(handle, shard, op.without_level_retries()).await;
+    }
+}
+
+/// Returns the request that gives a namespace its present policy in `shard` again, or `None` if
+/// that could harm its keys.
+async fn reversal_in(handle: &Arc<Handle>, shard: u32, name: &[u8]) -> Result<Option<Op>, Error> {
+    let fixed = |policy: Policy, on_full| Op::new(policy.request_with(on_full, Call::NONE, name));
+    let listed = find_in(handle, shard, name, Op::new(CacheNamespaces { reserved: 0 })).await?;
+    let Some((policy, bytes)) = listed else {
+        let on_full = if redis::is_database(name) { OnFull::Refuse } else { OnFull::Evict };
+        return Ok(Some(fixed(Policy::DEFAULT, on_full)));
+    };
+
+    // A split divides a budget, but lets one hash tag keep the whole. No request can restore that.
+    if policy.bytes_max > 0 && bytes > policy.bytes_max + policy.bytes_max / 8 {
+        return Ok(None);
+    }
+
+    let never = find_in(handle, shard, name, Op::new(CacheNeverEvicting { reserved: 0 })).await?;
+    if never.is_some() {
+        return Ok(Some(fixed(policy, OnFull::Refuse)));
+    }
+
+    let auto = find_in(handle, shard, name, Op::new(CacheAutoEvicting { reserved: 0 })).await?;
+    Ok(Some(match auto {
+        Some(_) => Op::new(policy.request_auto(Call::NONE, name)),
+        None => fixed(policy, OnFull::Evict),
+    }))
+}
+
+/// Returns a namespace's policy and size in one shard, if the listing `op` has the namespace. A
+/// shard that is too old for the listing has none.
+async fn find_in(
+    handle: &Arc<Handle>,
+    shard: u32,
+    name: &[u8],
+    op: Op,
+) -> Result<Option<(Policy, u64)>, Error> {
+    let op = op.without_level_retries();
+    let reply = match handle.call_shard(op, shard, Duration::ZERO, |_, it| Ok(it?.reply)).await {
+        Err(Error::Refused { code: Code::UnknownKind | Code::LevelTooLow, .. }) => return Ok(None),
+        reply => reply?,
+    };
+    let OwnedReply::Rows { rows, .. } = reply else { unreachable!("a list is answered with rows") };
+
+    let rows = read_rows(&rows).expect("the core has read them");
+    Ok(rows.iter().find(|row| row.name == name).map(|row| (row.policy, row.bytes)))
 }
 
 /// Like [`list`], for the namespaces with one setting. If the cluster is too old for the request,
@@ -334,6 +407,16 @@ impl Listed {
 
     fn into_namespace(self) -> Namespace {
         Namespace { shards_apart: self.shards_apart(), ..self.namespace }
+    }
+
+    /// Returns a namespace that evicts in every shard. A shard still lists one whose budget was
+    /// removed, with the default policy, which the shards that do not list it have too.
+    fn into_evicting(self) -> Namespace {
+        let is_default = self.namespace.policy == Policy::DEFAULT;
+        if is_default && !redis::is_database(&self.namespace.name) {
+            return self.namespace;
+        }
+        self.into_namespace()
     }
 
     /// Returns a namespace that never evicts. `never` is the sum of the shards that say so.

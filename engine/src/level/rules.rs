@@ -162,7 +162,8 @@ rules! {
     /// A schedule's next tick may move back, after the wall clock has.
     rewound_ticks: REWOUND_TICKS = 24,
     /// A new budget must fit the shard's present limit, and reserves nothing in a shard that its
-    /// keys cannot occupy. A budget alone does not let an unused Redis database evict.
+    /// keys cannot occupy. A budget alone does not let an unused Redis database evict. A request
+    /// that names any eviction policy may remove a budget.
     reserved_budgets: RESERVED_BUDGETS = 24,
     /// A subscription that drops its oldest messages also drops retained and expired ones, never
     /// one in flight, and gives way when a tenant or another queue needs its room.

@@ -75,6 +75,34 @@ fn one_name_takes_most_of_the_budget_and_keeps_it_through_a_paused_split() {
 }
 
 #[test]
+fn a_budget_that_a_later_shard_refuses_is_undone_in_the_earlier_ones() {
+    let (_cluster, client) = start(1, 4, "--cache-size 4MiB");
+    let namespaces = client.cache().namespaces();
+    let small = Policy { bytes_max: 64 << 10, ttl_ms: 60_000, ..Policy::DEFAULT };
+    namespaces.set_with("old", small, OnFull::Refuse).wait().unwrap();
+
+    // These keys leave room for the budget in one or two of the four shards.
+    for number in 0..120 {
+        client.cache().put(format!("kept/{{one}}{number}"), vec![1; VALUE_BYTES]).wait().unwrap();
+    }
+
+    let large = Policy { bytes_max: 3 << 20, ttl_ms: 5_000, ..Policy::DEFAULT };
+    for name in ["new", "old"] {
+        let before = namespaces.get(name).wait().unwrap();
+        let error = namespaces.set_with(name, large, OnFull::Evict).wait().unwrap_err();
+
+        assert_eq!(error.code(), Some(Code::BudgetUnfit));
+        assert_eq!(namespaces.get(name).wait().unwrap(), before, "{name}");
+    }
+    let listed = namespaces.list_with_eviction().wait().unwrap();
+    assert!(listed.iter().all(|(it, _)| it.shards_apart == 0), "{listed:?}");
+
+    let beyond_share = Policy { bytes_max: 4 << 20, ..Policy::DEFAULT };
+    let error = namespaces.set("new", beyond_share).wait().unwrap_err();
+    assert!(error.to_string().contains("tercet cluster limit"), "{error}");
+}
+
+#[test]
 fn a_node_that_would_fill_a_queue_gets_no_replicas_until_it_has_room() {
     let (mut cluster, client) = start(1, 1, "--cache-size 4MiB");
     (0..300).for_each(|_| _ = client.queue("jobs").push(vec![1; VALUE_BYTES]).wait().unwrap());

@@ -269,8 +269,11 @@ impl Cache {
             _ => EvictionPolicy::fixed(policy.eviction, present.on_full()),
         });
 
-        // A namespace gets a pool of its own if it has a budget, and some requests force one.
-        let forces_pool = forces_own_pool(registry, name, requested_on_full);
+        // A namespace gets a pool of its own if it has a budget, and some requests force one. One
+        // that names an eviction policy may remove a budget, because the pool stays.
+        let keeps_pool = registry.rules().reserved_budgets && self.own_pool(name).is_some();
+        let forces_pool = forces_own_pool(registry, name, requested_on_full)
+            || (keeps_pool && requested_on_full.is_some());
         let needs_own_pool = policy.bytes_max > 0 || forces_pool;
         if let Err(code) = self.validate_policy(name, policy, eviction, found, forces_pool) {
             return Outcome::refused(code);

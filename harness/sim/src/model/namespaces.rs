@@ -188,7 +188,8 @@ impl Model {
         let is_unbudgeted = self.level >= LENDING
             && on_full.is_some_and(|it| it == OnFull::Refuse || is_database(name));
         let needs_pool = policy.eviction == Eviction::Lru || on_full == Some(OnFull::Refuse);
-        let needs_one = !is_unbudgeted && (before > 0 || (needs_pool && !had_pool));
+        let keeps_budget = before > 0 && !(reserves && on_full.is_some());
+        let needs_one = !is_unbudgeted && (keeps_budget || (needs_pool && !had_pool));
         let is_lent =
             reserves && policy.bytes_max > before && !self.covers_budget(name, policy.bytes_max);
         let lacks_room = !self.is_room_shared() && (policy.bytes_max > spare || is_lent);

@@ -7,7 +7,7 @@ use crate::machine::tests::kit::*;
 use crate::machine::{Applied, Machine, Outcome};
 use wire::cache::namespaces::Policy;
 use wire::limits::VALUE_BYTES_MAX;
-use wire::message::{CacheAppend, CacheTouch, Eviction};
+use wire::message::{CacheAppend, CacheTouch, Eviction, OnFull};
 use wire::{Call, Code};
 
 fn budget(kit: &mut Kit, name: &str, bytes_max: u64) -> Applied {
@@ -50,6 +50,23 @@ fn an_impossible_budget_is_refused() {
     assert_eq!(kit.ask(lru.request(Call::NONE, b"n")), refused(Code::BudgetUnfit));
     assert_eq!(budget(&mut kit, "n", 1_000), done(0));
     assert_eq!(budget(&mut kit, "n", 0), refused(Code::BudgetUnfit));
+}
+
+#[test]
+fn from_level_24_a_request_that_allows_eviction_removes_a_budget_and_keeps_the_keys() {
+    let removal = Policy::DEFAULT.request_with(OnFull::Evict, Call::NONE, b"n");
+    let outcomes = [(Level::SUBSCRIPTIONS, refused(Code::BudgetUnfit)), (Level::NEWEST, done(0))];
+
+    for (level, outcome) in outcomes {
+        let mut kit = large(level);
+        assert_eq!(budget(&mut kit, "n", 100_000), done(0));
+        token(kit.put(1, "n/key", b"value"));
+
+        assert_eq!(kit.ask(removal), outcome);
+        lead(&mut kit);
+        assert_eq!(kit.machine.pinned()[0] == 0, level == Level::NEWEST, "the reservation");
+        assert!(kit.get(b"n/key").is_some());
+    }
 }
 
 #[test]

@@ -138,6 +138,10 @@ impl Admission {
         let user = self.explanations.largest_user(machine, step.now, resource, rights);
         let capacity = size(fill.capacity);
         Some(match resource {
+            CACHE if code == Code::BudgetUnfit => format!(
+                "the cache has no room for this budget in every shard: budgets and keys that never evict take {} of {capacity}, and may take 7/8 of it.{user} Set a smaller budget, raise cache-total, or set one total for all shards with tercet cluster limit",
+                size(scale(fill.used, 7, 8))
+            ),
             CACHE => format!(
                 "the cache is full: budgets and keys that never evict take {} of {capacity}. They may take 7/8 of it, and one namespace without a budget 7/8 of what the others leave.{user} Delete keys, allow eviction, or raise cache-total",
                 size(scale(fill.used, 7, 8))
