@@ -175,7 +175,8 @@ impl Ledger {
         let modulus = layout.range(shard).modulus;
         let report = self.records.get(&shard).map(|it| it.report);
         let has_split = self.records.contains_key(&(shard + modulus));
-        !has_split && report.is_some_and(|it| (it.settings, it.modulus) == (settings, modulus.into()))
+        !has_split
+            && report.is_some_and(|it| (it.settings, it.modulus) == (settings, modulus.into()))
     }
 
     /// Returns the messages to send now. There are none until each shard has reported or is silent.

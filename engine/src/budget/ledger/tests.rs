@@ -14,7 +14,8 @@ fn report(term: u64, version: u64, limit: u64, used: u64) -> Report {
 fn plan(ledger: &mut Ledger) -> Plan {
     let bound = Bound { bytes: 3_200 << 10, shards: alloc::vec![0, 1] };
     let bounds = RESOURCES.map(|_| alloc::vec![bound.clone()]);
-    let terms = Terms { epoch: 1, layout: Layout::even(2), settings: 0, bounds, totals: &Limits::new() };
+    let terms =
+        Terms { epoch: 1, layout: Layout::even(2), settings: 0, bounds, totals: &Limits::new() };
     ledger.plan(Time::ZERO, &terms)
 }
 
@@ -45,9 +46,7 @@ fn a_request_is_denied_only_once_the_other_shards_have_reported_since() {
         let details = Details { request, is_freeing, ..Details::default() };
         ledger.on_report(Time::ZERO, shard, report(2, 5, 1_600 << 10, 1_600 << 10), Some(details));
         let statements = plan(&mut ledger).statements;
-        Vec::from_iter(
-            statements.iter().map(|(shard, it)| (*shard, it.denied, it.wants_report)),
-        )
+        Vec::from_iter(statements.iter().map(|(shard, it)| (*shard, it.denied, it.wants_report)))
     };
 
     assert_eq!(after(1, 0, false), []);
@@ -90,7 +89,8 @@ impl Shard {
     fn report(&self) -> (Report, Details) {
         let report = report(self.term, self.version, self.limit, self.used);
         let allowance = Some(self.allowance);
-        let balance = Balance { allowance, used: self.used, incoming: 0, cap: u64::MAX, evicts: false };
+        let balance =
+            Balance { allowance, used: self.used, incoming: 0, cap: u64::MAX, evicts: false };
         let details = Details {
             request: u64::from(self.used >= self.limit),
             used: [self.used; 3],

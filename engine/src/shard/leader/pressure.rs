@@ -59,9 +59,16 @@ impl Pressure {
         }
 
         // A write that adds nothing, such as the retry of an applied call, needs no more memory.
-        let grows_critical_node = adds_data && critical_node.is_some() && !machine.adds_nothing(command);
+        let grows_critical_node =
+            adds_data && critical_node.is_some() && !machine.adds_nothing(command);
         let bytes = proposal.body.len() as u64;
-        let write = Write { writer: writer_of(proposal), bytes, adds_data, delays_split, grows_critical_node };
+        let write = Write {
+            writer: writer_of(proposal),
+            bytes,
+            adds_data,
+            delays_split,
+            grows_critical_node,
+        };
 
         let admitted = step.shared.controller.admit(step.now, &write);
         if let Err(slowed) = admitted {
@@ -111,7 +118,8 @@ fn is_slowed_for_split(replica: &Replica, step: &Step<'_>) -> bool {
 
 /// True for a release or a renewal, whose delay could cost a client its lock.
 fn keeps_or_frees(proposal: &Proposal<'_>, command: &Command<'_>) -> bool {
-    command.op.footprint().renews || Request::facts_of(proposal.kind).is_some_and(|it| it.gives_back)
+    command.op.footprint().renews
+        || Request::facts_of(proposal.kind).is_some_and(|it| it.gives_back)
 }
 
 /// True if the command has a value or a message. A guard or a batch counts only by its operations,

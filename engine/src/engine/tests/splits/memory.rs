@@ -136,25 +136,30 @@ fn a_child_reloads_its_copy_if_the_parent_continues_it_after_all() {
 }
 
 #[test]
-fn the_log_for_a_child_that_gets_nothing_stays_within_a_sixteenth_of_the_memory() {
-    const MEMORY: u64 = 64 * MIB;
+fn writes_slow_down_as_the_log_for_a_child_grows_and_one_beyond_its_memory_is_dropped() {
+    let with_memory = |load: &mut Load, memory| {
+        load.cluster.measure(0, |_| Measurement { memory, ..Measurement::UNLIMITED });
+    };
+    let held =
+        |load: &Load| load.cluster.leader(PARENT).unwrap().raft().log().bytes_after(Index::ZERO);
+
     let mut load = filled(Cluster::new(1, 2, 3));
-    load.cluster.measure(0, |_| Measurement { memory: MEMORY, ..Measurement::UNLIMITED });
+    with_memory(&mut load, 64 * MIB);
     load.split(6);
     load.until("the child receives its seed", |it| {
         it.replicas(GroupId::of_shard(3)).any(|it| it.1.raft().received() > 0)
     });
 
-    // A write of any size passes in the end, so these fill the log although they are slowed.
     load.cluster.across_delay = Duration::from_millis(500);
     let key = parents_keys(3).next().unwrap();
-    let mut most = 0;
-    for _ in 0..6 {
-        load.put(&key, 900_000);
-        let log = load.cluster.leader(PARENT).unwrap().raft().log();
-        most = most.max(log.bytes_after(Index::ZERO));
-    }
-    assert!((2 * MIB..=MEMORY / 16).contains(&most), "{most}");
+    let began = load.now();
+    (0..22).for_each(|_| load.put(&key, 100_000));
+    assert!(load.now().since(began) > Duration::from_millis(500));
+    assert!(held(&load) > 2 * MIB, "{}", held(&load));
+
+    with_memory(&mut load, 16 * MIB);
+    load.pass(100);
+    assert!(held(&load) < 3 * MIB / 2, "{}", held(&load));
 
     load.cluster.across_delay = Duration::ZERO;
     load.finish(6);

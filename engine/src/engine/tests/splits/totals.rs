@@ -265,3 +265,26 @@ fn another_cluster_keeps_its_size_until_its_operator_chooses_the_automatic_one()
     assert_eq!(site.configure(Change::CacheAutomatic), None);
     assert_eq!(site.cache_total(), 512 * MIB);
 }
+
+#[test]
+fn a_shard_borrows_from_a_second_while_a_third_is_gone_also_under_a_new_meta_leader() {
+    for restarts in [false, true] {
+        let mut site = Site::new(Cluster::with_cache(1, 1, 3, MIB));
+        site.forbid_eviction("filler");
+        if restarts {
+            site.cluster.crash(0);
+            site.cluster.start(0);
+        }
+        site.cluster.remove_replicas(GroupId::of_shard(2));
+        site.run(4_000);
+
+        // One shard's even share holds 26 of these keys.
+        let tag = (0..).map(|number| format!("filler/{{{number}}}"));
+        let tag = tag.take(100).find(|it| site.group_of(it) == GroupId::of_shard(0)).unwrap();
+        (0..40).for_each(|number| assert_eq!(site.put(&format!("{tag}{number}")), None));
+
+        let leaders = (0..2).map(|it| site.cluster.leader(GroupId::of_shard(it)).unwrap());
+        let limits: u64 = leaders.map(|it| it.state().machine().cache_limit()).sum();
+        assert!(limits <= 2 * MIB, "{limits}");
+    }
+}

@@ -72,7 +72,11 @@ impl Cache {
     /// Lowers a namespace's allowance by an entry that is about to be removed, if a split has moved
     /// its key. The other half of the split has that room.
     #[cold]
-    pub(in crate::machine::cache) fn cede_if_foreign(&mut self, registry: &SessionRegistry, slot: u32) {
+    pub(in crate::machine::cache) fn cede_if_foreign(
+        &mut self,
+        registry: &SessionRegistry,
+        slot: u32,
+    ) {
         let entry = &self.entries[slot];
         if usize::from(entry.pool) == COMMON || !registry.is_foreign_row(entry.key()) {
             return;
