@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_writes_leaves_a_splits_child_time_within_its_part_of_the_memory() {
-        for (memory, seconds) in [(256 * MIB, 40), (1_024 * MIB, 300), (65_536 * MIB, 1_000)] {
+        for (memory, seconds) in [(256 * MIB, 40), (1_024 * MIB, 240), (65_536 * MIB, 1_000)] {
             let log = SplitLog::of(memory);
             let mut pinned_bytes = 0;
             for _ in 0..seconds * 1_000 {

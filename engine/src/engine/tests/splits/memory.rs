@@ -158,7 +158,7 @@ fn writes_slow_down_as_the_log_for_a_child_grows_and_one_beyond_its_memory_is_dr
     assert!(held(&load) > 2 * MIB, "{}", held(&load));
 
     with_memory(&mut load, 16 * MIB);
-    load.pass(100);
+    load.put(&key, 100_000);
     assert!(held(&load) < 3 * MIB / 2, "{}", held(&load));
 
     load.cluster.across_delay = Duration::ZERO;

@@ -286,5 +286,6 @@ fn a_shard_borrows_from_a_second_while_a_third_is_gone_also_under_a_new_meta_lea
         let leaders = (0..2).map(|it| site.cluster.leader(GroupId::of_shard(it)).unwrap());
         let limits: u64 = leaders.map(|it| it.state().machine().cache_limit()).sum();
         assert!(limits <= 2 * MIB, "{limits}");
+        assert!(site.cluster.leader(GroupId::of_shard(2)).is_none());
     }
 }
