@@ -13,8 +13,10 @@ use std::process::ExitCode;
 type Cells = [String; 5];
 
 const HEADINGS: [&str; 5] = ["name", "resource", "used", "full", "limit"];
+/// The greatest width of the column of names. A longer name gets a line of its own.
+const NAME_COLUMNS_MAX: usize = 32;
 
-/// Prints the use and the limits of the cluster, its namespaces and its topics.
+/// Prints the use and the limits of the cluster, its tenants, its namespaces and its topics.
 pub fn usage(common: &Common, output: &Output) -> Done {
     let usage = read(common)?.ok_or_else(|| {
         let text = "tercet usage needs feature level 24, which this cluster has not reached. Upgrade every node, and start none with a lower --level-max";
@@ -126,14 +128,29 @@ fn cells(label: String, entry: &Entry) -> Cells {
 }
 
 fn aligned(lines: &[Cells]) -> String {
-    let width = |column: usize| lines.iter().map(|it| it[column].chars().count()).max();
-    let widths = [0, 1, 2, 3].map(|column| width(column).unwrap_or(0));
-    let [name_width, resource_width, used_width, full_width] = widths;
+    let widths = |column: usize| lines.iter().map(move |it| it[column].chars().count());
+    let name_width = widths(0).filter(|it| *it <= NAME_COLUMNS_MAX).max().unwrap_or(0);
+    let [resource_width, used_width, full_width] =
+        [1, 2, 3].map(|column| widths(column).max().unwrap_or(0));
 
     let line = |[name, resource, used, full, limit]: &Cells| {
+        let name = match name.chars().count() > name_width {
+            true => format!("{name}\n{:name_width$}", ""),
+            false => format!("{name:<name_width$}"),
+        };
         format!(
-            "{name:<name_width$}  {resource:<resource_width$}  {used:>used_width$}  {full:>full_width$}  {limit}\n"
+            "{name}  {resource:<resource_width$}  {used:>used_width$}  {full:>full_width$}  {limit}\n"
         )
     };
     lines.iter().map(line).collect()
+}
+
+#[test]
+fn a_long_name_gets_its_own_line_and_pads_no_other() {
+    let long = "n".repeat(200);
+    let line = |name| [name, "messages", "1", "-", "-"].map(String::from);
+
+    let text = aligned(&[line("cluster"), line(&long)]);
+
+    assert_eq!(text, format!("cluster  messages  1  -  -\n{long}\n         messages  1  -  -\n"));
 }

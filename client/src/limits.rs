@@ -13,6 +13,8 @@ pub const USAGE_TOPICS_MAX: usize = 20;
 /// The number of the largest namespaces in the cluster's usage. It also has any other namespace
 /// that has a limit, or one of the listed topics.
 pub const USAGE_NAMESPACES_MAX: usize = 100;
+/// The maximum number of tenants in the cluster's usage. It has those closest to their shares.
+pub const USAGE_TENANTS_MAX: usize = 20;
 /// The timeout for establishing a connection, and separately for its handshake.
 pub const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// The timeout for the handshake of a connection with TLS, which takes two round trips.

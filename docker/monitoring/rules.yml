@@ -140,7 +140,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The {{ $labels.scope }} {{ $labels.name }} has used {{ $value | humanizePercentage }} of its limit on {{ $labels.resource }}."
-          description: tercet usage names the limit and the remedy. Writes are refused at 100 %.
+          description: tercet usage names the limit and the remedy. Writes are refused at 100 %, and those to one large queue from 89 %.
 
       - alert: TercetWritesRefused
         # Clients retry after node-busy, and TercetNodeFull covers a shortage that lasts.

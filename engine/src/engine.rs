@@ -43,6 +43,7 @@ use crate::shard::Caller;
 use crate::shard::clients::timings::Timings;
 use crate::shard::codec;
 use crate::shard::{Shard, Shared, Step};
+use crate::share::Roster;
 use crate::status::EngineStatus;
 use crate::time::{Duration, Time};
 use crate::timing::Observed;
@@ -334,7 +335,8 @@ impl Engine {
 
         let notifications = Notifications::new(config.seed);
         let capacity = meta.capacity().clone();
-        let shared = Shared { capacity, ..shared_state(&config, opened.wal) };
+        let roster = Roster::of(meta.policy());
+        let shared = Shared { capacity, roster, ..shared_state(&config, opened.wal) };
 
         let mut engine = Engine {
             scrub: Scrub::new(now + config.check_every),

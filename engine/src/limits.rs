@@ -271,6 +271,8 @@ pub const QUEUES_MAX: usize = 100_000;
 /// The maximum number of topics of one namespace in a page of a shard's usage. Half are the
 /// largest, and half are the fullest.
 pub const USAGE_TOPICS_MAX: usize = 32;
+/// The maximum number of tenants for each resource in one page of a shard's usage.
+pub const USAGE_TENANTS_MAX: usize = 100;
 /// The maximum number of topic partitions in one group.
 pub const SHARD_PARTITIONS_MAX: usize = 200_000;
 /// The maximum number of topic changes (creating, adding partitions or deleting) that one group

@@ -6,8 +6,48 @@
 //! 1/64 of the table is reserved for administrators. Administrators and clients without a
 //! credential are limited only by the table's capacity.
 
-/// `1 / RESERVE_PART` of a table's capacity is reserved for administrators.
-const RESERVE_PART: u64 = 64;
+use alloc::string::String;
+use alloc::vec::Vec;
+use wire::auth::{Policy, PrincipalId, Rights, Verb};
+use wire::usage::{RESERVE_PART, share_room};
+
+/// All tenants of the access policy, also those that have not connected to this engine.
+#[derive(Default)]
+pub struct Roster(Vec<(PrincipalId, String, Rights)>);
+
+/// A tenant, as a report of the usage shows it to one caller.
+#[derive(Clone, Copy)]
+pub struct ShownTenant<'a> {
+    /// The tenant's id.
+    pub principal: PrincipalId,
+    /// The tenant's name. It is empty if the caller may not see it.
+    pub name: &'a str,
+    /// The tenant's permissions, which determine the names that count for it.
+    pub rights: &'a Rights,
+}
+
+impl Roster {
+    /// Lists the principals of `policy` that are not administrators.
+    pub fn of(policy: &Policy) -> Roster {
+        let all = policy.principals.iter().map(|it| (it.id, it.name.clone(), policy.rights(it.id)));
+        Roster(all.filter(|(.., rights)| !rights.allows_all(Verb::ClusterAdmin)).collect())
+    }
+
+    /// The tenants whose use a caller may see: itself, and with `cluster:read` all others. Only a
+    /// caller that may read the policy gets the names of the others.
+    pub fn shown_to(&self, caller: PrincipalId, caller_rights: &Rights) -> Vec<ShownTenant<'_>> {
+        let sees_all = caller_rights.allows_all(Verb::ClusterRead);
+        let sees_names =
+            caller != PrincipalId::ANONYMOUS && caller_rights.allows_all(Verb::ClusterAdmin);
+
+        let visible = self.0.iter().filter(|(principal, ..)| sees_all || *principal == caller);
+        let shown = visible.map(|(principal, name, rights)| {
+            let name = if sees_names || *principal == caller { name.as_str() } else { "" };
+            ShownTenant { principal: *principal, name, rights }
+        });
+        shown.collect()
+    }
+}
 
 /// The capacity of a state machine table, and its total usage by all principals.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,10 +69,7 @@ impl Fill {
 
     /// The number of rows or bytes that a tenant may add, if it already uses `own`.
     pub fn room(self, own: u64) -> u64 {
-        let (own, free) = (own.min(self.used), self.capacity.saturating_sub(self.used));
-        let left_by_others = free + own;
-        let share = left_by_others - left_by_others.div_ceil(4);
-        share.saturating_sub(own).min(free.saturating_sub(self.capacity / RESERVE_PART))
+        share_room(self.used, self.capacity, own)
     }
 
     /// True if a tenant may add `amount`. `own` returns the tenant's current usage, and is called
@@ -68,6 +105,27 @@ mod tests {
             fill.used - before
         });
         assert_eq!((taken, fill.used), ([4_800, 1_200, 300, 0], 6_300));
+    }
+
+    #[test]
+    fn only_an_administrator_sees_the_names_of_other_tenants() {
+        let mut policy = Policy::default();
+        for (name, permission) in
+            [("shop", "queue:push"), ("monitor", "cluster:read"), ("ops", "cluster:admin")]
+        {
+            policy.set_role(name, alloc::vec![permission.parse().unwrap()]);
+            policy.add_principal(name).unwrap().roles.push(name.into());
+        }
+
+        let roster = Roster::of(&policy);
+        let names =
+            |id| Vec::from_iter(roster.shown_to(id, &policy.rights(id)).iter().map(|it| it.name));
+        let names_for = |name| names(policy.named(name).unwrap().id);
+
+        assert_eq!(names_for("shop"), ["shop"]);
+        assert_eq!(names_for("monitor"), ["", "monitor"]);
+        assert_eq!(names_for("ops"), ["shop", "monitor"]);
+        assert_eq!(names(PrincipalId::ANONYMOUS), ["", ""]);
     }
 
     #[test]

@@ -25,6 +25,27 @@ pub mod scope {
     pub const TOTAL: u8 = 5;
     /// A resource whose size follows the nodes' memory. The row has no name.
     pub const AUTOMATIC: u8 = 6;
+    /// A tenant. `counted` is its use, and `used` is its principal's id. The row has no name if the
+    /// caller may not see that.
+    pub const TENANT: u8 = 7;
+    /// The shard's part of a resource of which each tenant has a share. The sums of `used` and
+    /// `limit` over all shards are the arguments of [`share_room`](super::share_room).
+    pub const SHARED: u8 = 8;
+}
+
+/// `1 / RESERVE_PART` of a shared capacity is reserved for administrators.
+pub const RESERVE_PART: u64 = 64;
+
+/// The amount that a tenant may add to a shared `capacity`, if it has `own` of the `used` part. It
+/// may take three quarters of what the others leave, but none of the administrators' reserve.
+#[inline]
+pub fn share_room(used: u64, capacity: u64, own: u64) -> u64 {
+    let own = own.min(used);
+    let free = capacity.saturating_sub(used);
+
+    let left_by_others = free + own;
+    let share = left_by_others - left_by_others.div_ceil(4);
+    share.saturating_sub(own).min(free.saturating_sub(capacity / RESERVE_PART))
 }
 
 macro_rules! resources {

@@ -16,6 +16,7 @@ pub(super) use health::Skew;
 
 use super::splits::is_split_message;
 use super::{Engine, KnownGroup, wanted_placement};
+use crate::share::Roster;
 use crate::effects::{Effects, Note, Outdated};
 use crate::ids::{GroupId, Incarnation, NodeId, Term};
 use crate::level::Level;
@@ -260,6 +261,7 @@ impl Engine {
         // Update everything that is derived from the state.
         self.shared.capacity = self.meta.capacity().clone();
         if has_new_policy {
+            self.shared.roster = Roster::of(self.meta.policy());
             self.on_policy(effects);
         }
         self.shared.peers.retain(|node| self.meta.node(node).is_some());

@@ -7,6 +7,7 @@
 //! leader change.
 
 use alloc::vec::Vec;
+use core::ops::Range;
 
 /// The cursor that a list's last page returns.
 pub(super) const NO_NEXT_PAGE: u64 = 0;
@@ -62,6 +63,13 @@ impl ListPage {
         let cursor = if slot < slots { cursor_at(slot, tenure) } else { NO_NEXT_PAGE };
         ListPage { cursor, restarted, rows }
     }
+}
+
+/// The slots that a page has visited, from its cursor and the `next` one. The table has `slots`
+/// slots.
+pub(super) fn slots_between(cursor: u64, next: u64, slots: u32) -> Range<u32> {
+    let end = if next == NO_NEXT_PAGE { slots } else { next as u32 };
+    cursor as u32..end
 }
 
 /// Encodes a cursor, with the tenure in its high half and the slot in its low half.

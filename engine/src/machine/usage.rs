@@ -11,10 +11,11 @@
 use super::meta::Capacity;
 use super::tenancy::SharedTable;
 use super::{Machine, ReadAt};
-use crate::budget::scale;
-use crate::limits::QUEUE_SHARE_OF_FREE;
-use crate::share::Fill;
+use crate::budget::{CACHE, PerResource, RESOURCES, scale};
+use crate::limits::{QUEUE_SHARE_OF_FREE, USAGE_TENANTS_MAX};
+use crate::share::{Fill, ShownTenant};
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use wire::cluster::Measure;
 use wire::message::QueueRows;
 use wire::queues::{Row, UsageRow};
@@ -44,6 +45,10 @@ const LENT_TABLES: [(SharedTable, Resource); 2] = [
     (SharedTable::QueueDisk, Resource::QueueDisk),
 ];
 
+/// The resources of which a tenant has a share over all shards.
+const SHARED_RESOURCES: PerResource<Resource> =
+    [Resource::UnevictableMemory, Resource::QueueMemory, Resource::QueueDisk];
+
 const _: () = assert!(CAPPED_TABLES.len() + LENT_TABLES.len() == SharedTable::COUNT);
 
 impl Machine {
@@ -59,15 +64,26 @@ impl Machine {
         (page.cursor, page.rows)
     }
 
-    /// Adds the operator's choices, which only the meta shard stores, to the first page of a
-    /// report.
-    pub fn usage_with_totals(&self, body: &[u8], capacity: &Capacity) -> Vec<u8> {
+    /// Adds the rows that depend on the meta shard's state to the page at `cursor`: the operator's
+    /// choices, and the use of `tenants`.
+    pub fn complete_usage(
+        &self,
+        cursor: u64,
+        body: &[u8],
+        capacity: &Capacity,
+        tenants: &[ShownTenant<'_>],
+    ) -> Vec<u8> {
         let page = QueueRows::decode(body).expect("the state machine has just encoded it");
         let mut rows = page.rows.to_vec();
 
         let is_first_page = UsageRow::each(page.rows).flatten().any(|it| it.scope == scope::SHARD);
         if is_first_page {
             self.write_totals(capacity, &mut rows);
+        }
+
+        if !tenants.is_empty() {
+            let cursor = if is_first_page { 0 } else { cursor };
+            self.write_shares(cursor, page.cursor, tenants, &mut rows);
         }
 
         let mut out = Vec::new();
@@ -91,6 +107,44 @@ impl Machine {
 
             let row = UsageRow::new(scope::TOTAL, &account.namespace, resource, number);
             UsageRow { evicts: balance.evicts, ..row.capped(balance.used, *total) }.write(out);
+        }
+    }
+
+    /// Appends the largest tenants' use of the queues from `cursor` to `next`. The first page also
+    /// has their use of the cache, and the room that they share.
+    fn write_shares(
+        &self,
+        cursor: u64,
+        next: u64,
+        tenants: &[ShownTenant<'_>],
+        out: &mut Vec<u8>,
+    ) {
+        let is_first_page = cursor == 0;
+        let queues = self.queues.index_page(&self.registry, cursor, next);
+        let mut uses = Vec::from_iter(tenants.iter().map(|tenant| {
+            let cache = if is_first_page { self.cache_pinned_by(tenant.rights) } else { 0 };
+            let (memory, disk) = queues.use_of(tenant.rights);
+            (tenant, [cache, memory, disk])
+        }));
+
+        let demands = self.demands([0; 3]);
+        for at in RESOURCES {
+            // Admission counts a claim on the cache as the size of the cache that covers it.
+            let shown = |bytes| if at == CACHE { scale(bytes, 7, 8) } else { bytes };
+            let resource = SHARED_RESOURCES[at];
+
+            if is_first_page {
+                let row = UsageRow::new(scope::SHARED, &[], resource, shown(demands[at].floor));
+                row.lent(shown(demands[at].limit)).write(out);
+            }
+
+            uses.sort_by_key(|(_, bytes)| Reverse(bytes[at]));
+            let largest = uses.iter().take(USAGE_TENANTS_MAX).filter(|(_, bytes)| bytes[at] > 0);
+            for (tenant, bytes) in largest {
+                let id = tenant.principal.0.into();
+                let row = UsageRow::new(scope::TENANT, tenant.name.as_bytes(), resource, id);
+                UsageRow { counted: shown(bytes[at]), ..row }.write(out);
+            }
         }
     }
 

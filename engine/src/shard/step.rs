@@ -19,6 +19,7 @@ use crate::outage::Readings;
 use crate::peers::Peers;
 use crate::peers::links::Links;
 use crate::raft::{Output, ReadMode};
+use crate::share::Roster;
 use crate::time::Time;
 use crate::wal::Wal;
 use alloc::vec::Vec;
@@ -94,6 +95,8 @@ pub struct Shared {
     pub queue_share: QueueBudget,
     /// The operator's choices on room, from this engine's copy of the meta shard's state.
     pub capacity: Capacity,
+    /// The tenants, from the same copy.
+    pub roster: Roster,
     /// The interval at which a shard's replicas compare hashes of their state.
     pub check_every: crate::time::Duration,
     /// The last reading of this node's wall clock.
@@ -162,6 +165,7 @@ impl Shared {
             may_add_learner: false,
             queue_share: QueueBudget::AMPLE,
             capacity: Capacity::default(),
+            roster: Roster::default(),
             check_every: crate::limits::CHECK_EVERY,
             wall_clock: None,
             majority_clock: None,

@@ -1,7 +1,7 @@
-//! Tests that each kind of quota refuses the tenant that exceeds it with `busy`, and affects no
-//! other tenant.
+//! Tests that each kind of quota or share refuses the tenant that exceeds it with `busy`, and
+//! affects no other tenant.
 
-use super::secure::{Secure, code_of, everything_under};
+use super::secure::{Secure, code_of, everything_under, printed, tercet};
 use super::steady::waiters;
 use fixture::Setup;
 use harness::cluster::Credentials;
@@ -9,7 +9,7 @@ use harness::cluster::ask::Ask;
 use harness::load::flood;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use wire::auth::Quota;
+use wire::auth::{Permission, Quota, Verb};
 use wire::message::{CacheGet, LockAcquire, LockMode, SessionOpen};
 use wire::{Call, Code};
 
@@ -170,4 +170,50 @@ fn a_wait_at_a_quota_of_locks_lasts_until_its_limit_and_names_the_quota() {
     let waiting = next().wait(wait::TIMEOUT).acquire();
     drop(held);
     drop(waiting.wait().expect("the quota has room again"));
+}
+
+/// Runs the tool as a tenant. Returns its exit status, and all that it has printed.
+fn tool_as(secure: &Secure, credentials: &Credentials, line: &str) -> (Option<i32>, String) {
+    let output = tercet(&secure.dir, &secure.servers(credentials).connection_string(), line);
+    (output.status.code(), printed(&output))
+}
+
+/// Starts a node on which the tenant `shop` has 40 MB of the 48 MiB of disk space in its share.
+fn shop_near_its_share() -> (Secure, Credentials) {
+    let secure = Secure::start(Setup::one_node().shards(4).flags(&["--queue-disk", "64MiB"]));
+
+    // The names under both prefixes count once.
+    let permissions = [everything_under("shop/"), everything_under("shop/1")].concat();
+    let shop = secure.principal("shop", &permissions, Quota::default());
+
+    let client = secure.client(&shop);
+    for number in 0..82 {
+        client.queue(format!("shop/{}", number % 16)).push(vec![0; 500_000]).wait().unwrap();
+    }
+    (secure, shop)
+}
+
+#[test]
+fn a_share_warns_at_80_percent_and_only_administrators_see_the_tenants_name() {
+    let (secure, shop) = shop_near_its_share();
+    let other = secure.tenant("other");
+    let monitor =
+        secure.principal("monitor", &[Permission::new(Verb::ClusterRead, "")], Quota::default());
+
+    let warning = "is at 81 % of its share of queue disk space: 39.1 MiB of 48.0 MiB in total";
+    let named = format!("tenant \"shop\" {warning}");
+    wait::until_seen("status warns", || secure.tool("status"), |text| text.contains(&named));
+    let (_, own) = tool_as(&secure, &shop, "usage");
+    assert!(own.contains(&named), "{own}");
+
+    let (_, monitored) = tool_as(&secure, &monitor, "usage");
+    assert!(monitored.contains(&format!("a tenant that you may not see {warning}")), "{monitored}");
+    assert!(!monitored.contains("shop"), "{monitored}");
+
+    let metrics = secure.is(200, &monitor, "GET /v1/metrics/usage", "").body;
+    let ratio = r#"tercet_usage_ratio{scope="tenant",name="",resource="queue_disk"} 0.81"#;
+    assert!(String::from_utf8_lossy(&metrics).contains(ratio));
+
+    let (status, foreign) = tool_as(&secure, &other, "usage");
+    assert!(status == Some(0) && !foreign.contains("tenant"), "{foreign}");
 }

@@ -165,6 +165,13 @@ impl Rights {
             || self.prefixes.iter().any(|it| it.verbs.intersects(verbs) && it.covers(name, head))
     }
 
+    /// The prefixes of the names on which one of the verbs is allowed. They may overlap.
+    pub fn prefixes(&self, verbs: Verbs) -> impl Iterator<Item = &[u8]> {
+        let everywhere = self.allows_all(verbs).then_some(&[][..]);
+        let granted = self.prefixes.iter().filter(move |it| it.verbs.intersects(verbs));
+        everywhere.into_iter().chain(granted.map(|it| &*it.bytes))
+    }
+
     /// True if these rights satisfy the requirement.
     #[inline(always)]
     pub fn meets(&self, Need { verbs, scope }: Need<'_>) -> bool {

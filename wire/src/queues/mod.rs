@@ -341,7 +341,8 @@ row::rows! {
     UsageRow<'a> {
         /// 0 = the shard, 1 = a namespace, 2 = a topic or plain queue, 3 = a namespace whose name
         /// the caller may not see, 4 = any namespace that never evicts, has no budget, and has no
-        /// row in this shard, 5 = a namespace's total, 6 = an automatic size.
+        /// row in this shard, 5 = a namespace's total, 6 = an automatic size, 7 = a tenant, whose
+        /// id is in `used` and whose use is in `counted`, 8 = the room that the tenants share.
         scope: u8,
         /// The number of a `usage::Resource`. 0 = cache memory, 1 = its unevictable part, 2 = queue
         /// memory, 3 = queue disk space, 4 = messages. Higher numbers are the shard's tables.
@@ -359,7 +360,7 @@ row::rows! {
         limit: u64,
         /// The value of `counted` from which writes are refused, or keys are evicted.
         full_at: u64,
-        /// The name of the namespace or topic.
+        /// The name of the namespace, topic or tenant.
         name: &'a [u8],
     }
 

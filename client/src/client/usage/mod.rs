@@ -1,4 +1,4 @@
-//! The use and the limits of a cluster, its namespaces and its topics.
+//! The use and the limits of a cluster, its tenants, its namespaces and its topics.
 //!
 //! ```no_run
 //! # fn main() -> Result<(), client::Error> {
@@ -34,16 +34,16 @@ use wire::usage::scope;
 
 /// The [`Limit::ratio`] from which a limit causes a warning.
 const WARNING_RATIO: f64 = 0.8;
-/// The [`Limit::ratio`] from which a limit counts as reached. The use rarely equals the limit,
-/// because the write that would exceed it is refused whole.
+/// The part of [`Limit::full_at`] from which a limit counts as reached. The use rarely equals the
+/// limit, because the write that would exceed it is refused whole.
 const FULL_RATIO: f64 = 0.99;
 
 /// The use and the limits of a cluster. It has only the names that the caller may see.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Usage {
-    /// The entries of the cluster, and then those of each namespace, followed by those of its
-    /// largest and fullest topics.
+    /// The entries of the cluster and of its fullest tenants, and then those of each namespace,
+    /// followed by those of its largest and fullest topics.
     pub entries: Vec<Entry>,
     /// The number of small namespaces without a limit that were left out.
     pub namespaces_omitted: usize,
@@ -55,6 +55,9 @@ pub struct Usage {
 pub enum Scope {
     /// The whole cluster.
     Cluster,
+    /// A principal that is limited to a share of the cluster. An entry without a name represents
+    /// the fullest of the tenants whose names the caller may not see, and needs `cluster:read`.
+    Tenant,
     /// All namespaces that have a cap, and whose names the caller may not see. Only a caller with
     /// `cluster:read` gets such entries.
     Hidden,
@@ -64,13 +67,14 @@ pub enum Scope {
     Topic,
 }
 
-/// The use of one resource by the cluster, a namespace or a topic.
+/// The use of one resource by the cluster, a tenant, a namespace or a topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Entry {
     /// The kind of object that uses the resource.
     pub scope: Scope,
-    /// The name of the namespace or topic. The namespace of names without a `/` has an empty name.
+    /// The name of the tenant, namespace or topic. The namespace of names without a `/` has an
+    /// empty name.
     pub name: Vec<u8>,
     /// The resource, which determines the unit of all amounts.
     pub resource: Resource,
@@ -91,7 +95,7 @@ pub struct Entry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Origin {
-    /// The cluster's budget, or the part of it that a namespace can still get.
+    /// The cluster's budget, or the part of it that a tenant or a namespace can still get.
     Shared,
     /// The cluster's budget, which follows the nodes' memory.
     Automatic,
@@ -115,9 +119,13 @@ pub struct Limit {
 }
 
 impl Limit {
-    /// The use as a fraction of `full_at`. It can exceed 1.
+    /// The use as a fraction of `max`. It can exceed 1, for example after the limit was lowered.
     pub fn ratio(&self) -> f64 {
-        self.used as f64 / self.full_at.max(1) as f64
+        self.used as f64 / self.max.max(1) as f64
+    }
+
+    fn is_reached(&self) -> bool {
+        self.used as f64 >= FULL_RATIO * self.full_at.max(1) as f64
     }
 }
 
@@ -132,9 +140,9 @@ impl Entry {
         self.refusal_ratio() >= WARNING_RATIO
     }
 
-    /// True if a limit that refuses writes is used to 99 % or more.
+    /// True if the use is within 1 % of the point from which writes can be refused, or beyond it.
     pub fn is_full(&self) -> bool {
-        self.refusal_ratio() >= FULL_RATIO
+        !self.evicts && self.fullest().is_some_and(|limit| limit.is_reached())
     }
 
     /// The highest ratio of a limit that refuses writes, or 0 if there is no such limit.
@@ -144,8 +152,8 @@ impl Entry {
 }
 
 impl Client {
-    /// Reads the use and the limits of the cluster, its namespaces and its topics. It visits every
-    /// queue, and needs a leader in every shard.
+    /// Reads the use and the limits of the cluster, its tenants, its namespaces and its topics. It
+    /// visits every queue, and needs a leader in every shard.
     ///
     /// The operation fails with [`Code::LevelTooLow`](crate::Code::LevelTooLow) or
     /// [`Code::UnknownKind`](crate::Code::UnknownKind) below feature level 24.

@@ -1,15 +1,16 @@
 //! Combines the reports of the shards.
 //!
 //! The uses add up. So do the limits that the shards lend to each other, because a shard that lacks
-//! room borrows it. Any other limit is a cap, and the fullest shard represents it.
+//! room borrows it. Any other limit is a cap, and the fullest shard represents it. A tenant's
+//! share follows from the sums, by the rule with which the shards admit its writes.
 
 use super::{Entry, Limit, Origin, Resource, Scope, Usage};
-use crate::limits::{USAGE_NAMESPACES_MAX, USAGE_TOPICS_MAX};
+use crate::limits::{USAGE_NAMESPACES_MAX, USAGE_TENANTS_MAX, USAGE_TOPICS_MAX};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::name;
 use wire::queues::UsageRow;
-use wire::usage::{UNLIMITED, scope};
+use wire::usage::{UNLIMITED, scope, share_room};
 
 /// The sums of the shards that have been read so far.
 #[derive(Default)]
@@ -21,9 +22,20 @@ pub(super) struct Sums {
     spare: u64,
     /// The namespaces' totals, by their numbers.
     totals: BTreeMap<u64, Entry>,
+    /// The tenants' uses, by their ids.
+    tenants: BTreeMap<(u64, Resource), Entry>,
+    /// The room of which each tenant has a share.
+    shared: BTreeMap<Resource, SharedRoom>,
 }
 
-/// The size of a namespace or topic, and its highest ratio of a limit that refuses writes.
+/// The use of a resource by all principals, and its capacity.
+#[derive(Clone, Copy, Default)]
+struct SharedRoom {
+    used: u64,
+    capacity: u64,
+}
+
+/// The size of a tenant, namespace or topic, and its highest ratio of a limit that refuses writes.
 #[derive(Clone, Copy, Default)]
 struct Rank {
     bytes: u64,
@@ -40,6 +52,8 @@ impl Sums {
             let Some(resource) = Resource::from_number(row.resource) else { continue };
             match row.scope {
                 scope::TOTAL => self.add_total(row, resource),
+                scope::TENANT => self.add_tenant(row, resource),
+                scope::SHARED => self.add_shared(row, resource),
                 scope::AUTOMATIC => {
                     self.entry(Scope::Cluster, &[], resource).origin = Origin::Automatic
                 }
@@ -73,6 +87,39 @@ impl Sums {
             Some(Limit { used: entry.used, max: row.limit, full_at: row.limit, shard: None });
     }
 
+    fn add_tenant(&mut self, row: &UsageRow<'_>, resource: Resource) {
+        let new = || Entry::new(Scope::Tenant, row.name, resource);
+        let entry = self.tenants.entry((row.used, resource)).or_insert_with(new);
+        entry.used = entry.used.saturating_add(row.counted);
+    }
+
+    fn add_shared(&mut self, row: &UsageRow<'_>, resource: Resource) {
+        let room = self.shared.entry(resource).or_default();
+        room.used = room.used.saturating_add(row.used);
+        room.capacity = room.capacity.saturating_add(row.limit);
+    }
+
+    /// Gives the tenants their entries. The fullest one represents those without a name.
+    fn assign_shares(&mut self) {
+        for tenant in std::mem::take(&mut self.tenants).into_values() {
+            let Some(&SharedRoom { used, capacity }) = self.shared.get(&tenant.resource) else {
+                continue;
+            };
+
+            // A tenant's copies of messages count only up to the whole use. A tenant whose share
+            // has shrunk below its use keeps its data, so its limit is never below its use.
+            let own = tenant.used.min(used);
+            let max = own + share_room(used, capacity, own);
+            let share = Limit { used: own, max, full_at: max, shard: None };
+
+            let entry = self.entry(Scope::Tenant, &tenant.name, tenant.resource);
+            if share.ratio() >= entry.refusal_ratio() {
+                entry.used = own;
+                entry.total = (capacity < UNLIMITED).then_some(share);
+            }
+        }
+    }
+
     fn entry(&mut self, scope: Scope, name: &[u8], resource: Resource) -> &mut Entry {
         let key = (scope, name.to_vec(), resource);
         self.entries.entry(key).or_insert_with(|| Entry::new(scope, name, resource))
@@ -95,6 +142,7 @@ impl Sums {
     /// Completes the totals, and selects and sorts the entries.
     pub(super) fn finish(mut self) -> Usage {
         self.assign_totals();
+        self.assign_shares();
 
         let mut entries = Vec::from_iter(self.entries.into_values());
         for entry in &mut entries {
@@ -107,6 +155,9 @@ impl Sums {
             }
             entry.total = entry.total.filter(|total| total.max < UNLIMITED);
         }
+
+        let tenants = select_tenants(&entries);
+        entries.retain(|it| it.scope != Scope::Tenant || tenants.contains(&it.name));
 
         let topics = select_topics(&entries);
         entries.retain(|it| it.scope != Scope::Topic || topics.contains(&it.name));
@@ -150,7 +201,7 @@ impl Entry {
     /// The namespace that the entry describes, or to which its topic belongs.
     fn namespace(&self) -> Option<&[u8]> {
         match self.scope {
-            Scope::Cluster | Scope::Hidden => None,
+            Scope::Cluster | Scope::Tenant | Scope::Hidden => None,
             Scope::Namespace => Some(&self.name),
             Scope::Topic => Some(name::namespace(&self.name)),
         }
@@ -181,6 +232,13 @@ fn by_size(entries: &[Entry], scope: Scope) -> Vec<(&[u8], Rank)> {
     let mut ranks = Vec::from_iter(ranks);
     ranks.sort_by_key(|(_, rank)| Reverse(rank.bytes));
     ranks
+}
+
+/// Returns the names of the tenants that are closest to their shares.
+fn select_tenants(entries: &[Entry]) -> BTreeSet<Vec<u8>> {
+    let mut tenants = by_size(entries, Scope::Tenant);
+    tenants.sort_by(|(_, a), (_, b)| b.ratio.total_cmp(&a.ratio));
+    tenants.iter().take(USAGE_TENANTS_MAX).map(|(name, _)| name.to_vec()).collect()
 }
 
 /// Returns the names of the largest topics, and of the fullest of the others.
@@ -227,6 +285,35 @@ mod tests {
         assert_eq!(disk.total, Some(Limit { used: 100, max: 200, full_at: 200, shard: None }));
         assert_eq!(locks.cap, Some(Limit { used: 90, max: 100, full_at: 100, shard: Some(1) }));
         assert!(!disk.is_nearly_full() && locks.is_nearly_full());
+    }
+
+    #[test]
+    fn several_queues_that_pass_the_limit_of_one_stay_below_100_percent() {
+        let row = UsageRow::new(scope::SHARD, b"", Resource::QueueDisk, 889).lent(900);
+
+        let usage = sum(&[&[UsageRow { full_at: 800, ..row }]]);
+
+        assert_eq!(usage.entries[0].total.unwrap().percent(), 98);
+        assert!(usage.entries[0].is_full());
+    }
+
+    #[test]
+    fn a_tenant_gets_three_quarters_of_what_the_others_leave_in_all_shards() {
+        let shared = |used| UsageRow::new(scope::SHARED, b"", Resource::QueueDisk, used).lent(500);
+        let tenant = |id, name, counted| UsageRow {
+            counted,
+            ..UsageRow::new(scope::TENANT, name, Resource::QueueDisk, id)
+        };
+
+        let usage = sum(&[
+            &[shared(400), tenant(2, b"shop", 350), tenant(3, b"", 50)],
+            &[shared(300), tenant(2, b"shop", 150), tenant(3, b"", 50), tenant(4, b"", 60)],
+        ]);
+
+        let [hidden, shop] = &usage.entries[..] else { panic!("{usage:?}") };
+        assert_eq!(shop.total, Some(Limit { used: 500, max: 600, full_at: 600, shard: None }));
+        assert_eq!(hidden.total, Some(Limit { used: 100, max: 300, full_at: 300, shard: None }));
+        assert!(shop.is_nearly_full() && !hidden.is_nearly_full());
     }
 
     #[test]

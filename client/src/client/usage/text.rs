@@ -8,6 +8,7 @@ impl Scope {
     pub fn slug(self) -> &'static str {
         match self {
             Scope::Cluster => "cluster",
+            Scope::Tenant => "tenant",
             Scope::Hidden => "hidden",
             Scope::Namespace => "namespace",
             Scope::Topic => "topic",
@@ -18,16 +19,18 @@ impl Scope {
 impl Limit {
     /// The [`Limit::ratio`] in percent, rounded down.
     pub fn percent(&self) -> u64 {
-        let percent = u128::from(self.used) * 100 / u128::from(self.full_at.max(1));
+        let percent = u128::from(self.used) * 100 / u128::from(self.max.max(1));
         percent.try_into().unwrap_or(u64::MAX)
     }
 }
 
 impl Entry {
-    /// Names the cluster, the namespace or the topic in a table. Unprintable bytes are escaped.
+    /// Names the cluster, tenant, namespace or topic in a table. Unprintable bytes are escaped.
     pub fn label(&self) -> String {
         match self.scope {
             Scope::Cluster => String::from("cluster"),
+            Scope::Tenant if self.name.is_empty() => String::from("(hidden tenants)"),
+            Scope::Tenant => format!("tenant {}", self.name.readable()),
             Scope::Hidden => String::from("(hidden namespaces)"),
             Scope::Namespace if self.name.is_empty() => String::from("(no namespace)"),
             Scope::Namespace => format!("{}/", self.name.readable()),
@@ -62,30 +65,41 @@ impl Entry {
         let limit = self.fullest().filter(|_| self.is_nearly_full())?;
         let subject = match self.scope {
             Scope::Cluster => String::from("the cluster"),
+            Scope::Tenant if self.name.is_empty() => String::from("a tenant that you may not see"),
+            Scope::Tenant => format!("tenant \"{}\"", self.name.readable()),
             Scope::Hidden => String::from("a namespace that you may not see"),
             Scope::Namespace => format!("namespace \"{}\"", self.name.readable()),
             Scope::Topic => format!("queue \"{}\"", self.name.readable()),
         };
 
-        // Many small users of the cluster's resources together get more than a single one does.
-        let refuses = if self.scope == Scope::Cluster { "may refuse" } else { "refuses" };
-        let resource = self.resource.phrase();
-        let state = match self.is_full() {
-            true => format!("has reached its limit on {resource}, and {refuses} writes"),
-            false => format!("is at {} % of its limit on {resource}", limit.percent()),
+        let kind = if self.scope == Scope::Tenant { "share of" } else { "limit on" };
+        let bound = format!("its {kind} {}", self.resource.phrase());
+        let state = match (self.is_full(), self.scope) {
+            (false, _) => format!("is at {} % of {bound}", limit.percent()),
+            // Many small users of the cluster's resources together get more than a single one does.
+            (true, Scope::Cluster) => {
+                format!("is at {} % of {bound}, and may refuse writes", limit.percent())
+            }
+            (true, Scope::Tenant) => format!("has used {bound}, and its writes are refused"),
+            (true, _) => format!("has reached {bound}, and refuses writes"),
         };
 
         let used = self.format_amount(limit.used);
-        let max = self.format_amount(limit.full_at);
+        let max = self.format_amount(limit.max);
         let place = limit.shard.map_or(String::from("total"), |shard| format!("shard {shard}"));
         Some(format!("{subject} {state}: {used} of {max} in {place}. {}", self.remedy(&limit)))
     }
 
     fn describe(&self, limit: &Limit) -> String {
         let max = self.format_amount(limit.max);
+        if self.scope == Scope::Tenant {
+            return format!("{max} as its share");
+        }
+
         let Some(shard) = limit.shard else {
+            let for_one = self.format_amount(limit.full_at);
             return match limit.full_at < limit.max {
-                true => format!("{max} in total, full at {}", self.format_amount(limit.full_at)),
+                true => format!("{max} in total, {for_one} for one queue"),
                 false => format!("{max} in total"),
             };
         };
@@ -115,8 +129,12 @@ impl Entry {
             (_, CacheMemory | UnevictableMemory) => {
                 "Delete keys, or raise cache-total with `tercet cluster config set`"
             }
-            (Scope::Cluster, QueueMemory) => "Consume or purge messages, or raise --queue-memory",
-            (Scope::Cluster, QueueDisk) => "Consume or purge messages, or raise --queue-disk",
+            (Scope::Cluster | Scope::Tenant, QueueMemory) => {
+                "Consume or purge messages, or raise --queue-memory"
+            }
+            (Scope::Cluster | Scope::Tenant, QueueDisk) => {
+                "Consume or purge messages, or raise --queue-disk"
+            }
             (Scope::Topic, QueueDisk) => "Consume or purge messages, or raise its --bytes-max",
             (Scope::Topic, _) => "Consume or purge messages, or raise its --messages-max",
             (_, QueueMemory | QueueDisk | Messages) => {

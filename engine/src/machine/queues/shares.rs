@@ -20,7 +20,7 @@ use wire::queues::subscription::Address;
 use wire::queues::{PolicyAction, SubQueue, SubscriptionAction};
 
 /// The permissions with which a tenant can increase a queue's usage.
-const VERBS_THAT_ADD_USAGE: Verbs =
+pub(super) const VERBS_THAT_ADD_USAGE: Verbs =
     Verbs::of(&[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage]);
 
 /// True if a queue counts for the tenant with `rights`. Without a tenant, every queue counts.

@@ -4,16 +4,18 @@
 //! but only the largest and the fullest topics of each. They are chosen within each namespace, so
 //! that one tenant's topics do not hide another's.
 
+use super::shares::VERBS_THAT_ADD_USAGE;
 use super::{Queue, Queues};
 use crate::budget::scale;
 use crate::limits::USAGE_TOPICS_MAX;
 use crate::machine::ReadAt;
-use crate::machine::pagination::{ListPage, PageLimits};
+use crate::machine::pagination::{ListPage, PageLimits, slots_between};
 use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::share::Fill;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use wire::auth::Rights;
 use wire::name;
 use wire::queues::subscription::Address;
 use wire::queues::{Row, SubQueue, UsageRow, partition};
@@ -102,6 +104,36 @@ impl NamespaceUse<'_> {
     }
 }
 
+/// The queues of one page, indexed by name. A tenant's use then costs two searches for each of its
+/// prefixes, so a page can count thousands of tenants.
+pub(in crate::machine) struct QueuesByName<'a> {
+    /// The names, in ascending order.
+    names: Vec<&'a [u8]>,
+    /// The use of all queues before each position in `names`, and last that of all.
+    sums: Vec<Amounts>,
+}
+
+impl QueuesByName<'_> {
+    /// The memory and the disk space that count for the tenant with `rights`.
+    pub(in crate::machine) fn use_of(&self, rights: &Rights) -> (u64, u64) {
+        let mut prefixes = Vec::from_iter(rights.prefixes(VERBS_THAT_ADD_USAGE));
+        prefixes.sort_unstable();
+
+        let mut memory = 0;
+        let mut disk = 0;
+        let mut end = 0;
+        for prefix in prefixes {
+            // A shorter prefix may have covered these names already.
+            let start = self.names.partition_point(|name| *name < prefix).max(end);
+            end = start + self.names[start..].partition_point(|name| name.starts_with(prefix));
+
+            memory += self.sums[end].memory - self.sums[start].memory;
+            disk += self.sums[end].disk - self.sums[start].disk;
+        }
+        (memory, disk)
+    }
+}
+
 impl Queue {
     /// The name of a plain queue, or of the topic to which a partition or a subscription belongs.
     fn topic_name(&self) -> &[u8] {
@@ -152,6 +184,27 @@ impl Queues {
             namespace.write(name, &mut rows);
         }
         ListPage { rows, ..page }
+    }
+
+    /// Indexes the queues that the page from `cursor` to `next` has visited.
+    pub(in crate::machine) fn index_page(
+        &self,
+        registry: &SessionRegistry,
+        cursor: u64,
+        next: u64,
+    ) -> QueuesByName<'_> {
+        let slots = slots_between(cursor, next, self.queues.slots());
+        let rows = slots.filter_map(|slot| self.queues.get(QueueId(slot)));
+        let mut rows = Vec::from_iter(rows.filter(|row| !registry.is_foreign_row(&row.name)));
+        rows.sort_unstable_by_key(|row| &row.name);
+
+        let mut sum = Amounts::default();
+        let mut sums = alloc::vec![sum];
+        for row in &rows {
+            sum.add(Amounts { memory: row.memory, disk: row.counts.bytes, messages: 0 });
+            sums.push(sum);
+        }
+        QueuesByName { names: rows.iter().map(|row| &*row.name).collect(), sums }
     }
 
     /// The use of one plain queue or partition.

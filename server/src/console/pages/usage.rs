@@ -1,4 +1,4 @@
-//! The console page with the use and the limits of the cluster, its namespaces and its topics.
+//! The console page with the use and the limits of the cluster, its tenants, namespaces and topics.
 
 use super::Sources;
 use crate::console::routes::Page;
@@ -9,7 +9,7 @@ const COLUMNS: [&str; 5] = ["Name", "Resource", "Used", "Full", "Limit"];
 
 /// Builds the page from the reports of all shards.
 pub async fn sheet(cx: &Sources<'_>) -> Sheet {
-    let lead = "A limit that does not evict warns at 80 % of the use at which it refuses writes.";
+    let lead = "A limit that does not evict warns at 80 %.";
     let sheet = Sheet { lead: lead.into(), ..Sheet::default() };
 
     let usage = match cx.query_all_shards(async |client| client.usage().await).await {
@@ -27,11 +27,15 @@ pub async fn sheet(cx: &Sources<'_>) -> Sheet {
     let omitted = (usage.namespaces_omitted > 0)
         .then(|| format!("{} smaller namespaces are not shown.", usage.namespaces_omitted));
 
-    let cards = vec![
-        card("Cluster", &[Scope::Cluster]).cli_command("tercet usage"),
+    let mut cards = vec![card("Cluster", &[Scope::Cluster]).cli_command("tercet usage")];
+    if usage.entries.iter().any(|it| it.scope == Scope::Tenant) {
+        let rule = "A tenant's share is three quarters of what the others leave";
+        cards.push(card("Tenants", &[Scope::Tenant]).note(rule));
+    }
+    cards.extend([
         card("Namespaces", &[Scope::Hidden, Scope::Namespace]).warn_of_missing(omitted),
         card("Topics and queues", &[Scope::Topic]).note("The largest and the fullest"),
-    ];
+    ]);
     Sheet { cards, ..sheet }
 }
 

@@ -48,8 +48,7 @@ impl Collector for UsageScrape {
         let help = "Limit on a resource in each shard, or in each partition of a topic";
         out.gauge("usage_cap", help, self.rows(|it| Some(it.cap?.max as f64)))?;
 
-        let help =
-            "Use as a fraction of that at which writes are refused; absent if the limit evicts";
+        let help = "Use as a fraction of the limit; absent if the limit evicts";
         let ratio = |entry: &Entry| Some(entry.fullest().filter(|_| !entry.evicts)?.ratio());
         out.gauge("usage_ratio", help, self.rows(ratio))
     }

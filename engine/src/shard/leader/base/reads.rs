@@ -213,12 +213,14 @@ fn answer(
     kind: Kind,
     mut body: Vec<u8>,
 ) -> Served {
-    if let (Read::UsageList { .. }, State::Data(machine)) = (read, state) {
-        body = machine.usage_with_totals(&body, &step.shared.capacity);
+    let asker = step.shared.conns.tenant_of(caller.conn);
+    if let (Read::UsageList { cursor }, State::Data(machine)) = (read, state) {
+        let tenants = step.shared.roster.shown_to(asker.principal, &asker.rights);
+        body = machine.complete_usage(*cursor, &body, &step.shared.capacity, &tenants);
     }
 
     let whole_bytes = body.len();
-    let body = filter::reply(&step.shared.conns.tenant_of(caller.conn).rights, read, body);
+    let body = filter::reply(&asker.rights, read, body);
 
     // A watch must not end for changes that its caller may not see.
     let is_filtered = body.len() < whole_bytes;
