@@ -16,7 +16,6 @@ pub(super) use health::Skew;
 
 use super::splits::is_split_message;
 use super::{Engine, KnownGroup, wanted_placement};
-use crate::share::Roster;
 use crate::effects::{Effects, Note, Outdated};
 use crate::ids::{GroupId, Incarnation, NodeId, Term};
 use crate::level::Level;
@@ -24,6 +23,7 @@ use crate::limits::{MEMBERS_MAX, META_REPEATED_BYTES_PER_SECOND};
 use crate::machine::Corrupt;
 use crate::machine::meta::Meta;
 use crate::shard::{Shard, Step};
+use crate::share::Roster;
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};

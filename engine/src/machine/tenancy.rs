@@ -85,6 +85,22 @@ impl SharedTable {
             SharedTable::CacheBudgets => "cache budgets",
         }
     }
+
+    /// The advice for a tenant that has used its share of the table.
+    pub fn remedy(self) -> &'static str {
+        match self {
+            SharedTable::QueueMemory => {
+                "Consume or purge messages, or have --queue-memory raised on every node"
+            }
+            SharedTable::QueueDisk => {
+                "Consume or purge messages, or have --queue-disk raised on every node"
+            }
+            SharedTable::Queues => "Empty some queues, or have queues-max raised",
+            SharedTable::Locks | SharedTable::Grants => "Release locks, or have locks-max raised",
+            SharedTable::CacheBudgets => "Lower a budget, or have cache-total raised",
+            _ => "Use fewer of them",
+        }
+    }
 }
 
 /// The tenant whose usage of a table is counted. Some rows, such as queues, belong to no principal.

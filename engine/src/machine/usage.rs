@@ -112,13 +112,7 @@ impl Machine {
 
     /// Appends the largest tenants' use of the queues from `cursor` to `next`. The first page also
     /// has their use of the cache, and the room that they share.
-    fn write_shares(
-        &self,
-        cursor: u64,
-        next: u64,
-        tenants: &[ShownTenant<'_>],
-        out: &mut Vec<u8>,
-    ) {
+    fn write_shares(&self, cursor: u64, next: u64, tenants: &[ShownTenant<'_>], out: &mut Vec<u8>) {
         let is_first_page = cursor == 0;
         let queues = self.queues.index_page(&self.registry, cursor, next);
         let mut uses = Vec::from_iter(tenants.iter().map(|tenant| {

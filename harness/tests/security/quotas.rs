@@ -217,3 +217,24 @@ fn a_share_warns_at_80_percent_and_only_administrators_see_the_tenants_name() {
     let (status, foreign) = tool_as(&secure, &other, "usage");
     assert!(status == Some(0) && !foreign.contains("tenant"), "{foreign}");
 }
+
+#[test]
+fn a_push_at_the_share_names_the_limit_and_the_remedy() {
+    let (secure, shop) = shop_near_its_share();
+
+    // An administrator's messages count for the tenant whose names they have.
+    let admin = secure.client(secure.admin());
+    for number in 0..24 {
+        admin.queue(format!("shop/{}", number % 16)).push(vec![0; 500_000]).wait().unwrap();
+    }
+
+    let reason = "its share of the queue disk space: three quarters of what the others leave. \
+                  Consume or purge messages, or have --queue-disk raised";
+    for options in ["", " --topic"] {
+        let line = format!("--deadline 2s queue push shop/more order{options}");
+        let push = || tool_as(&secure, &shop, &line);
+
+        let (_, text) = wait::until_seen("it is refused", push, |(status, _)| *status == Some(4));
+        assert!(text.contains(reason), "{text}");
+    }
+}

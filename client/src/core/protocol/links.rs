@@ -790,6 +790,6 @@ impl<A: ShardRequest> Call<A> {
         self.sent = Some(sent);
         self.attempts += 1;
         self.first_sent.get_or_insert(now);
-        self.last_obstacle = None;
+        self.last_obstacle.take_if(|it| !it.is_busy());
     }
 }

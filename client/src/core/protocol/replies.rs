@@ -346,7 +346,10 @@ impl<A: ShardRequest> Core<A> {
                 self.back_off(now, id, Duration::ZERO, why());
             }
             // No attempt was applied, as `Failure::Deadline` promises.
-            Code::DeadlineExceeded => self.fail(now, id, Failure::Deadline { waited, last: why() }),
+            Code::DeadlineExceeded => {
+                let last = call.last_obstacle.clone().filter(Obstacle::is_busy).unwrap_or_else(why);
+                self.fail(now, id, Failure::Deadline { waited, last });
+            }
             // The pop took a message, which became visible again before this client received it.
             Code::MessageUnknown if call.is_pop() => self.repeat_pop(now, id, why()),
             // This attempt covered only a part of the caller's wait, so request the rest.

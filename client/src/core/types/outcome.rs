@@ -170,6 +170,13 @@ impl Obstacle {
         let said = NodeError::of(refusal).into_owned();
         Obstacle::Refused(Arc::new((Arc::clone(address), said)))
     }
+
+    /// True for a `Busy` refusal. It names a limit, and so explains a timeout better than the fate
+    /// of the attempt that the deadline has cut short.
+    #[inline]
+    pub(in crate::core) fn is_busy(&self) -> bool {
+        matches!(self, Obstacle::Refused(refused) if refused.1.code == Code::Busy.number())
+    }
 }
 
 /// The reason why a connection failed or was closed.

@@ -12,6 +12,7 @@ use crate::audit::{Event, Outcome};
 use crate::effects::Outbox;
 use crate::ids::{Index, NodeId};
 use crate::level::Level;
+use crate::machine::SharedTable;
 use crate::time::Duration;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -301,13 +302,23 @@ impl Responder<'_> {
     }
 
     /// Refuses a request or a `Hello` because its principal has used up its [share](crate::share)
-    /// of a table. `table` is the name used in the error message.
+    /// of a table outside the state machine. `table` is the name used in the error message.
     #[cold]
     pub fn over_share(&mut self, to: Caller, table: &str, retry_ms: u32) {
+        self.refuse_at_share(to, table, "Use fewer of them at once", retry_ms);
+    }
+
+    /// Like [`Responder::over_share`], for a table of the state machine.
+    #[cold]
+    pub fn over_share_of(&mut self, to: Caller, table: SharedTable, retry_ms: u32) {
+        self.refuse_at_share(to, table.name(), table.remedy(), retry_ms);
+    }
+
+    fn refuse_at_share(&mut self, to: Caller, table: &str, remedy: &str, retry_ms: u32) {
         self.conns.access.counts.quota_refusals.shares += 1;
         self.conns.count_refusals(Reason::Share, 1);
         let text = format!(
-            "this principal has used its share of the {table}: three quarters of what the others leave"
+            "this principal has used its share of the {table}: three quarters of what the others leave. {remedy}"
         );
         self.error_with(to, Code::Busy, Hint::retry(retry_ms), &text);
     }

@@ -158,7 +158,7 @@ impl Leader {
             Refusal::Foreign => responder.deny_foreign(caller),
             Refusal::Undecided => responder.error(caller, Code::Busy, Hint::retry(5)),
             Refusal::Quota(limit) => responder.over_quota(caller, limit, QUOTA_RETRY_MS),
-            Refusal::Share(table) => responder.over_share(caller, table.name(), QUOTA_RETRY_MS),
+            Refusal::Share(table) => responder.over_share_of(caller, table, QUOTA_RETRY_MS),
             Refusal::ForeignLimit => responder.deny_raise(caller),
         }
         true

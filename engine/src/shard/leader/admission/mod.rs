@@ -274,7 +274,7 @@ impl Admission {
                 Limit::Share(_, CACHE) => verdict = Verdict::AtShare,
                 Limit::Share(_, resource) => {
                     let table = SharedTable::of_queue_resource(resource);
-                    step.responder().over_share(proposal.caller, table.name(), SHARE_RETRY_MS);
+                    step.responder().over_share_of(proposal.caller, table, SHARE_RETRY_MS);
                     return Verdict::Intercepted;
                 }
                 _ => {}
