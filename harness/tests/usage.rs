@@ -92,6 +92,33 @@ fn a_full_redis_database_is_named_and_its_refusals_are_counted() {
 }
 
 #[test]
+fn the_oom_error_of_each_kind_of_redis_write_names_the_limit() {
+    let nodes = Setup::one_node().shards(2).redis().start();
+    tool(&nodes, "cluster limit redis0 --cache 1MiB");
+
+    let mut redis = BufReader::new(TcpStream::connect(nodes.nodes()[0].resp.unwrap()).unwrap());
+    let mut ask = |words: String| {
+        let command = format!("{words} {}\r\n", "x".repeat(10_000));
+        redis.get_mut().write_all(command.as_bytes()).unwrap();
+
+        let mut reply = String::new();
+        redis.read_line(&mut reply).unwrap();
+        reply
+    };
+
+    let error = "-OOM command not allowed when used memory > 'maxmemory'. \
+                 Namespace \"redis0\" may hold 1.0 MiB of keys in total";
+    let script = r#"EVAL "return redis.call('SET', KEYS[1], ARGV[1])" 1 {a}"#;
+    for (words, rest) in
+        [("SET {a}", ""), ("MSET {a}0 1 {a}m", ""), ("SETRANGE {a}r", " 0"), (script, "s")]
+    {
+        let mut replies = (0..1_000).map(|key| ask(format!("{words}{key}{rest}")));
+        let refusal = replies.find(|reply| reply.starts_with('-')).expect("it becomes full");
+        assert_contains(&refusal, error);
+    }
+}
+
+#[test]
 fn below_level_24_usage_names_the_level_and_status_still_works() {
     let nodes = Setup::one_node().level_max(23).start();
 

@@ -5,7 +5,7 @@
 //! them. On a cluster below level 15, use [`proxy`](crate::proxy) instead.
 
 use super::Batch;
-pub use super::ops::{Fetched, Snapshot};
+pub use super::ops::{Fetched, Results, Snapshot};
 use crate::core::SessionId;
 use crate::core::gateway::{Acquisition, Behalf, Progress, cancellation};
 pub use crate::core::gateway::{Fingerprint, Granted, LockOrder};

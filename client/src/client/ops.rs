@@ -40,6 +40,17 @@ pub struct Fetched {
     pub value: Bytes,
 }
 
+/// The results of a list of operations. Returned by [`Delegate::apply_explained`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Results {
+    /// The result of each operation, in order.
+    pub outcomes: Vec<ops::Outcome>,
+    /// The limit that caused an [`ops::Failure::Full`], and the remedy. It is empty if the node has
+    /// named none.
+    pub explanation: String,
+}
+
 impl Delegate {
     /// Returns the present mapping of names to shards.
     pub fn layout(&self) -> Layout {
@@ -66,7 +77,7 @@ impl Delegate {
 
     /// Applies encoded [operations](ops) in the shard of `name`, and returns the result of each.
     pub fn apply(&self, name: &[u8], ops: &[u8]) -> Pending<Vec<ops::Outcome>> {
-        self.outcomes(Op::new(CacheApply { call: Call::NONE, name, ops }))
+        self.outcomes(list(None, name, ops, &[]))
     }
 
     /// Like [`Delegate::apply`], in an epoch of the Redis databases, and with encoded
@@ -78,14 +89,20 @@ impl Delegate {
         ops: &[u8],
         conditions: &[u8],
     ) -> Pending<Vec<ops::Outcome>> {
-        self.outcomes(Op::new(CacheExecute {
-            call: Call::NONE,
-            epoch: epoch.0,
-            after: 0,
-            name,
-            ops,
-            conditions,
-        }))
+        self.outcomes(list(Some(epoch), name, ops, conditions))
+    }
+
+    /// Like [`Delegate::apply_in`], and also returns the reason for a lack of room. Without an
+    /// epoch it is like [`Delegate::apply`], and ignores the conditions.
+    pub fn apply_explained(
+        &self,
+        epoch: Option<Epoch>,
+        name: &[u8],
+        ops: &[u8],
+        conditions: &[u8],
+    ) -> Pending<Results> {
+        let op = list(epoch, name, ops, conditions);
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| results(outcome))
     }
 
     /// Reads several keys of one shard at the same moment. `key` is the first key. `more` contains
@@ -100,11 +117,7 @@ impl Delegate {
     }
 
     fn outcomes(&self, op: Op) -> Pending<Vec<ops::Outcome>> {
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| {
-            let (_, rows) = rows(outcome)?;
-            let results = Receipt::each(&rows).map(|receipt| ops::from_receipt(receipt.ok()?));
-            results.collect::<Option<_>>().ok_or_else(|| unreadable("write"))
-        })
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| Ok(results(outcome)?.outcomes))
     }
 
     fn snapshot(&self, op: Op) -> Pending<Snapshot> {
@@ -157,13 +170,36 @@ impl Delegate {
     }
 }
 
-fn rows(outcome: Outcome) -> Result<(u64, Bytes), Error> {
-    let (OwnedReply::Rows { cursor, rows } | OwnedReply::Value { version: cursor, value: rows }) =
-        outcome?.reply
-    else {
-        unreachable!("the core has checked the reply's kind")
+/// The request for a list of operations.
+fn list(epoch: Option<Epoch>, name: &[u8], ops: &[u8], conditions: &[u8]) -> Op {
+    let call = Call::NONE;
+    match epoch {
+        None => Op::new(CacheApply { call, name, ops }),
+        Some(Epoch(epoch)) => {
+            Op::new(CacheExecute { call, epoch, after: 0, name, ops, conditions })
+        }
+    }
+}
+
+fn results(outcome: Outcome) -> Result<Results, Error> {
+    let (rows, explanation) = match outcome?.reply {
+        OwnedReply::Rows { rows, .. } => (rows, String::new()),
+        OwnedReply::Explained { rows, explanation } => (rows, explanation.into()),
+        _ => unreachable!("the core has checked the reply's kind"),
     };
-    Ok((cursor, rows))
+
+    let outcomes = Receipt::each(&rows).map(|receipt| ops::from_receipt(receipt.ok()?));
+    let outcomes = outcomes.collect::<Option<_>>().ok_or_else(|| unreadable("write"))?;
+    Ok(Results { outcomes, explanation })
+}
+
+fn rows(outcome: Outcome) -> Result<(u64, Bytes), Error> {
+    match outcome?.reply {
+        OwnedReply::Rows { cursor, rows } => Ok((cursor, rows)),
+        OwnedReply::Explained { rows, .. } => Ok((0, rows)),
+        OwnedReply::Value { version, value } => Ok((version, value)),
+        _ => unreachable!("the core has checked the reply's kind"),
+    }
 }
 
 fn unreadable(subject: &str) -> Error {

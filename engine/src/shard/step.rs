@@ -22,6 +22,7 @@ use crate::raft::{Output, ReadMode};
 use crate::share::Roster;
 use crate::time::Time;
 use crate::wal::Wal;
+use alloc::string::String;
 use alloc::vec::Vec;
 use wire::cache::ops::{self, Failure};
 use wire::layout::Layout;
@@ -218,10 +219,16 @@ impl Step<'_> {
         self.shared.reads(self.now)
     }
 
-    /// Replies with a receipt for each message of a request.
-    pub(super) fn reply_with_receipts(&mut self, to: Caller, receipts: &Receipts) {
+    /// Replies with a receipt for each message or cache operation of a request. If an operation
+    /// lacked room, `explain` may name the limit.
+    pub(super) fn reply_with_receipts(
+        &mut self,
+        to: Caller,
+        receipts: &Receipts,
+        explain: impl FnOnce(&Step<'_>) -> Option<String>,
+    ) {
         assert!(receipts.iter().len() > 0, "something was asked for");
-        let Shared { conns, scratch: rows, .. } = &mut *self.shared;
+        let rows = &mut self.shared.scratch;
         rows.clear();
 
         // An operation in a list of cache operations is refused by its receipt, not by an error.
@@ -231,12 +238,16 @@ impl Step<'_> {
             receipt.write(rows);
             refused += u64::from(receipt == full);
         }
+
+        let mut explanation = String::new();
         if refused > 0 && Request::facts_of(to.kind).is_some_and(|it| it.family == Family::Cache) {
-            conns.count_refusals(Reason::Code(Code::StateFull), refused);
+            self.shared.conns.count_refusals(Reason::Code(Code::StateFull), refused);
+            explanation = explain(self).unwrap_or_default();
         }
 
+        let Shared { conns, scratch: rows, .. } = &mut *self.shared;
         Responder::new(conns, &mut self.effects.clients)
-            .reply(to, QueueRows::KIND, |b| QueueRows { cursor: 0, rows }.encode(b));
+            .reply(to, QueueRows::KIND, |b| ops::encode_reply(rows, &explanation, b));
     }
 
     /// Returns a `Responder` that writes replies to clients.

@@ -56,6 +56,8 @@ pub(crate) struct Batch {
     pub call: Option<CallId>,
     /// The result, if it came before that of an earlier batch.
     pub early: Option<Result<Vec<u8>, Failure>>,
+    /// The node's reason for a lack of room, or empty.
+    pub explanation: Vec<u8>,
 }
 
 /// A command that awaits its reply.
@@ -148,6 +150,7 @@ impl Default for Batch {
             since: Moment(0),
             call: None,
             early: None,
+            explanation: Vec::new(),
         }
     }
 }
@@ -165,7 +168,15 @@ impl Batch {
             buffer.shrink_to(KEPT_BYTES);
         }
         self.commands.clear();
-        Batch { list, commands: self.commands, items: 0, since: now, call: None, early: None }
+        Batch {
+            list,
+            commands: self.commands,
+            items: 0,
+            since: now,
+            call: None,
+            early: None,
+            explanation: Vec::new(),
+        }
     }
 
     #[inline]

@@ -49,18 +49,20 @@ impl<T> Front<T> {
     /// Handles a frame that arrived on one of the core's connections.
     pub fn on_frame(&mut self, now: Moment, link: LinkId, header: &Header, body: &[u8]) {
         if let Some(finished) = self.core.on_frame(now, link, header, body) {
-            self.on_finished(now, finished);
+            self.on_finished(now, finished, body);
         }
         self.collect_finished(now);
     }
 
     pub(crate) fn collect_finished(&mut self, now: Moment) {
         while let Some(finished) = self.core.next_finished() {
-            self.on_finished(now, finished);
+            self.on_finished(now, finished, &[]);
         }
     }
 
-    fn on_finished(&mut self, now: Moment, Finished { call, ask, outcome }: Finished<'_, Ask>) {
+    /// Handles the end of a call. `body` is that of its reply.
+    fn on_finished(&mut self, now: Moment, finished: Finished<'_, Ask>, body: &[u8]) {
+        let Finished { call, ask, outcome } = finished;
         drop(ask);
         let is_it = |batch: &Batch| batch.call == Some(call) && batch.early.is_none();
         let found = self
@@ -68,7 +70,15 @@ impl<T> Front<T> {
             .iter()
             .enumerate()
             .find_map(|(lane, it)| Some((lane, it.sent.iter().position(is_it)?)));
-        let (Some((lane, at)), result) = (found, rows_of(outcome)) else { return };
+        let Some((lane, at)) = found else { return };
+
+        if let Outcome::Done { reply: core::Reply::Queue(results), .. } = &outcome
+            && results.cursor > 0
+        {
+            self.lanes[lane].sent[at].explanation = ops::explanation_in(body, results).to_vec();
+        }
+
+        let result = rows_of(outcome);
         if self.lanes[lane].is_ordered && at > 0 {
             return self.lanes[lane].sent[at].early = Some(result.map(<[u8]>::to_vec));
         }
@@ -130,14 +140,13 @@ impl<T> Front<T> {
                     .map(|it| read.encode(it, profile.protocol, out))
                     .is_ok(),
                 Answer::Write(shape) => {
-                    shape.reply(outcome()).encode(profile.protocol, out);
+                    let reply = shape.reply(outcome());
+                    errors::explained(reply, &batch.explanation).encode(profile.protocol, out);
                     true
                 }
                 Answer::Script(at, limit) => {
-                    profile.scripts[at]
-                        .shortcut
-                        .reply(limit, &mut outcome)
-                        .encode(profile.protocol, out);
+                    let reply = profile.scripts[at].shortcut.reply(limit, &mut outcome);
+                    errors::explained(reply, &batch.explanation).encode(profile.protocol, out);
                     true
                 }
             };

@@ -45,6 +45,8 @@ pub const CROSSSLOT: Reply = error("CROSSSLOT Keys in request don't hash to the 
 pub const OOM: Reply = error(
     "OOM command not allowed when used memory > 'maxmemory'. The database is at a limit of the cache, or a node is short of memory or disk space: see tercet usage and tercet status",
 );
+/// The beginning of [`OOM`], which is Redis's own error.
+const OOM_SENTENCE: &[u8] = b"OOM command not allowed when used memory > 'maxmemory'. ";
 /// Every attempt of a transaction conflicted with a concurrent write.
 pub const CONTENDED: Reply =
     error("TRYAGAIN the keys changed during every attempt, and nothing was written");
@@ -67,6 +69,23 @@ pub fn of_failure(failure: Failure) -> Reply {
         Failure::NotInteger => NOT_INTEGER,
         Failure::Overflow => error("ERR increment or decrement would overflow"),
         Failure::TooLarge => VALUE_TOO_LARGE,
+    }
+}
+
+/// True for [`OOM`], with or without a node's explanation.
+pub fn is_oom(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with(OOM_SENTENCE))
+}
+
+/// Replaces the general advice in an [`OOM`] with a node's `explanation`, if there is one. Returns
+/// any other reply unchanged.
+#[inline]
+pub fn explained(reply: Reply, explanation: &[u8]) -> Reply {
+    match explanation {
+        [first, rest @ ..] if is_oom(&reply) => {
+            Reply::error([OOM_SENTENCE, &[first.to_ascii_uppercase()], rest].concat())
+        }
+        _ => reply,
     }
 }
 

@@ -182,7 +182,7 @@ impl<S: Shards> Group<'_, S> {
 fn unapplied(fault: Fault) -> Reply {
     match fault.code {
         Code::TooLarge => errors::STAGED_TOO_LARGE,
-        Code::StateFull => errors::OOM,
+        Code::StateFull => errors::explained(errors::OOM, fault.text.as_bytes()),
         Code::OutcomeUnknown | Code::SessionUnknown => errors::OVERDUE,
         _ => fault.into(),
     }

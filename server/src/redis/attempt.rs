@@ -170,10 +170,13 @@ async fn commit(
         return Ok(());
     }
     let ticket = store.apply(delegate, keyed);
-    let outcomes = ticket.result().await.as_ref().map_err(|it| Setback::Request(it.clone()))?;
-    match outcomes[ticket.offset] {
+    let results = ticket.result().await.as_ref().map_err(|it| Setback::Request(it.clone()))?;
+    match results.outcomes[ticket.offset] {
         Ok(_) => Ok(()),
         Err(Failure::Conflict) => Err(Setback::Conflict),
-        Err(other) => Err(Setback::OverLimit(errors::of_failure(other))),
+        Err(other) => {
+            let error = errors::of_failure(other);
+            Err(Setback::OverLimit(errors::explained(error, results.explanation.as_bytes())))
+        }
     }
 }

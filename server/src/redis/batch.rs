@@ -9,13 +9,12 @@ use super::deadline;
 use crate::http::spawn;
 use async_lock::Semaphore;
 use client::Error;
-use client::gateway::Snapshot;
+use client::gateway::{Results, Snapshot};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
-use wire::cache::ops::Outcome;
 use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX};
 
 /// The maximum number of batches in flight to one shard, counted separately for reads and writes.
@@ -56,7 +55,7 @@ impl BatchResult for Snapshot {
     const IS_WRITE: bool = false;
 }
 
-impl BatchResult for Vec<Outcome> {
+impl BatchResult for Results {
     const IS_WRITE: bool = true;
 }
 

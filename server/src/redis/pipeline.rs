@@ -13,14 +13,13 @@ use super::login::Permit;
 use super::scripts;
 use super::store::{Store, is_moved};
 use super::transactions;
-use client::gateway::Delegate;
+use client::gateway::{Delegate, Results};
 use lua::Script;
 use resp::shortcut::Plan;
 use resp::{Key, Part, Reply, Shortcut, errors};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use wire::auth::Verb;
-use wire::cache::ops::Outcome;
 use wire::cache::redis::KeyLayout;
 
 /// The maximum number of pipelined scripts that run together.
@@ -81,16 +80,14 @@ pub async fn run(store: &Rc<Store>, permit: &Permit, parts: &[Part]) -> Vec<Opti
         }
     }
     for (group, ticket, calls) in lists {
-        let mut outcomes =
-            ticket.result().await.as_ref().map(|all| all[ticket.offset..].iter().copied());
-        for ((at, _), (_, shortcut, plan)) in group.iter().zip(calls) {
-            replies[*at] =
-                match &mut outcomes {
-                    Ok(outcomes) => Some(shortcut.reply(plan.limit, || {
-                        outcomes.next().expect("each operation has a result")
-                    })),
-                    Err(error) => (!is_moved(error)).then(|| failure::of(error.clone())),
-                };
+        let result = ticket.result().await;
+        let mut offset = ticket.offset;
+        for ((at, _), call) in group.iter().zip(calls) {
+            replies[*at] = match result {
+                Ok(results) => Some(reply_to(&call, results, offset)),
+                Err(error) => (!is_moved(error)).then(|| failure::of(error.clone())),
+            };
+            offset += call.1.operations();
         }
     }
     for (group, submitted) in jobs {
@@ -122,7 +119,7 @@ fn plan<'a>(permit: &Permit, part: &'a Part, script: &'a Script) -> Option<Call<
     Some((key, shortcut, shortcut.plan(&eval.args)?))
 }
 
-fn send(store: &Store, delegate: &Delegate, calls: &[Call<'_>]) -> Ticket<Vec<Outcome>> {
+fn send(store: &Store, delegate: &Delegate, calls: &[Call<'_>]) -> Ticket<Results> {
     let sizes = calls.iter().map(|(key, shortcut, plan)| Size {
         items: shortcut.operations(),
         bytes: plan.bytes(key.len()),
@@ -140,16 +137,22 @@ fn send(store: &Store, delegate: &Delegate, calls: &[Call<'_>]) -> Ticket<Vec<Ou
     )
 }
 
+/// Builds the reply to a call, whose operations begin at `offset` in its list.
+fn reply_to((_, shortcut, plan): &Call<'_>, results: &Results, offset: usize) -> Reply {
+    let mut outcomes = results.outcomes[offset..].iter().copied();
+    let next = || outcomes.next().expect("each operation has a result");
+    errors::explained(shortcut.reply(plan.limit, next), results.explanation.as_bytes())
+}
+
 /// True if the error means that a job exceeded a limit and had no effect, so its scripts may
 /// succeed individually.
 fn is_over_limit(error: &Reply) -> bool {
-    [
+    let limits = [
         errors::REPLY_TOO_LARGE,
         errors::TRANSACTION_TOO_SLOW,
         errors::GROUP_TOO_LARGE,
         errors::STAGED_TOO_LARGE,
         errors::ENTRY_TOO_LARGE,
-        errors::OOM,
-    ]
-    .contains(error)
+    ];
+    limits.contains(error) || errors::is_oom(error)
 }

@@ -13,14 +13,14 @@ use crate::http::sleep;
 use crate::pool::{Pool, Share, Use};
 use bytes::Bytes;
 use client::Error;
-use client::gateway::{Delegate, Fetched, Snapshot};
+use client::gateway::{Delegate, Fetched, Results, Snapshot};
 use resp::{Class, Part, Reply, Stored, errors};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::Code;
-use wire::cache::ops::{Keyed, OP_BYTES, Outcome};
+use wire::cache::ops::{Keyed, OP_BYTES};
 use wire::cache::redis::KeyLayout;
 use wire::limits::APPLY_OPS_MAX;
 
@@ -45,7 +45,7 @@ pub struct Store {
     pub scripts: Arc<Scripts>,
     pub queues: Queues,
     pub pool: Arc<Pool>,
-    writes: Batches<Vec<Outcome>>,
+    writes: Batches<Results>,
     reads: Batches<Snapshot>,
 }
 
@@ -191,7 +191,7 @@ impl Store {
         &self,
         delegate: &Delegate,
         ops: impl Iterator<Item = Keyed<'a>> + Clone,
-    ) -> Ticket<Vec<Outcome>> {
+    ) -> Ticket<Results> {
         let name = ops.clone().next().expect("there is an operation").key;
         self.apply_encoded(delegate, name, size_of_ops(ops.clone()), |out, _| {
             ops.for_each(|op| op.write(&mut out.items))
@@ -206,12 +206,13 @@ impl Store {
         name: &[u8],
         size: Size,
         encode: impl FnOnce(&mut Encoded, usize),
-    ) -> Ticket<Vec<Outcome>> {
+    ) -> Ticket<Results> {
         let sender = || {
-            let (delegate, name, view) = (delegate.clone(), name.to_vec(), self.view);
-            async move |list: Encoded| match view.is_current {
-                true => delegate.apply_in(view.epoch, &name, &list.items, &list.conditions).await,
-                false => delegate.apply(&name, &list.items).await,
+            let delegate = delegate.clone();
+            let name = name.to_vec();
+            let epoch = self.view.is_current.then_some(self.view.epoch);
+            async move |list: Encoded| {
+                delegate.apply_explained(epoch, &name, &list.items, &list.conditions).await
             }
         };
         self.writes.add(delegate.layout().shard(name), size, false, encode, sender)
@@ -315,11 +316,12 @@ impl Run<'_> {
         self.fail(&unsent, &errors::SKIPPED);
     }
 
-    fn on_applied(&mut self, chunk: &Chunk, offset: usize, result: &Result<Vec<Outcome>, Error>) {
+    fn on_applied(&mut self, chunk: &Chunk, offset: usize, result: &Result<Results, Error>) {
         match result {
-            Ok(outcomes) => {
+            Ok(results) => {
                 for (place, (at, _)) in (offset..).zip(&chunk.members) {
-                    self.replies[*at] = self.parts[*at].reply(outcomes[place]);
+                    let reply = self.parts[*at].reply(results.outcomes[place]);
+                    self.replies[*at] = errors::explained(reply, results.explanation.as_bytes());
                 }
             }
             Err(error) => self.on_error(chunk, error),

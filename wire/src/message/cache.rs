@@ -346,7 +346,8 @@ macro_rules! requests_first { ([$($first:tt)*]) => { super::admin::requests_befo
         /// Applies up to 256 operations to entries of one shard, in order and in atomic groups. If
         /// a key belongs to another shard, the request fails with `batch-apart`. The first write to
         /// a Redis database gives its namespace a budget that never evicts. Answered with
-        /// [`QueueRows`], which has one result for each operation.
+        /// [`QueueRows`], which has one result for each operation. If one lacked room, the reply's
+        /// body may begin with a text that names the limit. The reply's cursor is its length.
         0x79 CacheApply<'a> "write": level 18 -> QueueRows {
             /// The identity of this call, which makes retries safe.
             call: call = call(46, 45),

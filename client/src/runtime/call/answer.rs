@@ -7,9 +7,10 @@ use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use bytes::Bytes;
 use std::sync::Arc;
+use wire::cache::ops;
 use wire::message::{
-    CacheChanges, CacheCopy, CacheLines, CacheNews, CachePolicies, CacheRows, CacheState,
-    HistoryReport, LockNotice, LockPast, LockRows, LockState, QueueRows,
+    CacheApply, CacheChanges, CacheCopy, CacheExecute, CacheLines, CacheNews, CachePolicies,
+    CacheRows, CacheState, HistoryReport, LockNotice, LockPast, LockRows, LockState, QueueRows,
 };
 
 /// The result of a call.
@@ -45,6 +46,11 @@ pub(crate) enum OwnedReply {
         cursor: u64,
         rows: Bytes,
     },
+    /// The results of cache operations of which one lacked room, and the text that names the limit.
+    Explained {
+        rows: Bytes,
+        explanation: Box<str>,
+    },
     /// A cache entry, with the time for which a near cache may keep it.
     Cacheable {
         version: u64,
@@ -65,9 +71,20 @@ pub(crate) enum OwnedReply {
 }
 
 impl OwnedReply {
-    /// Converts a borrowed reply. `keep` turns a slice of the frame into owned bytes.
-    pub fn of(reply: Reply<'_>, keep: impl FnOnce(&[u8]) -> Bytes) -> OwnedReply {
+    /// Converts the borrowed reply to `op`, which was decoded from `body`. `keep` turns a slice of
+    /// the frame into owned bytes.
+    pub fn of(
+        op: &Op,
+        reply: Reply<'_>,
+        body: &[u8],
+        keep: impl FnOnce(&[u8]) -> Bytes,
+    ) -> OwnedReply {
+        let is_list = || matches!(op.facts().kind(), CacheApply::KIND | CacheExecute::KIND);
         match reply {
+            Reply::Queue(results) if results.cursor > 0 && is_list() => OwnedReply::Explained {
+                explanation: String::from_utf8_lossy(ops::explanation_in(body, &results)).into(),
+                rows: keep(results.rows),
+            },
             Reply::Done { token, .. } => OwnedReply::Token(token),
             Reply::Delivery { id, delivery, priority, payload } => {
                 OwnedReply::Delivery { id, delivery, priority, payload: keep(payload) }

@@ -358,7 +358,7 @@ impl Inner {
         // the session, and the call's `Answer` must reflect that.
         self.drain(now);
         if let Some(finished) = finished {
-            self.complete(now, finished, |part| body.keep(part));
+            self.complete(now, finished, body.bytes(), |part| body.keep(part));
         }
     }
 
@@ -451,7 +451,7 @@ impl Inner {
             // Complete one call per iteration, because its outcome may start another call and so
             // cause further events.
             let Some(finished) = self.core.next_finished() else { return };
-            self.complete(now, finished, Bytes::copy_from_slice);
+            self.complete(now, finished, &[], Bytes::copy_from_slice);
         }
     }
 
@@ -511,12 +511,13 @@ impl Inner {
         }
     }
 
-    /// Passes a finished call's outcome to its caller or task. `keep` turns a slice of the reply's
-    /// frame into owned bytes.
+    /// Passes a finished call's outcome to its caller or task. `body` is that of the reply's frame,
+    /// and `keep` turns a slice of it into owned bytes.
     fn complete(
         &mut self,
         now: Moment,
         finished: Finished<'_, CallRequest>,
+        body: &[u8],
         keep: impl FnOnce(&[u8]) -> Bytes,
     ) {
         let CallRequest { op, to, .. } = &finished.ask;
@@ -539,7 +540,7 @@ impl Inner {
                     }
                     _ => None,
                 };
-                Ok(Answer { reply: OwnedReply::of(reply, keep), grant })
+                Ok(Answer { reply: OwnedReply::of(op, reply, body, keep), grant })
             }
             CoreOutcome::Refused { code, by, said } => Err(Error::refused(op, code, &by, &said)),
             CoreOutcome::Failed(failure) => Err(Error::failed(op, failure)),

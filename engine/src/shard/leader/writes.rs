@@ -394,6 +394,11 @@ impl Leader {
                     None => step.responder().error(caller, code, Hint::NONE),
                 }
             }
+            Applied::Done(Outcome::Receipts(receipts)) => {
+                step.reply_with_receipts(caller, &receipts, |step| {
+                    self.admission.explain(replica, step, (caller, call), Code::StateFull)
+                });
+            }
             Applied::Done(outcome) => self.answer(replica, step, caller, outcome),
             Applied::Waiting => {
                 // A retry replaces the earlier request, which gets no reply.
@@ -427,7 +432,9 @@ impl Leader {
             Outcome::Refused { code, detail: Some(detail) } => {
                 return responder.detailed_error(caller, code, &detail);
             }
-            Outcome::Receipts(receipts) => return step.reply_with_receipts(caller, &receipts),
+            Outcome::Receipts(receipts) => {
+                return step.reply_with_receipts(caller, &receipts, |_| None);
+            }
 
             // These name queue messages, which the services send.
             Outcome::Delivered { id, delivery } => Wanted::Popped((id, delivery)),
