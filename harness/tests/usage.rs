@@ -153,3 +153,17 @@ fn a_total_holds_for_all_shards_together_and_a_new_cache_is_automatic() {
     tool(&nodes, "cluster limit shop --queue-messages none");
     push(10).unwrap();
 }
+
+#[test]
+fn config_get_says_whether_the_caches_size_is_automatic() {
+    let nodes = Setup::one_node().start();
+    let is_automatic = || json(&nodes, "cluster config get --json")["cache-automatic"].as_bool();
+
+    wait::until_eq("the size is automatic", is_automatic, Some(true));
+    assert_contains(&tool(&nodes, "cluster config get"), "iB (automatic)\n");
+    assert!(tool(&nodes, "cluster config get cache-total").ends_with("iB\n"));
+
+    tool(&nodes, "cluster config set cache-total 8MiB");
+    assert_eq!(is_automatic(), Some(false));
+    assert_contains(&tool(&nodes, "cluster config get"), "cache-total  8MiB\n");
+}

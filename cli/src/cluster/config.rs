@@ -8,18 +8,35 @@ use clap::ValueEnum;
 use client::admin::Planned;
 use client::text::kebab_case;
 use serde_json::{Value, json};
-use wire::cluster::{Change, State};
+use wire::cluster::{Appendix, Change, State};
+
+/// The two forms of the cache's size: in total, and per shard.
+const CACHE_SETTINGS: [Setting; 2] = [Setting::CacheTotal, Setting::CacheSize];
 
 impl Tool<'_> {
     pub(super) fn config(&mut self, command: &Config) -> Result<Outcome, Failure> {
         match command {
-            Config::Get { setting: Some(setting) } => {
-                let (value, text) = value_of(*setting, &self.state()?);
-                Ok(Outcome { document: json!({ kebab_case(setting): value }), text })
-            }
-            Config::Get { setting: None } => Ok(list(&self.state()?, Setting::value_variants())),
+            Config::Get { setting: Some(setting) } => self.get(*setting),
+            Config::Get { setting: None } => Ok(list(&self.settings()?, Setting::value_variants())),
             Config::Set { setting, value, dry_run } => self.set(*setting, value, *dry_run),
         }
+    }
+
+    fn settings(&mut self) -> Result<(State, Appendix), Failure> {
+        self.topology()?;
+        Ok(self.transport.cluster_state_with_appendix(&self.servers)?)
+    }
+
+    /// Returns one setting. Its text is only the value, because scripts read it.
+    fn get(&mut self, setting: Setting) -> Result<Outcome, Failure> {
+        let settings = self.settings()?;
+        let (state, appendix) = &settings;
+        if is_automatic(setting, appendix) {
+            self.output.note("this size is automatic, and follows the nodes' memory")?;
+        }
+
+        let (_, text) = value_of(setting, state);
+        Ok(Outcome { text, ..list(&settings, &[setting]) })
     }
 
     /// Changes a setting, and returns the values that the cluster then reports.
@@ -43,14 +60,8 @@ impl Tool<'_> {
             self.output.note("warning: with 1 replica, a lost disk loses its shards' data")?;
         }
 
-        // The cache's total size and its size per shard are two forms of one setting.
-        let shown_settings = match setting {
-            Setting::CacheTotal | Setting::CacheSize => {
-                &[Setting::CacheTotal, Setting::CacheSize][..]
-            }
-            _ => &[setting],
-        };
-        Ok(list(&self.state()?, shown_settings))
+        let shown_settings = if is_cache_size(setting) { &CACHE_SETTINGS[..] } else { &[setting] };
+        Ok(list(&self.settings()?, shown_settings))
     }
 }
 
@@ -70,14 +81,28 @@ fn parse(setting: Setting, value: &str) -> Result<Change, String> {
     })
 }
 
-fn list(state: &State, settings: &[Setting]) -> Outcome {
+fn is_cache_size(setting: Setting) -> bool {
+    matches!(setting, Setting::CacheTotal | Setting::CacheSize)
+}
+
+fn is_automatic(setting: Setting, appendix: &Appendix) -> bool {
+    is_cache_size(setting) && appendix.is_cache_automatic
+}
+
+fn list((state, appendix): &(State, Appendix), settings: &[Setting]) -> Outcome {
     let mut document = json!({});
     let mut lines = Vec::new();
     for setting in settings {
         let name = kebab_case(setting);
         let (value, text) = value_of(*setting, state);
-        lines.push(format!("{name:<11}  {}", if text.is_empty() { "-" } else { &text }));
+        let text = if text.is_empty() { "-" } else { &text };
+        let remark = if is_automatic(*setting, appendix) { " (automatic)" } else { "" };
+        lines.push(format!("{name:<11}  {text}{remark}"));
+
         document[name] = value;
+        if is_cache_size(*setting) {
+            document["cache-automatic"] = json!(appendix.is_cache_automatic);
+        }
     }
     Outcome { document, text: lines.join("\n") }
 }

@@ -7,7 +7,7 @@ use crate::runtime::error::Error;
 use crate::runtime::net::transport::Transport;
 use wire::WireError;
 use wire::bytes::Put;
-use wire::cluster::{Change, Cost, State};
+use wire::cluster::{Appendix, Change, Cost, State};
 use wire::message::{
     ClusterConfigure, ClusterCost, ClusterPreview, ClusterRead, ClusterSplit, ClusterState,
     SplitPause,
@@ -83,6 +83,14 @@ impl Transport {
 
     /// Like [`cluster_state`](super::cluster_state), through this transport.
     pub fn cluster_state(&self, addresses: &[String]) -> Result<State, Error> {
+        self.cluster_state_with_appendix(addresses).map(|(state, _)| state)
+    }
+
+    /// Like [`Transport::cluster_state`], and also returns the fields that newer nodes add.
+    pub fn cluster_state_with_appendix(
+        &self,
+        addresses: &[String],
+    ) -> Result<(State, Appendix), Error> {
         let subject = "read the cluster's state";
         let read = |address: &str| {
             let request = |out: &mut Vec<u8>| ClusterRead { reserved: 0 }.encode(out);
@@ -95,7 +103,9 @@ impl Transport {
                 ClusterState::KIND,
                 request,
             );
-            decode_read(tried, |body| State::decode(ClusterState::decode(body)?.state))
+            decode_read(tried, |body| {
+                State::decode_with_appendix(ClusterState::decode(body)?.state)
+            })
         };
 
         // Ask every node once, and take the newest state, because a node may lag behind. If none
@@ -105,7 +115,7 @@ impl Transport {
             Attempt::Done(state) => Some(state),
             _ => None,
         });
-        match states.max_by_key(|state| state.epoch) {
+        match states.max_by_key(|(state, _)| state.epoch) {
             Some(newest) => Ok(newest),
             None => with_retries(addresses, subject, ADMIN_CALL_MAX, read),
         }

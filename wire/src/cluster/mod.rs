@@ -95,6 +95,22 @@ pub struct State {
     pub groups: Vec<Wanted>,
 }
 
+/// The fields that follow the [`State`] in a [`ClusterState`](crate::message::ClusterState). An
+/// older node sends none, and they then have their defaults.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
+pub struct Appendix {
+    /// True if [`Settings::cache_total_bytes`] follows the nodes' memory.
+    pub is_cache_automatic: bool,
+}
+
+impl Appendix {
+    /// Appends the encoded fields to `out`, which ends with an encoded [`State`].
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u8(self.is_cache_automatic.into());
+    }
+}
+
 /// Validates the name of a zone.
 ///
 /// # Errors
@@ -176,8 +192,16 @@ impl State {
     /// # Errors
     /// [`WireError::Malformed`] if the bytes are truncated or invalid.
     pub fn decode(bytes: &[u8]) -> Result<State, WireError> {
+        State::decode_with_appendix(bytes).map(|(state, _)| state)
+    }
+
+    /// Like [`State::decode`], and also decodes the fields that follow the state.
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`] if the state is truncated or invalid.
+    pub fn decode_with_appendix(bytes: &[u8]) -> Result<(State, Appendix), WireError> {
         let from = &mut Reader::new(bytes);
-        Ok(State {
+        let state = State {
             epoch: from.u64()?,
             level: from.u32()?,
             birth_shards: from.u32()?,
@@ -186,7 +210,10 @@ impl State {
             settings: Settings::read(from)?,
             nodes: (0..from.u32()?).map(|_| take_member(from)).collect::<Result<_, _>>()?,
             groups: (0..from.u32()?).map(|_| take_wanted(from)).collect::<Result<_, _>>()?,
-        })
+        };
+
+        let is_cache_automatic = from.u8().is_ok_and(|flag| flag != 0);
+        Ok((state, Appendix { is_cache_automatic }))
     }
 }
 

@@ -83,6 +83,10 @@ impl Engine {
         let mut state = Vec::new();
         self.cluster_state().encode(&mut state);
 
+        let mut appendix = wire::cluster::Appendix::default();
+        appendix.is_cache_automatic = self.meta.capacity().is_automatic;
+        appendix.encode(&mut state);
+
         let has_room = self.admit_reply_or_refuse(caller, state.len(), effects);
         if has_room {
             let reply = ClusterState { state: &state };
