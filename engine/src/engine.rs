@@ -58,7 +58,7 @@ use pacing::Pacing;
 pub use crate::shard::PageFiles;
 pub use crate::shard::step::QueueBudget;
 pub use damaged::DamagedReplica;
-pub use input::Input;
+pub use input::{Budgets, Input};
 use notifications::Notifications;
 pub use notifications::POLL_EVERY;
 pub use open::{OpenError, machine_config};
@@ -450,6 +450,7 @@ impl Engine {
                 })
             }
             Input::Measured { host, used } => self.on_measured(now, *host, *used, effects),
+            Input::Resized(budgets) => self.on_resized(budgets),
             Input::Footprint { used } => self.on_footprint(now, *used, effects),
             Input::Checked { file, is_intact } => self.on_checked(now, *file, is_intact, effects),
             Input::Conflict { group, leader } => self.restore_conflict(group, leader, effects),

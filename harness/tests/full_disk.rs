@@ -275,6 +275,22 @@ fn the_default_wal_fits_a_small_disk() {
 }
 
 #[test]
+fn the_disk_space_for_queues_follows_a_volume_that_is_grown() {
+    let (disk, cluster) = on_small_disk(&[]);
+    let client = cluster.client();
+    let limit_mib = || {
+        let entries = client.usage().wait().expect("the shard has a leader").entries;
+        let entry = entries.iter().find(|it| it.resource == client::usage::Resource::QueueDisk);
+        entry.and_then(|it| it.total).map(|total| total.max >> 20)
+    };
+    wait::until_seen("the small disk is the limit", limit_mib, |it| matches!(it, Some(..=64)));
+
+    disk.resize(768);
+
+    wait::until_seen("the limit follows", limit_mib, |it| matches!(it, Some(160..=192)));
+}
+
+#[test]
 fn a_wal_stops_growing_before_it_fills_its_disk() {
     let (_disk, mut cluster) = on_small_disk(&["--segment-size", "40MiB", "--segments-max", "12"]);
     let log = cluster.log(SMALL);

@@ -280,6 +280,8 @@ pub struct Question {
 pub enum ToCore {
     /// A new measurement of the node's memory and disk.
     Measured(engine::budget::node::Measurement),
+    /// New budgets for the thread's engines.
+    Resized(Box<engine::engine::Budgets>),
     /// The next piece of a snapshot that an engine asked for.
     SnapshotRead {
         /// The engine.

@@ -4,9 +4,28 @@ use crate::budget::node::{Footprint, Measurement};
 use crate::effects::EngineUpdate;
 use crate::ids::{ConnId, GroupId, Index, NodeId, Position, SessionId};
 use crate::outage::BootId;
+use crate::shard::step::QueueBudget;
 use crate::time::Time;
 use wire::Header;
 use wire::auth::Credential;
+
+/// The parts of an [`EngineConfig`](super::EngineConfig) that follow the node's memory and volume
+/// while it runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Budgets {
+    /// The memory in the node's profile, in bytes.
+    pub memory_bytes: u64,
+    /// The volume's size in the node's profile, in bytes; 0 = unknown.
+    pub disk_bytes: u64,
+    /// The budget for the queues of the whole node.
+    pub queues: QueueBudget,
+    /// The memory for the logs of one engine, in bytes.
+    pub log_bytes: u64,
+    /// The usual limit on a WAL's segments. A WAL that has a higher one keeps it.
+    pub segments_max: u32,
+    /// The number to which a large state may raise that limit.
+    pub segments_ceiling: Option<u32>,
+}
 
 /// An event for [`Engine::on`](super::Engine::on).
 #[derive(Clone, Copy, Debug)]
@@ -188,6 +207,8 @@ pub enum Input<'a> {
         /// The sum of [`Engine::footprint`](super::Engine::footprint) over the node's engines.
         used: &'a Footprint,
     },
+    /// The node's memory limit or its volume has changed, and with it the budgets that follow.
+    Resized(&'a Budgets),
     /// The answer to `Effects::wants_footprint`.
     Footprint {
         /// The sum of [`Engine::footprint`](super::Engine::footprint) over the node's engines.

@@ -52,7 +52,13 @@ fn raise(resource: Resource) {
 /// The memory that this process may use, in bytes: the lowest of the host's RAM and the limits of
 /// its cgroups.
 pub fn memory_max() -> u64 {
-    container_limit().map_or_else(ram_bytes, |limit| limit.bytes)
+    container_memory_max().unwrap_or_else(ram_bytes)
+}
+
+/// The lowest limit of this process's cgroups, in bytes. It is `None` if there is no limit below
+/// the host's RAM, or if it cannot be read now.
+pub fn container_memory_max() -> Option<u64> {
+    container_limit().map(|limit| limit.bytes)
 }
 
 /// The part of [`memory_max`] that is set aside for the files in `dir`, in bytes. It is 0 unless

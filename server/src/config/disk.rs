@@ -51,10 +51,9 @@ impl Config {
         }
     }
 
-    /// The disk budget for queues in bytes, given the maximum total size of the WALs.
-    pub fn queue_disk_bytes(&self, wal_bytes: u64) -> u64 {
+    /// The disk budget for queues in bytes, given the sizes of the `disk` and of the full WALs.
+    pub fn queue_disk_bytes(&self, disk: u64, wal_bytes: u64) -> u64 {
         self.queue_disk.unwrap_or_else(|| {
-            let disk = node::host::environment::disk_bytes(&self.data_dir);
             // Give queues a third of the space that the WALs leave, but at least 1/12 of the disk.
             // On a small disk this minimum may overcommit space, on the assumption that the WALs
             // stay below their maximum size.

@@ -545,6 +545,8 @@ pub struct Config {
     pub is_voting: bool,
     /// The node's memory budget.
     pub memory: MemoryBudget,
+    /// True if `--memory` is set. Otherwise the budget follows a container's limit that is raised.
+    pub has_memory: bool,
     /// The listen address for clients and peers.
     pub listen: SocketAddr,
     /// The advertised address, if one was configured.
@@ -688,6 +690,7 @@ impl Config {
             wal: settings.wal.unwrap_or_default(),
             group_commit: settings.group_commit.unwrap_or_default(),
             segment_bytes,
+            has_memory: settings.memory.is_some(),
             has_segment_size: settings.segment_size.is_some(),
             segments_max: settings.segments_max.unwrap_or(default_segments_max),
             has_segments_max: settings.segments_max.is_some(),

@@ -83,7 +83,7 @@ fn a_restore_takes_its_settings_behind_its_name_and_only_there() {
 fn what_is_printed_reads_back_as_the_same_configuration() {
     let line = "tercetd --node 2 --peers 1=a:1,2=b:2,3=c:3 --pin 0,2-3 --cores 3 --wal direct";
     let line = &format!(
-        "{line} --shards 9 --segment-size 64MiB --segments-max 12 --non-voting --zone far-1"
+        "{line} --shards 9 --memory 128MiB --segment-size 64MiB --segments-max 12 --non-voting --zone far-1"
     );
     let config = Config::load(&arguments(&format!("{line} --security open"))).unwrap();
     let text = toml::to_string(&config.settings()).unwrap();

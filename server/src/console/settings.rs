@@ -128,7 +128,8 @@ impl Configured {
             "queue-memory" => Bytes(config.queue_bytes()).to_string(),
             "queue-disk" => {
                 let wal_bytes = u64::from(facts.engines * segments) * segment.0;
-                Bytes(config.queue_disk_bytes(wal_bytes)).to_string()
+                let disk_bytes = node::host::environment::disk_bytes(&config.data_dir);
+                Bytes(config.queue_disk_bytes(disk_bytes, wal_bytes)).to_string()
             }
             _ => return None,
         })

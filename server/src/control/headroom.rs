@@ -1,11 +1,12 @@
 //! Measures the node's memory and disk space for its engines, which decide what the node can still
-//! take, and resizes its pool.
+//! take, and resizes its pool and their budgets.
 
-use super::WeakDataPlane;
+use super::{Division, WeakDataPlane};
 use crate::config::MemoryBudget;
 use crate::pool::{Occupied, Pool};
 use crate::telemetry::status::describe_shortage;
 use engine::budget::node::{Measurement, Shortage};
+use engine::engine::Budgets;
 use node::data_plane::DataPlane;
 use node::host::{allocator, environment};
 use node::io::executor;
@@ -37,21 +38,30 @@ struct MemoryLimit {
 pub(super) async fn measure(
     data_plane: WeakDataPlane,
     data_dir: PathBuf,
-    budget: MemoryBudget,
+    mut division: Division,
     pool: Arc<Pool>,
 ) {
-    let mut limit = MemoryLimit::read(&data_dir, budget);
+    let mut limit = MemoryLimit::read(&data_dir, division.memory());
     let mut limit_due = Instant::now() + MEASURE_EVERY;
+    let mut sent_budgets = None;
 
     // The first measurement is due at once, and replaces this placeholder.
     let mut last = Measurement::UNLIMITED;
     let mut due = Instant::now();
     while let Some(plane) = data_plane.upgrade() {
-        // A container can be resized while it runs.
+        // A container and a volume can be resized while the node runs.
         if Instant::now() >= limit_due {
-            let before = std::mem::replace(&mut limit, MemoryLimit::read(&data_dir, budget));
+            division.follow_host();
+            let before = limit;
+            limit = MemoryLimit::read(&data_dir, division.memory());
             log_memory_limit(before.bytes, limit.bytes);
             limit_due = Instant::now() + MEASURE_EVERY;
+        }
+
+        let budgets = division.budgets(limit.bytes);
+        if sent_budgets != Some(budgets) {
+            let has_reached_all = send_budgets(&data_plane, plane.threads() as u32, budgets);
+            sent_budgets = has_reached_all.then_some(budgets);
         }
 
         resize_pool(&pool, &plane, limit);
@@ -75,6 +85,15 @@ pub(super) async fn measure(
         drop(plane);
         executor::sleep(POLL_EVERY).await;
     }
+}
+
+/// Sends the budgets to each data thread. Returns false if a mailbox was full.
+fn send_budgets(data_plane: &WeakDataPlane, threads: u32, budgets: Budgets) -> bool {
+    let mut has_reached_all = true;
+    for engine in 0..threads {
+        has_reached_all &= data_plane.try_send(engine, ToCore::Resized(Box::new(budgets))).is_ok();
+    }
+    has_reached_all
 }
 
 impl MemoryLimit {

@@ -19,6 +19,7 @@
 //!   node never restarts.
 
 mod disk_limit;
+mod division;
 mod headroom;
 mod leaders;
 mod notes;
@@ -30,6 +31,8 @@ mod systemd;
 mod timings;
 mod workers;
 mod writers;
+
+pub use division::Division;
 
 use crate::http::{self, Port, Serving, Site};
 use crate::pool::Pool;
@@ -125,6 +128,8 @@ pub struct Setup {
     pub manifest: Manifest,
     /// The maximum number of segments in each WAL.
     pub segments_max: u32,
+    /// The sizes from which the engines' budgets follow.
+    pub division: Division,
     /// The cluster's nodes, as known at startup.
     pub nodes: Meta,
     /// The configured peers.
@@ -240,7 +245,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     http::spawn(headroom::measure(
         data_plane.clone(),
         data_dir,
-        site.memory,
+        setup.division,
         Arc::clone(&site.pool),
     ));
     http::spawn(watch_files(data_plane.clone()));

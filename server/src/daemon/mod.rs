@@ -19,6 +19,7 @@ mod serve;
 mod wal_size;
 
 use crate::config::{Arguments, Command, Config, Io, RecoverArguments};
+use crate::control::Division;
 use crate::restore::recover;
 use crate::security::Guard;
 use crate::telemetry::logs;
@@ -117,7 +118,8 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
 fn run_recover(config: &Config, arguments: &RecoverArguments) -> Result<(), Failure> {
     let make_config = |manifest: &Manifest| {
         let segment_limits = vec![config.segments_max; manifest.engines as usize];
-        plan::make_config(config, manifest, segment_limits)
+        let division = Division::new(config, manifest.segment_bytes, segment_limits);
+        plan::make_config(config, manifest, &division)
     };
     let mut print = |text: &str| {
         // Ignore write errors, so that a closed standard output does not abort the recovery.

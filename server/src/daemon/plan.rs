@@ -3,6 +3,7 @@
 use super::LOG_TARGET;
 use super::failure::Failure;
 use crate::config::{Config, Host, Pin, REPLICATION, SecurityMode};
+use crate::control::Division;
 use crate::descriptors;
 use engine::Pairing;
 use engine::cluster::NodeRecord;
@@ -101,29 +102,22 @@ pub(super) fn divide_descriptors(
     })
 }
 
-/// Returns a function that builds an engine's configuration from its number. `segment_limits` has
-/// the maximum number of WAL segments of each engine.
+/// Returns a function that builds an engine's configuration from its number.
 pub(super) fn make_config(
     config: &Config,
     manifest: &Manifest,
-    segment_limits: Vec<u32>,
+    division: &Division,
 ) -> Box<data_plane::MakeConfig> {
     let config = config.clone();
     let manifest = manifest.clone();
+    let segment_limits = division.segment_limits().to_vec();
 
-    let wal_bytes = u64::from(segment_limits.iter().sum::<u32>()) * manifest.segment_bytes;
-    let queue_budget =
-        engine::engine::QueueBudget::of(config.queue_bytes(), config.queue_disk_bytes(wal_bytes));
-    let segments_ceiling =
-        super::wal_size::ceiling(&config, manifest.segment_bytes, manifest.engines);
-
-    let disk_bytes = environment::disk_bytes(&config.data_dir);
+    let budgets = division.budgets(config.memory.0);
     let profile = wire::cluster::Profile {
         engines: manifest.engines,
         is_voting: config.is_voting,
-        memory_bytes: config.memory.0,
-        // An unknown size is `u64::MAX` here, but 0 in a profile.
-        disk_bytes: if disk_bytes < u64::MAX { disk_bytes } else { 0 },
+        memory_bytes: budgets.memory_bytes,
+        disk_bytes: budgets.disk_bytes,
         zone: config.zone.clone().unwrap_or_default(),
     };
 
@@ -152,10 +146,9 @@ pub(super) fn make_config(
         segments_max: segment_limits[engine as usize],
         cache_bytes_max: manifest.cache_bytes_max,
         has_default_cache: config.has_default_cache,
-        queue_budget,
-        segments_ceiling,
-        // The engines share the node's memory for Raft logs equally.
-        log_bytes: config.memory.logs() / u64::from(manifest.engines),
+        queue_budget: budgets.queues,
+        segments_ceiling: budgets.segments_ceiling,
+        log_bytes: budgets.log_bytes,
         observed: config.observed(),
     })
 }

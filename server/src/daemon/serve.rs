@@ -10,7 +10,7 @@ use super::plan::{DescriptorShares, choose_cpus, divide_descriptors, make_config
 use super::regroup::regroup;
 use super::wal_size;
 use crate::config::{Config, Host};
-use crate::control::Setup;
+use crate::control::{Division, Setup};
 use crate::telemetry::status::Facts;
 use engine::ids::{GroupId, Index};
 use node::data_plane::repair::Repair;
@@ -48,7 +48,8 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
 
     let data_dir = node.dir.path().to_owned();
     let engine_dirs = prepare_engine_dirs(&data_dir, node.manifest.engines)?;
-    let make_config = make_config(&node.config, &node.manifest, segment_limits);
+    let division = Division::new(&node.config, node.manifest.segment_bytes, segment_limits);
+    let make_config = make_config(&node.config, &node.manifest, &division);
     // All engines start with the same member list, so any engine's configuration will do.
     let nodes = make_config(0).known_nodes();
 
@@ -103,6 +104,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         dir: Arc::clone(&node.dir),
         manifest: manifest.clone(),
         segments_max: node.config.segments_max,
+        division,
         nodes,
         peers: node.config.peers.addresses(),
         stop: node.stop,

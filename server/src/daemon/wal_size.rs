@@ -2,7 +2,6 @@
 
 use super::LOG_TARGET;
 use crate::config::{Config, WalSpace};
-use crate::descriptors;
 use node::storage::data_dir::Manifest;
 use node::storage::wal::segments;
 use std::path::Path;
@@ -46,12 +45,4 @@ fn count_allocated_segments(engine_dir: &Path) -> u32 {
     let sparse = segments::list_sparse(engine_dir).map_or(0, |slots| slots.len());
     let all = segments::list(engine_dir).map_or(0, |files| files.len());
     all.saturating_sub(sparse) as u32
-}
-
-/// The number of segments to which a large state may raise a WAL's limit, unless `--segments-max`
-/// is set. Each segment is an open file, so the WALs take at most 1/64 of the open-file limit.
-pub(super) fn ceiling(config: &Config, segment_bytes: u64, engines: u32) -> Option<u32> {
-    let space = WalSpace::of(segments::available_bytes(&config.data_dir), engines);
-    let files = u32::try_from(descriptors::files_max() / 64).unwrap_or(u32::MAX) / engines;
-    (!config.has_segments_max).then(|| space.ceiling(segment_bytes).min(files))
 }

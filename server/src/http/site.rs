@@ -29,8 +29,6 @@ pub struct Site {
     pub startup: Startup,
     /// The node's access control.
     pub guard: Arc<Guard>,
-    /// The node's memory budget.
-    pub memory: MemoryBudget,
     /// The memory for buffers and scripts.
     pub pool: Arc<Pool>,
     /// The queue of connections that wait for a gateway thread to relay them.
@@ -77,7 +75,6 @@ impl Site {
         Site {
             startup,
             guard,
-            memory,
             pool,
             to_relay: async_channel::unbounded(),
             serving: OnceLock::new(),

@@ -9,7 +9,7 @@
 use super::lending::{cache_share, configured_bytes, shards_by_node};
 use crate::budget::node::{Footprint, Measurement, Room, Shortage};
 use crate::effects::{Effects, Note};
-use crate::engine::Engine;
+use crate::engine::{Budgets, Engine};
 use crate::entry::kind;
 use crate::ids::NodeId;
 use crate::machine::Machine;
@@ -70,6 +70,21 @@ impl Engine {
         }
 
         self.resize_wal_for_state(effects);
+    }
+
+    /// Adopts new budgets. The periodic work then announces the profile and the room to the peers,
+    /// and fits the WAL and the logs.
+    #[cold]
+    pub(in crate::engine) fn on_resized(&mut self, budgets: &Budgets) {
+        let config = &mut self.config;
+        config.profile.memory_bytes = budgets.memory_bytes;
+        config.profile.disk_bytes = budgets.disk_bytes;
+        config.log_bytes = budgets.log_bytes;
+        config.segments_max = config.segments_max.max(budgets.segments_max);
+        config.segments_ceiling = budgets.segments_ceiling;
+
+        config.queue_budget = budgets.queues;
+        self.divide_queue_budget();
     }
 
     /// Frees memory for a split that waits. While it waits, any copy that its child has is

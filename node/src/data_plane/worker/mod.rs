@@ -390,6 +390,11 @@ impl Worker {
                 self.hosted(engine).on(now, Input::Report { json: &json });
             }
             ToCore::Measured(host) => self.on_host_measured(now, &host),
+            ToCore::Resized(budgets) => {
+                for hosted in &mut self.engines {
+                    hosted.on(now, Input::Resized(&budgets));
+                }
+            }
             ToCore::Resign { engine } => self.hosted(engine).on(now, Input::Resign),
             ToCore::Status { ticket } => {
                 for hosted in &self.engines {
