@@ -252,7 +252,11 @@ async fn read(
     Ok(match freshness {
         None => cache.get(&key.0).await?,
         Some(Freshness::Asked(freshness)) => cache.read([&key.0], freshness).await?.pop().flatten(),
-        Some(Freshness::Near) => ctx.gateway.near_cache().await?.get_async(&key.0).await?,
+        Some(Freshness::Near) => match ctx.gateway.near_cache().await? {
+            Some(near) => near.get_async(&key.0).await?,
+            // A read from the leader is just as fresh.
+            None => cache.get(&key.0).await?,
+        },
     })
 }
 

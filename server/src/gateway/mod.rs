@@ -16,6 +16,7 @@
 
 mod driver;
 pub mod events;
+mod near;
 mod owners;
 pub mod problem;
 mod shares;
@@ -34,6 +35,7 @@ use async_lock::OnceCell;
 use client::gateway::Delegate;
 use client::topic::Topic;
 use client::{Client, NearCache, Transport};
+use near::Near;
 use owners::Legacy;
 use shares::{Share, Shares};
 use std::cell::{Cell, RefCell};
@@ -47,10 +49,6 @@ use wire::limits::SESSION_TTL_MS_MAX;
 
 /// The maximum size of a CPU profile's folded text, in bytes.
 const PROFILE_TEXT_BYTES_MAX: usize = 64 << 20;
-/// The memory limit of the node's near cache for anonymous callers, in bytes.
-const NEAR_BYTES_MAX: usize = 16 << 20;
-/// The near cache's memory limit in each principal's gateway, in bytes.
-const OWN_NEAR_BYTES_MAX: usize = 1 << 20;
 
 /// The resources that all gateways of a node share, because they are limited per node and not per
 /// thread.
@@ -59,7 +57,7 @@ pub struct Shared {
     shares: Shares,
     /// The near cache for anonymous callers. It uses the client of the first gateway that needed
     /// it.
-    near: OnceCell<NearCache>,
+    near: OnceCell<Near>,
     legacy: OnceCell<Legacy>,
     /// The deadline of each call, if it is not the library's default.
     deadline: Option<Duration>,
@@ -80,7 +78,7 @@ pub struct Gateway {
     share: Share,
     /// This principal's near cache, created on first use. Anonymous callers use `Shared::near`
     /// instead.
-    near: OnceCell<NearCache>,
+    near: OnceCell<Near>,
     link: OnceCell<Link>,
     /// The handles of each topic and of its subscriptions, by the topic's name.
     topics: RefCell<HashMap<Vec<u8>, Vec<Topic>>>,
@@ -151,13 +149,22 @@ impl Gateway {
         Ok(Client::clone(&self.link().await?.client))
     }
 
-    /// Returns this principal's near cache. All anonymous callers share one per node.
-    pub async fn near_cache(&self) -> Result<&NearCache, Problem> {
-        let (near, bytes_max) = match self.principal {
-            PrincipalId::ANONYMOUS => (&self.shared.near, NEAR_BYTES_MAX),
-            _ => (&self.near, OWN_NEAR_BYTES_MAX),
+    /// Returns this principal's near cache, or `None` if the pool has no room for one. All
+    /// anonymous callers share one per node.
+    pub async fn near_cache(&self) -> Result<Option<&NearCache>, Problem> {
+        let is_anonymous = self.principal == PrincipalId::ANONYMOUS;
+        let cell = if is_anonymous { &self.shared.near } else { &self.near };
+        if let Some(near) = cell.get() {
+            return Ok(Some(&near.cache));
+        }
+
+        let Some((_share, bytes)) = near::reserve(&self.site.pool, self.principal) else {
+            return Ok(None);
         };
-        near.get_or_try_init(async || Ok(self.client().await?.near_cache(bytes_max)?)).await
+        let create = async || -> Result<Near, Problem> {
+            Ok(Near { cache: self.client().await?.near_cache(bytes)?, _share })
+        };
+        Ok(Some(&cell.get_or_try_init(create).await?.cache))
     }
 
     /// Drops the cached handles of a topic and its subscriptions, after a change to them.

@@ -45,6 +45,8 @@ pub enum Use {
     Relays,
     /// A CPU profile that is being recorded.
     Profiles,
+    /// The gateways' near caches, each with its full size.
+    NearCaches,
 }
 
 /// The memory that is in use outside the shares, in bytes.
@@ -92,13 +94,14 @@ pub struct Share<P: Deref<Target = Pool>> {
 }
 
 impl Use {
-    const ALL: [Use; 6] = [
+    const ALL: [Use; 7] = [
         Use::HttpRequests,
         Use::HttpResponses,
         Use::Redis,
         Use::Scripts,
         Use::Relays,
         Use::Profiles,
+        Use::NearCaches,
     ];
 
     /// The size up to which a share is not charged.
@@ -106,7 +109,7 @@ impl Use {
         match self {
             Use::HttpRequests | Use::HttpResponses => 2 << 10,
             Use::Redis => 128 << 10,
-            Use::Scripts | Use::Relays | Use::Profiles => 0,
+            Use::Scripts | Use::Relays | Use::Profiles | Use::NearCaches => 0,
         }
     }
 
@@ -119,6 +122,7 @@ impl Use {
             Use::Scripts => "scripts",
             Use::Relays => "relays",
             Use::Profiles => "profiles",
+            Use::NearCaches => "near_caches",
         }
     }
 }

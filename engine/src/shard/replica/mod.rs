@@ -220,8 +220,9 @@ impl Replica {
     /// the replica waits for.
     fn footprint_besides_machine(&self) -> Footprint {
         let (page_bytes, unsaved_page_bytes) = self.pages.memory();
+        let (_, limits) = self.state.machine().queue_room();
         Footprint {
-            bodies: page_bytes,
+            bodies: page_bytes + self.pages.bytes_in_flight(limits.page_bytes),
             logs: self.raft.log().bytes_after(Index::ZERO),
             snapshots: self.snapshots.kept_bytes(),
             // The disk needs space for the pages that have no file, and for the entries that are

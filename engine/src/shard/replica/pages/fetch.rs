@@ -64,6 +64,11 @@ impl Fetches {
         self.lacking.len()
     }
 
+    /// The number of requested pages that have not arrived.
+    pub(super) fn in_flight(&self) -> u64 {
+        self.asked.len() as u64
+    }
+
     /// Marks a page as missing. Returns false if it was already marked.
     pub(super) fn begin(&mut self, page: u64) -> bool {
         self.lacking.insert(page)
@@ -335,6 +340,19 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_requested_page_takes_memory_until_it_arrives() {
+        let fetches = Fetches::of((1..=40).collect(), Time::ZERO);
+        let mut pages = PageStore { fetches, ..PageStore::default() };
+        assert_eq!(pages.bytes_in_flight(1_000), 0);
+
+        let [first, _] = [(); 2].map(|()| pages.fetches.ask_next(Time::ZERO).unwrap());
+        assert_eq!(pages.bytes_in_flight(1_000), 2_000);
+
+        pages.fetches.on_arrival(first, Time::ZERO);
+        assert_eq!(pages.bytes_in_flight(1_000), 1_000);
+    }
 
     /// Counts the requests needed to fetch 40 pages over a link that takes 0.8 s per page.
     #[test]

@@ -255,6 +255,16 @@ impl PageStore {
         (self.resident_bytes, self.unsaved_bytes)
     }
 
+    /// The memory for the pages that are being written, read or fetched, in bytes. A fetched page
+    /// is assumed to have `page_bytes`.
+    pub(in crate::shard) fn bytes_in_flight(&self, page_bytes: u32) -> u64 {
+        let of_files = self.busy.iter().map(|(page, work)| match work {
+            FileWork::Save(bytes) => u64::from(*bytes),
+            _ => self.files.get(page).copied().map_or(0, u64::from),
+        });
+        of_files.sum::<u64>() + self.fetches.in_flight() * u64::from(page_bytes)
+    }
+
     /// True if a file operation is in progress.
     pub(in crate::shard) fn is_busy(&self) -> bool {
         !self.busy.is_empty()
