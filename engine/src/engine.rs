@@ -43,6 +43,7 @@ use crate::shard::Caller;
 use crate::shard::clients::timings::Timings;
 use crate::shard::codec;
 use crate::shard::{Shard, Shared, Step};
+use crate::share::Roster;
 use crate::status::EngineStatus;
 use crate::time::{Duration, Time};
 use crate::timing::Observed;
@@ -57,7 +58,7 @@ use pacing::Pacing;
 pub use crate::shard::PageFiles;
 pub use crate::shard::step::QueueBudget;
 pub use damaged::DamagedReplica;
-pub use input::Input;
+pub use input::{Budgets, Input};
 use notifications::Notifications;
 pub use notifications::POLL_EVERY;
 pub use open::{OpenError, machine_config};
@@ -334,7 +335,8 @@ impl Engine {
 
         let notifications = Notifications::new(config.seed);
         let capacity = meta.capacity().clone();
-        let shared = Shared { capacity, ..shared_state(&config, opened.wal) };
+        let roster = Roster::of(meta.policy());
+        let shared = Shared { capacity, roster, ..shared_state(&config, opened.wal) };
 
         let mut engine = Engine {
             scrub: Scrub::new(now + config.check_every),
@@ -448,6 +450,7 @@ impl Engine {
                 })
             }
             Input::Measured { host, used } => self.on_measured(now, *host, *used, effects),
+            Input::Resized(budgets) => self.on_resized(budgets),
             Input::Footprint { used } => self.on_footprint(now, *used, effects),
             Input::Checked { file, is_intact } => self.on_checked(now, *file, is_intact, effects),
             Input::Conflict { group, leader } => self.restore_conflict(group, leader, effects),

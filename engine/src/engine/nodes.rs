@@ -23,6 +23,7 @@ use crate::limits::{MEMBERS_MAX, META_REPEATED_BYTES_PER_SECOND};
 use crate::machine::Corrupt;
 use crate::machine::meta::Meta;
 use crate::shard::{Shard, Step};
+use crate::share::Roster;
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
@@ -260,6 +261,7 @@ impl Engine {
         // Update everything that is derived from the state.
         self.shared.capacity = self.meta.capacity().clone();
         if has_new_policy {
+            self.shared.roster = Roster::of(self.meta.policy());
             self.on_policy(effects);
         }
         self.shared.peers.retain(|node| self.meta.node(node).is_some());

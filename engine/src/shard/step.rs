@@ -19,8 +19,10 @@ use crate::outage::Readings;
 use crate::peers::Peers;
 use crate::peers::links::Links;
 use crate::raft::{Output, ReadMode};
+use crate::share::Roster;
 use crate::time::Time;
 use crate::wal::Wal;
+use alloc::string::String;
 use alloc::vec::Vec;
 use wire::cache::ops::{self, Failure};
 use wire::layout::Layout;
@@ -94,6 +96,8 @@ pub struct Shared {
     pub queue_share: QueueBudget,
     /// The operator's choices on room, from this engine's copy of the meta shard's state.
     pub capacity: Capacity,
+    /// The tenants, from the same copy.
+    pub roster: Roster,
     /// The interval at which a shard's replicas compare hashes of their state.
     pub check_every: crate::time::Duration,
     /// The last reading of this node's wall clock.
@@ -162,6 +166,7 @@ impl Shared {
             may_add_learner: false,
             queue_share: QueueBudget::AMPLE,
             capacity: Capacity::default(),
+            roster: Roster::default(),
             check_every: crate::limits::CHECK_EVERY,
             wall_clock: None,
             majority_clock: None,
@@ -214,10 +219,16 @@ impl Step<'_> {
         self.shared.reads(self.now)
     }
 
-    /// Replies with a receipt for each message of a request.
-    pub(super) fn reply_with_receipts(&mut self, to: Caller, receipts: &Receipts) {
+    /// Replies with a receipt for each message or cache operation of a request. If an operation
+    /// lacked room, `explain` may name the limit.
+    pub(super) fn reply_with_receipts(
+        &mut self,
+        to: Caller,
+        receipts: &Receipts,
+        explain: impl FnOnce(&Step<'_>) -> Option<String>,
+    ) {
         assert!(receipts.iter().len() > 0, "something was asked for");
-        let Shared { conns, scratch: rows, .. } = &mut *self.shared;
+        let rows = &mut self.shared.scratch;
         rows.clear();
 
         // An operation in a list of cache operations is refused by its receipt, not by an error.
@@ -227,12 +238,16 @@ impl Step<'_> {
             receipt.write(rows);
             refused += u64::from(receipt == full);
         }
+
+        let mut explanation = String::new();
         if refused > 0 && Request::facts_of(to.kind).is_some_and(|it| it.family == Family::Cache) {
-            conns.count_refusals(Reason::Code(Code::StateFull), refused);
+            self.shared.conns.count_refusals(Reason::Code(Code::StateFull), refused);
+            explanation = explain(self).unwrap_or_default();
         }
 
+        let Shared { conns, scratch: rows, .. } = &mut *self.shared;
         Responder::new(conns, &mut self.effects.clients)
-            .reply(to, QueueRows::KIND, |b| QueueRows { cursor: 0, rows }.encode(b));
+            .reply(to, QueueRows::KIND, |b| ops::encode_reply(rows, &explanation, b));
     }
 
     /// Returns a `Responder` that writes replies to clients.

@@ -158,7 +158,7 @@ impl Leader {
             Refusal::Foreign => responder.deny_foreign(caller),
             Refusal::Undecided => responder.error(caller, Code::Busy, Hint::retry(5)),
             Refusal::Quota(limit) => responder.over_quota(caller, limit, QUOTA_RETRY_MS),
-            Refusal::Share(table) => responder.over_share(caller, table.name(), QUOTA_RETRY_MS),
+            Refusal::Share(table) => responder.over_share_of(caller, table, QUOTA_RETRY_MS),
             Refusal::ForeignLimit => responder.deny_raise(caller),
         }
         true
@@ -399,6 +399,11 @@ impl Leader {
                     None => step.responder().error(caller, code, Hint::NONE),
                 }
             }
+            Applied::Done(Outcome::Receipts(receipts)) => {
+                step.reply_with_receipts(caller, &receipts, |step| {
+                    self.admission.explain(replica, step, (caller, call), Code::StateFull)
+                });
+            }
             Applied::Done(outcome) => self.answer(replica, step, caller, outcome),
             Applied::Waiting => {
                 // A retry replaces the earlier request, which gets no reply.
@@ -432,7 +437,9 @@ impl Leader {
             Outcome::Refused { code, detail: Some(detail) } => {
                 return responder.detailed_error(caller, code, &detail);
             }
-            Outcome::Receipts(receipts) => return step.reply_with_receipts(caller, &receipts),
+            Outcome::Receipts(receipts) => {
+                return step.reply_with_receipts(caller, &receipts, |_| None);
+            }
 
             // These name queue messages, which the services send.
             Outcome::Delivered { id, delivery } => Wanted::Popped((id, delivery)),
