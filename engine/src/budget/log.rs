@@ -27,8 +27,8 @@ const MEASURE_FOR: Duration = Duration::from_millis(250);
 const SPLIT_PART: u64 = 16;
 /// The longest tail of log that a split's child keeps, in bytes.
 const CHILD_TAIL_BYTES_MAX: u64 = 4 * FEED_READY_BYTES_MAX as u64;
-/// The bytes per second that a splitting shard accepts at a pressure of 1. Each further level halves
-/// them.
+/// The bytes per second that a splitting shard accepts at a pressure of 1. Each further level
+/// halves them.
 const SPLIT_RATE_MAX: u64 = 32_000_000;
 /// The pressure at which a parent's log is full. Writes then pass at about 16 kB/s.
 const PRESSURE_MAX: u8 = 12;

@@ -190,7 +190,7 @@ impl Monitor {
     /// Judges only the node's room. Call it when a shortage begins, so that the peers leave the
     /// node behind before they would refuse writes for it.
     pub fn assess_room(&mut self, now: Time, seen: &Observation<'_>) {
-        // No shard stops growing for a non-voting node, so it is full whatever room the others have.
+        // No shard stops growing for a non-voting node, so the others' room does not matter.
         if seen.is_short && (!seen.is_voter || seen.has_majority_room()) {
             self.ailments[position(Ailment::Full)].begin();
         }

@@ -59,8 +59,8 @@ impl Machine {
     }
 
     /// Gives up half of the unused part of each allowance, when a split halves the shard. An
-    /// allowance then also falls by the size of each foreign row that is removed. So the halves' own
-    /// rows can together take only what their parent's could.
+    /// allowance then also falls by the size of each foreign row that is removed. So the halves'
+    /// own rows can together take only what their parent's could.
     pub(super) fn divide_allowances(&mut self) {
         for (account, balance) in self.balances() {
             if let Some(limit) = balance.limit() {

@@ -26,7 +26,7 @@ const CHILD_SILENT: Duration = Duration::from_secs(5);
 /// of the split. It is shorter because the parent accepts writes again, so the log that it retains
 /// for the child keeps growing. By then the child can also catch up from its own leader.
 const CHILD_SILENT_LATER: Duration = Duration::from_millis(200);
-/// The pressure at which writes pass at 1 MB/s. Only the size of the retained log raises it further.
+/// The pressure at which writes pass at 1 MB/s. Only the retained log's size raises it further.
 const PRESSURE_OF_DELAY_MAX: u8 = 6;
 
 /// The state of a parent shard's replica while it copies data to the child shard of a split.
