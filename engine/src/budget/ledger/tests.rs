@@ -89,8 +89,14 @@ impl Shard {
     fn report(&self) -> (Report, Details) {
         let report = report(self.term, self.version, self.limit, self.used);
         let allowance = Some(self.allowance);
-        let balance =
-            Balance { allowance, used: self.used, incoming: 0, cap: u64::MAX, evicts: false };
+        let balance = Balance {
+            allowance,
+            used: self.used,
+            incoming: 0,
+            droppable: 0,
+            cap: u64::MAX,
+            evicts: false,
+        };
         let details = Details {
             request: u64::from(self.used >= self.limit),
             used: [self.used; 3],
