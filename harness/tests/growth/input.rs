@@ -84,7 +84,10 @@ fn settings_take_effect_while_the_node_serves_and_survive_a_restart() {
     let mut cluster = start(1, 1);
     let client = cluster.client();
     let set = succeed(&cluster, "config set cache-size 8MiB");
-    assert_eq!(set, json!({ "cache-size": 8 << 20, "cache-total": 8 << 20 }));
+    assert_eq!(
+        set,
+        json!({ "cache-size": 8 << 20, "cache-total": 8 << 20, "cache-automatic": false })
+    );
     succeed(&cluster, "config set locks-max 1");
     let _held = client.lock("first").acquire().wait().unwrap();
     let acquire =

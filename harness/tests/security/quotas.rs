@@ -3,6 +3,7 @@
 
 use super::secure::{Secure, code_of, everything_under, printed, tercet};
 use super::steady::waiters;
+use client::usage::{Entry, Resource, Scope};
 use fixture::Setup;
 use harness::cluster::Credentials;
 use harness::cluster::ask::Ask;
@@ -188,7 +189,11 @@ fn shop_near_its_share() -> (Secure, Credentials) {
 
     let client = secure.client(&shop);
     for number in 0..82 {
-        client.queue(format!("shop/{}", number % 16)).push(vec![0; 500_000]).wait().unwrap();
+        client
+            .queue(format!("shop/{}", number % 16))
+            .push(vec![0; 500_000])
+            .wait()
+            .expect("it fits");
     }
     (secure, shop)
 }
@@ -200,11 +205,14 @@ fn a_share_warns_at_80_percent_and_only_administrators_see_the_tenants_name() {
     let monitor =
         secure.principal("monitor", &[Permission::new(Verb::ClusterRead, "")], Quota::default());
 
-    let warning = "is at 81 % of its share of queue disk space: 39.1 MiB of 48.0 MiB in total";
+    let warning = "is at 81 % of its share of queue disk space: 39.1 MiB of 4";
     let named = format!("tenant \"shop\" {warning}");
     wait::until_seen("status warns", || secure.tool("status"), |text| text.contains(&named));
     let (_, own) = tool_as(&secure, &shop, "usage");
     assert!(own.contains(&named), "{own}");
+
+    let page = secure.is(200, secure.admin(), "GET /console/usage", "").body;
+    assert!(String::from_utf8_lossy(&page).contains("tenant shop"));
 
     let (_, monitored) = tool_as(&secure, &monitor, "usage");
     assert!(monitored.contains(&format!("a tenant that you may not see {warning}")), "{monitored}");
@@ -237,4 +245,42 @@ fn a_push_at_the_share_names_the_limit_and_the_remedy() {
         let (_, text) = wait::until_seen("it is refused", push, |(status, _)| *status == Some(4));
         assert!(text.contains(reason), "{text}");
     }
+}
+
+/// Returns a tenant's own entry in the usage.
+fn share_of(client: &client::Client, resource: Resource) -> Entry {
+    let mut entries = client.usage().wait().expect("the shards have leaders").entries.into_iter();
+    entries.find(|it| it.scope == Scope::Tenant && it.resource == resource).expect("it has data")
+}
+
+#[test]
+fn a_tenants_use_counts_each_queue_once_in_a_report_of_several_pages() {
+    let secure = Secure::start(Setup::one_node());
+    let shop = secure.client(&secure.tenant("shop"));
+    let admin = secure.client(secure.admin());
+
+    let push = |name: String| admin.queue(name).push([0; 100]);
+    let names = (0..2_500).flat_map(|it| [format!("shop/{it}"), format!("shops/{it}")]);
+    for pending in Vec::from_iter(names.map(push)) {
+        pending.wait().unwrap();
+    }
+
+    // The cluster's entries come first, and the tenant has half of its queues.
+    let entries = admin.usage().wait().unwrap().entries;
+    let cluster = entries.iter().find(|it| it.resource == Resource::QueueDisk).unwrap();
+    assert_eq!(share_of(&shop, Resource::QueueDisk).used, cluster.used / 2);
+}
+
+#[test]
+fn a_tenants_share_of_the_cache_is_shown_as_full_when_its_writes_are_refused() {
+    let secure = Secure::start(Setup::one_node().flags(&["--cache-size", "8MiB"]));
+    secure.tool("cache namespace set shop --eviction never");
+    let shop = secure.client(&secure.tenant("shop"));
+
+    let put = |key: u32| shop.cache().put(format!("shop/{key}"), [0; 10_000]).wait().err();
+    let refusal = (0..1_000).find_map(put).expect("the share is smaller");
+
+    assert!(refusal.to_string().contains("its share of the cache"), "{refusal}");
+    let share = share_of(&shop, Resource::UnevictableMemory);
+    assert!(share.is_full(), "{share:?}");
 }

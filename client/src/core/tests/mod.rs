@@ -488,6 +488,31 @@ fn a_wait_that_overflows_the_wait_window_lasts_a_second_at_a_time() {
 }
 
 #[test]
+fn a_timeout_after_busy_reports_that_refusal() {
+    for is_answered in [true, false] {
+        let mut world = World::new(1);
+        world.open(ONE, 0);
+        world.put(ONE, 0);
+        let first = world.only(CachePut::KIND);
+        world.refuse(&first, Code::Busy, 0);
+        world.pass(ms(100));
+
+        let last = world.only(CachePut::KIND);
+        if is_answered {
+            world.refuse(&last, Code::DeadlineExceeded, 0);
+        } else {
+            // Only the call's deadline passes, so the connection does not time out first.
+            let (key, _) = world.core.calls.iter().next().unwrap();
+            let last = world.core.calls[key].obstacle();
+            world.core.leave_in_doubt(world.now, CallId(key), last);
+        }
+
+        let [(_, outcome)] = &world.finished()[..] else { panic!("one call ends") };
+        assert!(outcome.contains(&format!("code: {},", Code::Busy.number())), "{outcome}");
+    }
+}
+
+#[test]
 fn a_call_may_be_asked_twice_at_once() {
     let mut world = World::new(1);
     world.open(ONE, 0);

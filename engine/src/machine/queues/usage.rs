@@ -196,7 +196,7 @@ impl Queues {
         let slots = slots_between(cursor, next, self.queues.slots());
         let rows = slots.filter_map(|slot| self.queues.get(QueueId(slot)));
         let mut rows = Vec::from_iter(rows.filter(|row| !registry.is_foreign_row(&row.name)));
-        rows.sort_unstable_by_key(|row| &row.name);
+        rows.sort_unstable_by_key(|row| &*row.name);
 
         let mut sum = Amounts::default();
         let mut sums = alloc::vec![sum];

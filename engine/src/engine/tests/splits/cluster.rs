@@ -233,7 +233,7 @@ impl Cluster {
         engines.fold(Footprint::default(), |sum, (_, it)| sum + it.engine.footprint())
     }
 
-    fn tell(&mut self, place: Place, input: Input<'_>) {
+    pub fn tell(&mut self, place: Place, input: Input<'_>) {
         if let Some(it) = self.running.get_mut(&place) {
             it.engine.on(self.now, input, &mut it.effects);
         }

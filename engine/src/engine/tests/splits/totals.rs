@@ -248,6 +248,26 @@ fn a_new_clusters_cache_is_half_of_the_majoritys_memory_until_a_size_is_set() {
 }
 
 #[test]
+fn an_automatic_cache_follows_a_node_that_is_resized_while_it_runs() {
+    let mut site = Site::new(Cluster::adjusted(3, 1, 2, with_unequal_memory));
+    assert_eq!(site.configure(Change::CacheAutomatic), None);
+    assert_eq!(site.cache_total(), 512 * MIB);
+
+    let budgets = crate::engine::Budgets {
+        memory_bytes: 2_048 * MIB,
+        disk_bytes: 0,
+        queues: crate::engine::QueueBudget::AMPLE,
+        log_bytes: 256 * MIB,
+        segments_max: 0,
+        segments_ceiling: None,
+    };
+    site.cluster.tell((1, 0), Input::Resized(&budgets));
+    site.run(3_000);
+
+    assert_eq!(site.cache_total(), 1_024 * MIB);
+}
+
+#[test]
 fn a_new_clusters_cache_becomes_automatic_although_another_setting_changed_first() {
     let mut site = Site::new(Cluster::adjusted(3, 1, 2, with_unequal_memory));
     assert_eq!(site.configure(Change::LocksMax(1_000)), None);
