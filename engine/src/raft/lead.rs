@@ -7,7 +7,6 @@ use super::role::{Leader, Role, Transfer};
 use super::{Raft, Refused};
 use crate::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use crate::ids::{Incarnation, Index, NodeId, Term};
-use crate::limits::LOG_FORKED_BYTES_MAX;
 use crate::time::{Duration, Elapsed, Time};
 use alloc::vec::Vec;
 use wire::{Kind, peer};
@@ -45,6 +44,25 @@ impl Raft {
     ) -> Result<Index, Refused> {
         self.check_room(ENTRY_HEADER_BYTES + payload.len(), self.limits.uncommitted)?;
         Ok(self.append(kind, principal, time, payload))
+    }
+
+    /// Proposes all of `entries` or none, and returns the index of the first.
+    ///
+    /// # Errors
+    /// As [`Raft::propose`].
+    pub fn propose_together(
+        &mut self,
+        time: Elapsed,
+        entries: &[(Kind, &[u8])],
+    ) -> Result<Index, Refused> {
+        let bytes = entries.iter().map(|(_, payload)| ENTRY_HEADER_BYTES + payload.len()).sum();
+        self.check_room(bytes, self.limits.uncommitted)?;
+
+        let first = self.last_index().next();
+        for (kind, payload) in entries {
+            self.append(*kind, 0, time, payload);
+        }
+        Ok(first)
     }
 
     /// Proposes an empty entry that is open until the next proposal or flush. Returns the bytes
@@ -404,10 +422,8 @@ impl Raft {
             drop_to = drop_to.min(self.followers_need_after());
         }
 
-        // Keep what a shard split needs, which has a separate limit.
-        if let Some(split_needs_after) = self.split_needs_after
-            && held_bytes <= LOG_FORKED_BYTES_MAX as u64
-        {
+        // Keep what a shard split needs, which the split itself limits.
+        if let Some(split_needs_after) = self.split_needs_after {
             drop_to = drop_to.min(split_needs_after);
         }
         drop_to

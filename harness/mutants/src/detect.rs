@@ -52,6 +52,7 @@ impl Detector {
             Detector::Auth => (Program::Simulator, &["--auth"]),
             Detector::Splits => (Program::Simulator, &["--splits"]),
             Detector::Tight => (Program::Simulator, &["--tight"]),
+            Detector::Tenants => (Program::Simulator, &["--tight", "--auth"]),
             Detector::Redis => (Program::Simulator, &["--redis"]),
             Detector::Subscriptions => (Program::Simulator, &["--subscriptions"]),
             Detector::SickNode => (Program::Simulator, &["--sick-node"]),
@@ -62,10 +63,12 @@ impl Detector {
             Detector::Engine => (
                 Program::EngineTests,
                 &[
+                    "budget::ledger::tests::",
                     "budget::log::tests::",
                     "controller::tests::",
                     "engine::tests::access::pressure::",
                     "engine::tests::access::quotas::",
+                    "engine::tests::access::shares::",
                     "engine::tests::copies::",
                     "engine::tests::lingering::",
                     "engine::tests::reserve::",

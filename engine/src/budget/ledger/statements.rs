@@ -5,8 +5,9 @@
 //! expects no loan, every shard has reported since the request arrived, every active tenant is
 //! counted, and no shard is freeing room.
 
-use super::{Bound, Ledger, Record};
-use crate::budget::accounts::{Details, Statement, TenantUse};
+use super::silence::{Presence, Subset};
+use super::{Bound, Ledger, Record, Terms};
+use crate::budget::accounts::{Account, Balance, Details, Limits, Statement, TenantUse, excess};
 use crate::budget::{PerResource, RESOURCES, scale};
 use crate::limits::TENANTS_COUNTED_MAX;
 use crate::share::Fill;
@@ -53,42 +54,64 @@ impl Correspondence {
 }
 
 impl Ledger {
-    /// Returns the statements that are due. `expects_more` says for each shard whether one of its
-    /// limits is about to rise.
+    /// Returns the statements that are due. `expecting` has the shards in which a limit is about to
+    /// rise. Shards of which no report is current are left out, with the room that they may have.
     pub(super) fn statements(
         &mut self,
         now: Time,
-        bounds: &PerResource<Vec<Bound>>,
-        expects_more: &[bool],
+        terms: &Terms<'_>,
+        presences: &[Presence],
+        expecting: &BTreeSet<u32>,
     ) -> Vec<(u32, Statement)> {
-        let all: Option<Vec<_>> = self.records.values().map(|it| it.details.as_ref()).collect();
+        let recorded = Subset::new(presences, |it| it != Presence::Unknown);
+        let records = Vec::from_iter(recorded.shards.iter().map(|it| &self.records[it]));
+        let all: Option<Vec<_>> = records.iter().map(|it| it.details.as_ref()).collect();
         let Some(details) = all else { return Vec::new() };
 
+        let shards = self.shards(presences);
+        let bounds = &RESOURCES.map(|resource| {
+            Vec::from_iter(terms.bounds[resource].iter().map(|bound| {
+                recorded.narrow(bound, shards.recorded(bound, |it| it.stake.limits[resource]))
+            }))
+        });
+
         let active = active_tenants(&details);
-        let statements = uses_elsewhere(bounds, &details, &active);
+        let mut statements = uses_elsewhere(bounds, &details, &active);
+        let mut is_freeing = details.iter().any(|it| it.is_freeing);
+        for (account, total) in terms.totals {
+            if let Some((at, ceiling)) = ceiling_of(&details, account, *total) {
+                statements[at].ceilings.insert(account.clone(), ceiling);
+                is_freeing = true;
+            }
+        }
+
         let has_counts = Vec::from_iter(details.iter().map(|shard| {
             active.keys().all(|it| shard.tenants.get(it).is_some_and(|it| it.is_counted))
         }));
-        let is_conclusive = !has_counts.contains(&false) && !details.iter().any(|it| it.is_freeing);
+        let is_conclusive = !has_counts.contains(&false)
+            && !is_freeing
+            && presences.iter().all(|it| *it == Presence::Answering);
 
-        let deniable = |(record, expects_more): (&Record, &bool)| {
-            record.correspondence.request.filter(|_| !expects_more && record.open.is_none())
+        let deniable = |(record, shard): (&&Record, &u32)| {
+            let expects_more = expecting.contains(shard) || record.open.is_some();
+            record.correspondence.request.filter(|_| !expects_more)
         };
-        let requests = Vec::from_iter(self.records.values().zip(expects_more).map(deniable));
+        let requests = Vec::from_iter(records.iter().zip(&recorded.shards).map(deniable));
         let newest_request = requests.iter().flatten().map(|(_, number)| *number).max();
-        let oldest_report = self.records.values().map(|it| it.correspondence.reported).min();
+        let oldest_report = records.iter().map(|it| it.correspondence.reported).min();
 
         let mut due = Vec::new();
-        for ((&shard, record), mut statement) in self.records.iter_mut().zip(statements) {
-            let own = &mut record.correspondence;
-            let is_outdated = Some(own.reported) < newest_request || !has_counts[shard as usize];
+        for (at, mut statement) in statements.into_iter().enumerate() {
+            let shard = recorded.shards[at];
+            let own = &mut self.records.get_mut(&shard).expect("it has a record").correspondence;
+            let is_outdated = Some(own.reported) < newest_request || !has_counts[at];
             let may_poll = own.polled_at.is_none_or(|at| now >= at + POLL_AGAIN_AFTER);
             statement.wants_report = is_outdated && may_poll;
             if statement.wants_report {
                 own.polled_at = Some(now);
             }
 
-            let request = requests[shard as usize];
+            let request = requests[at];
             let denied =
                 request.filter(|(_, number)| is_conclusive && Some(*number) <= oldest_report);
             statement.denied = denied.map_or(0, |(request, _)| request);
@@ -105,6 +128,18 @@ impl Ledger {
         }
         due
     }
+}
+
+/// If subscriptions must give way at a total, returns the position of the shard in which they hold
+/// the most, and the use that it should keep.
+fn ceiling_of(details: &[&Details], account: &Account, total: u64) -> Option<(usize, u64)> {
+    let balances = details.iter().map(|it| it.balances.get(account));
+    let balances: Vec<_> = balances.collect::<Option<_>>()?;
+    let sum = |part: fn(&Balance) -> u64| balances.iter().map(|it| part(it)).sum();
+
+    let excess = excess(total, sum(|it| it.used), sum(|it| it.incoming), sum(|it| it.droppable))?;
+    let (shard, largest) = balances.iter().enumerate().max_by_key(|(_, it)| it.droppable)?;
+    Some((shard, largest.used.saturating_sub(excess)))
 }
 
 /// The tenants that are active in any shard, without their bytes.
@@ -137,7 +172,9 @@ fn uses_elsewhere(
     active: &BTreeMap<PrincipalId, TenantUse>,
 ) -> Vec<Statement> {
     let elsewhere = [Fill::UNLIMITED; 3];
-    let blank = Statement { denied: 0, wants_report: false, elsewhere, tenants: active.clone() };
+    let tenants = active.clone();
+    let ceilings = Limits::new();
+    let blank = Statement { denied: 0, wants_report: false, elsewhere, tenants, ceilings };
     let mut statements = alloc::vec![blank; details.len()];
 
     for resource in RESOURCES {
@@ -165,7 +202,8 @@ fn uses_elsewhere(
     statements
 }
 
-/// True if a shard that still has the `old` statement could misjudge a tenant's share.
+/// True if a shard that still has the `old` statement could misjudge a tenant's share, or
+/// would not give way.
 fn differs(old: &Statement, new: &Statement) -> bool {
     let is_far = |resource: usize, before: u64, after: u64| {
         let Fill { used, capacity } = new.elsewhere[resource];
@@ -181,5 +219,6 @@ fn differs(old: &Statement, new: &Statement) -> bool {
         before.is_counted != after.is_counted
             || RESOURCES.into_iter().any(|it| is_far(it, before.bytes[it], after.bytes[it]))
     };
-    has_new_fill || new.tenants.iter().any(has_changed)
+    let has_new_ceiling = !new.ceilings.is_empty() && new.ceilings != old.ceilings;
+    has_new_fill || has_new_ceiling || new.tenants.iter().any(has_changed)
 }

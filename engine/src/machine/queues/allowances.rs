@@ -5,11 +5,12 @@
 
 use super::Queues;
 use super::capacity::QuotaRow;
-use crate::budget::accounts::Balance;
+use crate::budget::accounts::{Balance, ceded};
+use crate::machine::sessions::QueueId;
 use crate::machine::tenancy::Setter;
 use wire::cluster::Measure;
 use wire::command::QueueOp;
-use wire::queues::{Body, Draft, Quota, Row};
+use wire::queues::{Body, Draft, Quota, Row, SubscriptionAction};
 
 impl QuotaRow {
     /// The row of a namespace that has no limit and no messages.
@@ -44,18 +45,33 @@ impl QuotaRow {
             }
             _ => (self.bytes_allowed, self.bytes, self.quota.bytes_max),
         };
-        Balance { allowance, used, incoming: 0, cap, evicts: false }
+        Balance { allowance, used, incoming: 0, droppable: 0, cap, evicts: false }
     }
 }
 
 impl Queues {
     /// The balance of each of the namespaces' accounts that has an allowance.
     pub(in crate::machine) fn balances(&self) -> impl Iterator<Item = (&[u8], Measure, Balance)> {
-        let all = self.quotas.iter().flat_map(|row| {
+        self.all_balances().filter(|(_, _, balance)| balance.allowance.is_some())
+    }
+
+    /// The accounts that have a quota at which a subscription may give way.
+    pub(in crate::machine) fn yielding_quotas(&self) -> impl Iterator<Item = (&[u8], Measure)> {
+        let capped = self.all_balances().filter(|(_, _, balance)| balance.cap < u64::MAX);
+        let accounts = capped.map(|(name, measure, _)| (name, measure));
+        accounts.filter(|(name, _)| self.droppers_of(name).next().is_some())
+    }
+
+    /// A number that changes whenever [`Queues::yielding_quotas`] may.
+    pub(in crate::machine) fn quota_changes(&self) -> u64 {
+        self.quota_changes
+    }
+
+    fn all_balances(&self) -> impl Iterator<Item = (&[u8], Measure, Balance)> {
+        self.quotas.iter().flat_map(|row| {
             [Measure::QueueBytes, Measure::QueueMessages]
                 .map(|it| (&*row.name, it, row.balance(it)))
-        });
-        all.filter(|(_, _, balance)| balance.allowance.is_some())
+        })
     }
 
     /// The balance of a namespace's account, if the shard counts it.
@@ -88,8 +104,19 @@ impl Queues {
         }
     }
 
+    /// Lowers the allowances of row `quota` by a removed message of `bytes`, if a split has moved
+    /// its queue. The other half of the split has that room.
+    #[cold]
+    pub(super) fn cede_if_foreign(&mut self, queue: QueueId, quota: usize, bytes: u64) {
+        if self.splits_to.is_some_and(|range| !range.contains(&self.queues[queue].name)) {
+            let row = &mut self.quotas[quota];
+            row.messages_allowed = ceded(row.messages_allowed, 1);
+            row.bytes_allowed = ceded(row.bytes_allowed, bytes);
+        }
+    }
+
     /// Returns the queue to which an operation pushes, and upper bounds on the messages and bytes
-    /// that this adds to its namespace.
+    /// that this adds to its namespace. A wait for a new subscription stands for its backfill.
     pub(in crate::machine) fn pushed_by<'a>(
         &self,
         op: &QueueOp<'a>,
@@ -101,6 +128,11 @@ impl Queues {
                 let sizes = drafts.map(|draft| draft.body(0).bytes());
                 let (count, bytes) = sizes.fold((0, 0), |(count, sum), it| (count + 1, sum + it));
                 (send.name, count, bytes)
+            }
+            QueueOp::Subscribe(it) if it.how == SubscriptionAction::Await => {
+                let queue = self.queues.find(it.name).filter(|it| !self.is_temporary(*it))?;
+                let uncopied = self.uncopied(queue);
+                return Some((it.name, uncopied.count as u64, uncopied.bytes));
             }
             _ => return None,
         };

@@ -141,6 +141,11 @@ pub(super) struct Queues {
     /// Maps (slot of the topic's partition, partition number) to each subscription that is loading
     /// retained messages.
     backfills: BTreeMap<(QueueId, u64), QueueId>,
+    /// The subscriptions' partitions that give way at their namespace's limits, by namespace and
+    /// partition number. Derived state.
+    droppers: BTreeMap<(Box<[u8]>, u64), QueueId>,
+    /// The number of times that a quota or `droppers` has changed. Not replicated state.
+    quota_changes: u64,
     /// The copies that backfills have made, once the simulator has asked for them.
     #[cfg(any(test, feature = "simulator"))]
     pub(super) recorded_copies: Option<Vec<topics::BackfillCopy>>,
@@ -150,6 +155,8 @@ pub(super) struct Queues {
     /// True while a batch of writes is being applied. The batch has already been validated as a
     /// whole.
     is_in_write_batch: bool,
+    /// The shard's range, while a split has yet to drop the queues outside it.
+    pub(super) splits_to: Option<wire::layout::Range>,
     /// The slot of the queue that the last call used. Only a lookup cache: the next call often uses
     /// the same queue.
     last_used: QueueId,
@@ -349,11 +356,14 @@ impl Queues {
             due_partitions: BTreeMap::new(),
             temporary_subscriptions: BTreeMap::new(),
             backfills: BTreeMap::new(),
+            droppers: BTreeMap::new(),
+            quota_changes: 0,
             #[cfg(any(test, feature = "simulator"))]
             recorded_copies: None,
             totals: Totals::NONE,
             transitions: Transitions::default(),
             is_in_write_batch: false,
+            splits_to: None,
             last_used: QueueId::NIL,
             gathered: Vec::new(),
             walk: QueuesWalk::default(),

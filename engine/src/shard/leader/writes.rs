@@ -216,18 +216,11 @@ impl Leader {
         proposal: &Proposal<'_>,
         command: &Command<'_>,
     ) -> bool {
-        // The leader's own entries have a reserve, so the last one fits if the write does.
-        if !step.has_room(proposal.body.len()) {
-            return false;
-        }
-        let opened = self.base.with(replica).propose_own(step, kind::AT_SHARE, &[1]);
-        if opened.is_none() {
-            return false;
-        }
-
-        let is_proposed = self.propose(replica, step, proposal, command);
-        self.base.with(replica).propose_own(step, kind::AT_SHARE, &[0]);
-        is_proposed
+        let Proposal { kind, body, .. } = *proposal;
+        let entries = [(kind::AT_SHARE, &[1][..]), (kind, body), (kind::AT_SHARE, &[0])];
+        let Some(first) = replica.propose_together(step, &entries) else { return false };
+        self.on_proposed(step, first.next(), proposal, command);
+        true
     }
 
     /// Proposes a write. Returns false, without replying to the client, if the WAL has no room or
@@ -242,7 +235,18 @@ impl Leader {
     ) -> bool {
         let Some(index) = self.run.propose(replica, step, proposal, command) else { return false };
         assert!(index > replica.applied, "what is proposed is still to be applied");
+        self.on_proposed(step, index, proposal, command);
+        true
+    }
 
+    #[inline(always)]
+    fn on_proposed(
+        &mut self,
+        step: &mut Step<'_>,
+        index: Index,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) {
         self.services.on_proposed(command, index);
         if proposal.sender.is_authenticated() && !matches!(command.op, Op::Cache(_)) {
             self.principals.on_proposed(index, proposal.sender.principal, command);
@@ -250,7 +254,6 @@ impl Leader {
 
         let caller = step.shared.conns.timings.on_proposed(step.now, proposal.caller);
         self.base.calls.propose(index, caller, proposal.call);
-        true
     }
 
     /// Refuses staged writes whose deadline has passed. If a leadership transfer has failed,
@@ -354,8 +357,8 @@ impl Leader {
         // result, and then the `woken_count` calls that belong to it.
         let mut wakes = core::mem::take(&mut step.shared.wakes);
         let mut woken = wakes.drain(..);
-        for Completion { index, applied, wakes: woken_count } in results.drain(..) {
-            self.on_applied(replica, step, index, applied);
+        for Completion { index, applied, wakes: woken_count, is_repeat } in results.drain(..) {
+            self.on_applied(replica, step, index, applied, is_repeat);
             for Wake { session, sequence, outcome } in woken.by_ref().take(woken_count) {
                 if let Some(caller) = self.base.calls.wake(CallId { session, sequence }) {
                     self.answer(replica, step, caller, outcome);
@@ -378,8 +381,10 @@ impl Leader {
         step: &mut Step<'_>,
         index: Index,
         applied: Applied,
+        is_repeat: bool,
     ) {
         let Some((caller, call)) = self.base.calls.take(index) else { return };
+        let caller = if is_repeat { step.shared.conns.on_repeat(caller) } else { caller };
 
         // A `Caller` contains its request's timing state, so the timing hooks return a new one.
         let caller = step.shared.conns.timings.on_applied(step.now, caller, (replica.group, index));

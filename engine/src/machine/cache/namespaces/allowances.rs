@@ -4,13 +4,15 @@
 //! that is set for each shard still caps the pool.
 
 use super::{COMMON_PART, Namespace};
-use crate::budget::accounts::{Balance, UNLIMITED};
-use crate::limits::NAMESPACE_ROWS_MAX;
+use crate::budget::accounts::{Balance, UNLIMITED, ceded};
+use crate::limits::SHARE_SLOTS_MAX;
 use crate::machine::Outcome;
 use crate::machine::cache::{COMMON, Cache, ENTRY_OVERHEAD_BYTES};
+use crate::machine::collections::table::Row as _;
 use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
+use wire::cache::namespaces::EvictionPolicy;
 use wire::cache::redis;
 use wire::{Code, name};
 
@@ -34,7 +36,7 @@ impl Cache {
         let pool = &self.pools[namespace.pool];
         let cap = if self.is_absent(&namespace.name) { 0 } else { pool.cap };
         let allowance = namespace.allowance;
-        Balance { allowance, used: pool.bytes, incoming: 0, cap, evicts: pool.evicts }
+        Balance { allowance, used: pool.bytes, incoming: 0, droppable: 0, cap, evicts: pool.evicts }
     }
 
     /// Sets or removes a namespace's allowance. It rises only as far as the shard's limit covers
@@ -46,7 +48,7 @@ impl Cache {
         allowance: Option<u64>,
     ) {
         let has_row_or_room =
-            self.namespaces.find(name).is_some() || self.namespaces.len() < NAMESPACE_ROWS_MAX;
+            self.namespaces.find(name).is_some() || redis::is_database(name) || self.has_free_row();
         if self.balance(name).is_none() && allowance.is_some() && has_row_or_room {
             self.add_pool(registry, name);
         }
@@ -65,6 +67,28 @@ impl Cache {
             self.namespaces.row_mut(slot).allowance = allowance;
             self.size_pools();
             self.pools[pool].tolerated = self.pools[pool].bytes;
+        }
+    }
+
+    /// Lowers a namespace's allowance by an entry that is about to be removed, if a split has moved
+    /// its key. The other half of the split has that room.
+    #[cold]
+    pub(in crate::machine::cache) fn cede_if_foreign(
+        &mut self,
+        registry: &SessionRegistry,
+        slot: u32,
+    ) {
+        let entry = &self.entries[slot];
+        if usize::from(entry.pool) == COMMON || !registry.is_foreign_row(entry.key()) {
+            return;
+        }
+        let Some(row) = self.namespaces.find(name::namespace(entry.key())) else { return };
+
+        let allowance = ceded(self.namespaces[row].allowance, entry.cost());
+        if allowance != self.namespaces[row].allowance {
+            self.save_namespace(row);
+            self.namespaces.row_mut(row).allowance = allowance;
+            self.size_pools();
         }
     }
 
@@ -89,6 +113,29 @@ impl Cache {
                 !pool.evicts && pool.reserved.is_none_or(|reserved| reserved < pool.bytes_max)
             }
         }
+    }
+
+    /// The bytes that a namespace would newly claim with this eviction policy, for the keys that it
+    /// has. Those in the common pool are estimated from a sample.
+    pub(in crate::machine) fn bytes_pinned_by(
+        &self,
+        name: &[u8],
+        eviction: Option<EvictionPolicy>,
+    ) -> u64 {
+        if !self.begins_pinning(name, eviction) {
+            return 0;
+        }
+
+        let stride = self.entries.slots().div_ceil(SHARE_SLOTS_MAX).max(1);
+        let slots = (0..self.entries.slots()).step_by(stride as usize);
+        let sample = slots.filter_map(|slot| self.entries.get(slot));
+        let own =
+            sample.filter(|it| usize::from(it.pool) == COMMON && name::namespace(it.key()) == name);
+        let common = own.map(|it| it.cost()).sum::<u64>() * u64::from(stride);
+
+        let pool = self.own_pool(name);
+        let unclaimed = pool.map_or(0, |it| it.bytes.saturating_sub(it.claim(0)));
+        common.min(self.pools[COMMON].bytes) + unclaimed
     }
 
     /// The bytes that are reserved or cannot be evicted, in the namespaces in which a tenant with
