@@ -247,7 +247,7 @@ impl Step<'_> {
 
         let Shared { conns, scratch: rows, .. } = &mut *self.shared;
         Responder::new(conns, &mut self.effects.clients)
-            .reply(to, QueueRows::KIND, |b| ops::encode_reply(rows, &explanation, b));
+            .reply(to, QueueRows::KIND, |b| QueueRows::encode_explained(rows, &explanation, b));
     }
 
     /// Returns a `Responder` that writes replies to clients.

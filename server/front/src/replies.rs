@@ -75,7 +75,7 @@ impl<T> Front<T> {
         if let Outcome::Done { reply: core::Reply::Queue(results), .. } = &outcome
             && results.cursor > 0
         {
-            self.lanes[lane].sent[at].explanation = ops::explanation_in(body, results).to_vec();
+            self.lanes[lane].sent[at].explanation = results.explanation_in(body).to_vec();
         }
 
         let result = rows_of(outcome);

@@ -655,10 +655,9 @@ impl Config {
             resolve_log_and_addresses(&settings, node, &peers, &mut warnings)?;
 
         // These defaults assume an empty WAL. `segments_in` later allows for existing segments.
-        let existing_segments = 0;
         let wal_space = WalSpace::of(budgeted_host.disk_bytes, engines);
         let segment_bytes = settings.segment_size.map_or(wal_space.segment_bytes(), |b| b.0);
-        let default_segments_max = wal_space.segments(segment_bytes, existing_segments);
+        let default_segments_max = wal_space.segments(segment_bytes, 0);
 
         let millis_or =
             |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));

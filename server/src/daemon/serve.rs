@@ -35,11 +35,7 @@ const EXIT_NOT_STOPPED: i32 = 75;
 /// Runs the data and control planes until a stop is requested or a fatal error occurs.
 pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     let group_commit = prepare_storage(&mut node)?;
-
-    // Each WAL gets its own limit. Code that needs one limit for all of them, such as the budget of
-    // file descriptors, uses the largest.
-    let segment_limits = wal_size::segment_limits(&node.config, &node.manifest);
-    node.config.segments_max = segment_limits.iter().copied().fold(0, u32::max);
+    let division = divide_resources(&mut node);
 
     let threads = node.config.threads(node.manifest.engines);
     log_unused_cores(threads, node.config.cores);
@@ -48,7 +44,6 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
 
     let data_dir = node.dir.path().to_owned();
     let engine_dirs = prepare_engine_dirs(&data_dir, node.manifest.engines)?;
-    let division = Division::new(&node.config, node.manifest.segment_bytes, segment_limits);
     let make_config = make_config(&node.config, &node.manifest, &division);
     // All engines start with the same member list, so any engine's configuration will do.
     let nodes = make_config(0).known_nodes();
@@ -126,6 +121,16 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     }
     info!(target: LOG_TARGET, "stopped");
     Ok(())
+}
+
+/// Fits the WALs to the disk, and divides the node's memory and volume.
+fn divide_resources(node: &mut Node) -> Division {
+    // Each WAL gets its own limit. Code that needs one limit for all of them, such as the budget of
+    // file descriptors, uses the largest.
+    let segment_limits = wal_size::segment_limits(&node.config, &node.manifest);
+    node.config.segments_max = segment_limits.iter().copied().fold(0, u32::max);
+
+    Division::new(&node.config, node.manifest.segment_bytes, segment_limits)
 }
 
 /// Completes the WALs of the last run, and decides how this run writes them.

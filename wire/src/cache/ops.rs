@@ -16,7 +16,6 @@ use super::put_key;
 use crate::bytes::{Put, Reader};
 use crate::error::WireError;
 use crate::limits::{APPLY_TTL_MS_MAX, VALUE_BYTES_MAX};
-use crate::message::QueueRows;
 use crate::name;
 use crate::queues::Receipt;
 use alloc::borrow::Cow;
@@ -171,21 +170,6 @@ pub fn from_receipt(Receipt { id, number }: Receipt) -> Option<Outcome> {
         0 => Some(Ok(id)),
         _ => failures.into_iter().find(|it| *it as u32 == number).map(Err),
     }
-}
-
-/// Appends the body of the reply to a list of operations, whose results are `rows`. `explanation`
-/// names the limit that caused a [`Failure::Full`], or is empty. It precedes the rows, where older
-/// clients do not look, and the cursor is its length.
-#[inline]
-pub fn encode_reply(rows: &[u8], explanation: &str, out: &mut Vec<u8>) {
-    out.extend_from_slice(explanation.as_bytes());
-    QueueRows { cursor: explanation.len() as u64, rows }.encode(out);
-}
-
-/// Returns the explanation that [`encode_reply`] has put into `body`, which decodes to `reply`.
-#[inline]
-pub fn explanation_in<'a>(body: &'a [u8], reply: &QueueRows<'_>) -> &'a [u8] {
-    body.get(..reply.cursor as usize).unwrap_or_default()
 }
 
 impl<V: AsRef<[u8]>> Op<V> {

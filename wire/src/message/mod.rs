@@ -60,6 +60,24 @@ impl<'a> CacheRequest<'a> {
     }
 }
 
+impl QueueRows<'_> {
+    /// Appends the body of a reply whose `rows` are receipts. `explanation` names the limit at
+    /// which a cache operation lacked room, or is empty. It precedes the rows, where older clients
+    /// do not look, and the cursor is its length.
+    #[inline]
+    pub fn encode_explained(rows: &[u8], explanation: &str, out: &mut alloc::vec::Vec<u8>) {
+        out.extend_from_slice(explanation.as_bytes());
+        QueueRows { cursor: explanation.len() as u64, rows }.encode(out);
+    }
+
+    /// Returns the explanation in `body`, from which this reply to a list of cache operations was
+    /// decoded.
+    #[inline]
+    pub fn explanation_in<'b>(&self, body: &'b [u8]) -> &'b [u8] {
+        body.get(..self.cursor as usize).unwrap_or_default()
+    }
+}
+
 impl ShardLayout {
     /// Builds the message that describes `layout`, for a cluster that began with `initial_shards`
     /// shards.

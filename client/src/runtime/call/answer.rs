@@ -7,7 +7,6 @@ use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use bytes::Bytes;
 use std::sync::Arc;
-use wire::cache::ops;
 use wire::message::{
     CacheApply, CacheChanges, CacheCopy, CacheExecute, CacheLines, CacheNews, CachePolicies,
     CacheRows, CacheState, HistoryReport, LockNotice, LockPast, LockRows, LockState, QueueRows,
@@ -82,7 +81,7 @@ impl OwnedReply {
         let is_list = || matches!(op.facts().kind(), CacheApply::KIND | CacheExecute::KIND);
         match reply {
             Reply::Queue(results) if results.cursor > 0 && is_list() => OwnedReply::Explained {
-                explanation: String::from_utf8_lossy(ops::explanation_in(body, &results)).into(),
+                explanation: String::from_utf8_lossy(results.explanation_in(body)).into(),
                 rows: keep(results.rows),
             },
             Reply::Done { token, .. } => OwnedReply::Token(token),
