@@ -97,8 +97,9 @@ pub struct Statement {
     pub ceilings: Limits,
 }
 
-/// The amount that subscriptions should drop under a limit, of which `used` is taken. Returns `None`
-/// if there is room for `incoming` and a little more, or if the `droppable` amount would not help.
+/// The amount that subscriptions should drop under a limit, of which `used` is taken. Returns
+/// `None` if there is room for `incoming` and a little more, or if the `droppable` amount would not
+/// help.
 pub fn excess(limit: u64, used: u64, incoming: u64, droppable: u64) -> Option<u64> {
     let spare = limit / SPARE_PART;
     let lacking = |more: u64| {

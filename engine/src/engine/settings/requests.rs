@@ -233,7 +233,11 @@ impl Engine {
         refusal: Option<Refusal>,
         effects: &mut Effects,
     ) {
-        self.survey.end();
+        // Repeated refusals must not keep the survey of a joining node from completing.
+        let has_joining_node = self.meta.members().any(|node| self.meta.profile(node).is_none());
+        if refusal.is_none() || !has_joining_node {
+            self.survey.end();
+        }
 
         let mut responder = self.shared.responder(effects);
         let caller = responder.audited(frame.caller, describe(request));

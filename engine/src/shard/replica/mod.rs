@@ -295,7 +295,8 @@ impl Replica {
         step: &mut Step<'_>,
         entries: &[(Kind, &[u8])],
     ) -> Option<Index> {
-        // The leader's own entries have a reserve in the WAL, so the others fit if the largest does.
+        // The leader's own entries have a reserve in the WAL, so the others fit if the largest
+        // does.
         let largest = entries.iter().map(|(_, payload)| payload.len()).max()?;
         if !step.has_room(largest) {
             return None;

@@ -5,8 +5,8 @@
 //!
 //! - At a tenant's share, and at a namespace's quota, if that makes room.
 //! - At a namespace's total, once the meta shard's leader has chosen this shard.
-//! - While the queues are nearly full, here and in the cluster, and such subscriptions hold more than
-//!   is free. A loan to another shard lowers the limit, so they give way to its queues too.
+//! - While the queues are nearly full, here and in the cluster, and such subscriptions hold more
+//!   than is free. A loan to another shard lowers the limit, so they give way to its queues too.
 
 use super::Admission;
 use super::limits::{Allowed, Limit};
@@ -130,8 +130,8 @@ impl Dropping {
         machine.rules().full_dropping && is_serving && now >= self.stalled_until
     }
 
-    /// Continues the count if a resource is `crowded`. Once it is complete, returns the messages that
-    /// must give way, and the amount to drop.
+    /// Continues the count if a resource is `crowded`. Once it is complete, returns the messages
+    /// that must give way, and the amount to drop.
     fn choose<'a>(
         &mut self,
         machine: &'a Machine,

@@ -40,8 +40,8 @@ pub(super) enum Limit {
 }
 
 impl Limit {
-    /// True if a loan may raise the limit. A shard that is alone has all the room there is, once the
-    /// totals have reached it.
+    /// True if a loan may raise the limit. A shard that is alone has all the room there is, once
+    /// the totals have reached it.
     pub fn may_rise(self, step: &Step<'_>) -> bool {
         match self {
             Limit::Quota(_) => false,

@@ -255,8 +255,9 @@ impl Admission {
         step.shared.envelopes.put(GroupId::META, BudgetReport::KIND, |b| message.encode(b));
     }
 
-    /// Adds the backfills to the shard's `demand` for the queues' memory. Room that they have is not
-    /// lent. If the cluster has too little for them, they ask for none, and so take none from writes.
+    /// Adds the backfills to the shard's `demand` for the queues' memory. Room that they have is
+    /// not lent. If the cluster has too little for them, they ask for none, and so take none from
+    /// writes.
     fn reserve_for_backfills(&self, machine: &Machine, step: &Step<'_>, demand: &mut Demand) {
         let BackfillDemand { bytes, limit } = machine.backfill_demand();
         let Some(fill) = self.tenants.fill(machine, step, QUEUE_MEMORY) else { return };

@@ -144,8 +144,8 @@ impl Queues {
         all.map(|(_, queue)| *queue)
     }
 
-    /// The messages that count towards a namespace's limits and can be dropped, if there are any. To
-    /// bound the work, only those of [`SHARE_SLOTS_MAX`] partitions are found.
+    /// The messages that count towards a namespace's limits and can be dropped, if there are any.
+    /// To bound the work, only those of [`SHARE_SLOTS_MAX`] partitions are found.
     pub(in crate::machine) fn droppable_in_namespace(
         &self,
         namespace: &[u8],
