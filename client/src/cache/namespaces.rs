@@ -110,8 +110,7 @@ impl Namespaces {
     /// # fn main() -> Result<(), client::Error> {
     /// # let client = client::Client::connect(["127.0.0.1:7400"])?;
     /// let policy = Policy { bytes_max: 16 << 20, ..Policy::DEFAULT };
-    /// client.cache().namespaces().set_with_eviction("pages", policy,
-    /// EvictionPolicy::Auto).wait()?;
+    /// client.cache().namespaces().set_with_eviction("pages", policy, EvictionPolicy::Auto).wait()?;
     /// # Ok(())
     /// # }
     /// ```
