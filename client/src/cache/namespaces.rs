@@ -221,8 +221,10 @@ impl Namespaces {
                 };
 
                 let result = write(&handle, shard, request(&name)).await;
-                if let Err(Error::Refused { code: Code::BudgetUnfit | Code::StateFull, .. }) =
-                    result
+                if let Err(Error::Refused {
+                    code: Code::BudgetUnfit | Code::StateFull | Code::NotAllowed,
+                    ..
+                }) = result
                 {
                     undo(&handle, reversals).await;
                     return result;

@@ -38,8 +38,8 @@ pub struct Balance {
     pub allowance: Option<u64>,
     /// The present use.
     pub used: u64,
-    /// The amount that waiting writes would add.
-    pub incoming: u64,
+    /// The writes that wait.
+    pub incoming: Incoming,
     /// The part of `used` that subscriptions can drop.
     pub droppable: u64,
     /// The highest use that the shard permits with any allowance. It is 0 if the namespace's names
@@ -97,16 +97,24 @@ pub struct Statement {
     pub ceilings: Limits,
 }
 
+/// The writes that wait for room under one limit.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Incoming {
+    /// An upper bound on what they add together.
+    pub sum: u64,
+    /// The most that one of them adds.
+    pub largest: u64,
+}
+
 /// The amount that subscriptions should drop under a limit, of which `used` is taken. Returns
-/// `None` if there is room for `incoming` and a little more, or if the `droppable` amount would not
-/// help.
-pub fn excess(limit: u64, used: u64, incoming: u64, droppable: u64) -> Option<u64> {
+/// `None` if there is room for `incoming` and a little more, or if a write would not fit even
+/// without the `droppable` amount.
+pub fn excess(limit: u64, used: u64, incoming: Incoming, droppable: u64) -> Option<u64> {
     let spare = limit / SPARE_PART;
-    let lacking = |more: u64| {
-        let lacking = (used + more).saturating_sub(limit);
-        (1..=droppable).contains(&lacking).then_some(lacking)
-    };
-    lacking(incoming).or(lacking(spare)).map(|lacking| lacking + spare)
+    let lacking = (used + incoming.sum + spare).saturating_sub(limit).min(droppable);
+    let next_write = if incoming.largest > 0 { incoming.largest } else { spare };
+    let helps = used + next_write <= limit.saturating_add(droppable);
+    (lacking > 0 && helps).then_some(lacking + spare)
 }
 
 impl Account {
@@ -164,10 +172,10 @@ impl Balance {
     /// reason to evict keys in other shards.
     pub fn demand(&self, total: u64) -> Demand {
         let demand = if self.evicts {
-            let need = if self.incoming <= total { self.incoming } else { 0 };
+            let need = if self.incoming.sum <= total { self.incoming.sum } else { 0 };
             Demand { limit: self.held(), floor: need, need, want: need.max(2 * self.used) }
         } else {
-            Demand::of_unevictable(self.held(), self.used + self.incoming)
+            Demand::of_unevictable(self.held(), self.used + self.incoming.sum)
         };
 
         let most = self.cap.max(self.pinned());
@@ -186,7 +194,8 @@ impl Details {
         put_count(out, self.balances.len());
         for (account, balance) in &self.balances {
             account.write(balance.allowance.unwrap_or(0), out);
-            for number in [balance.used, balance.incoming, balance.droppable, balance.cap] {
+            let Incoming { sum, largest } = balance.incoming;
+            for number in [balance.used, sum, largest, balance.droppable, balance.cap] {
                 out.put_u64(number);
             }
             out.put(&[balance.allowance.is_some().into(), balance.evicts.into()]);
@@ -202,7 +211,8 @@ impl Details {
         let mut balances = BTreeMap::new();
         for _ in 0..from.u32().ok()? {
             let (account, allowance) = Account::read(from)?;
-            let [used, incoming, droppable, cap] = take_numbers(from)?;
+            let [used, sum, largest, droppable, cap] = take_numbers(from)?;
+            let incoming = Incoming { sum, largest };
             let [has_allowance, evicts] = take_flags(from)?;
             let allowance = has_allowance.then_some(allowance);
             let balance = Balance { allowance, used, incoming, droppable, cap, evicts };
@@ -282,7 +292,7 @@ mod tests {
         let balance = Balance {
             allowance: Some(0),
             used: 8,
-            incoming: 9,
+            incoming: Incoming { sum: 9, largest: 6 },
             droppable: 7,
             cap: 10,
             evicts: true,

@@ -20,6 +20,8 @@ mod plan;
 pub(crate) mod relief;
 
 use accounts::{Limits, read_limits, write_limits};
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
 
@@ -143,6 +145,16 @@ pub(crate) fn cache_covering(claimed: u64) -> u64 {
 pub(crate) fn scale(value: u64, numerator: u64, denominator: u64) -> u64 {
     let scaled = u128::from(value) * u128::from(numerator) / u128::from(denominator.max(1));
     u64::try_from(scaled).unwrap_or(u64::MAX)
+}
+
+/// Formats a number of bytes with one decimal.
+pub(crate) fn size(bytes: u64) -> String {
+    let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    let Some((name, unit)) = units.into_iter().find(|(_, unit)| bytes >= *unit) else {
+        return format!("{bytes} bytes");
+    };
+    let tenths = scale(bytes, 10, unit);
+    format!("{}.{} {name}", tenths / 10, tenths % 10)
 }
 
 fn encode(numbers: impl Iterator<Item = u64>) -> Vec<u8> {

@@ -83,8 +83,9 @@ pub(super) fn divide(
 
     // A write that waits needs its room exactly.
     let tolerance = |shard: usize| {
-        let Demand { limit, floor, .. } = demands[shard];
-        if floor > limit { 0 } else { limit / TOLERANCE_PART }
+        let demand = demands[shard];
+        let needed = if waiting.contains(&shard) { demand.edge() } else { demand.floor };
+        if needed > demand.limit { 0 } else { demand.limit / TOLERANCE_PART }
     };
     let awaits_lenders = |shard: usize| {
         // Rounding can leave a unit for each shard unassigned.
@@ -128,11 +129,13 @@ fn targets(
         demands[shard].want.clamp(shares[shard] / LEAST_PART, kept(shard))
     });
 
-    raise_to(&mut limits, &|shard| {
-        if waiting.contains(&shard) { demands[shard].edge() } else { 0 }
-    });
-    raise_to(&mut limits, &|shard| demands[shard].edge());
-    raise_to(&mut limits, &|shard| demands[shard].floor.midpoint(demands[shard].need));
+    let headrooms = [Demand::edge, |it: &Demand| it.floor.midpoint(it.need)];
+    for headroom in headrooms {
+        raise_to(&mut limits, &|it| if waiting.contains(&it) { headroom(&demands[it]) } else { 0 });
+    }
+    for headroom in headrooms {
+        raise_to(&mut limits, &|shard| headroom(&demands[shard]));
+    }
     raise(bounds, &mut limits, kept);
 
     raise_to(&mut limits, &|shard| rounded(shard, demands[shard].need));

@@ -145,17 +145,6 @@ impl Machine {
         }
     }
 
-    /// An estimate of the cache's limit that a new policy takes by forbidding the eviction of the
-    /// keys that its namespace already has.
-    pub fn newly_pinned(&self, command: &Command<'_>) -> u64 {
-        match &command.op {
-            Op::Cache(CacheOp::Configure(change)) => {
-                cache_covering(self.cache.bytes_pinned_by(change.namespace, change.eviction))
-            }
-            _ => 0,
-        }
-    }
-
     /// The part of [`Machine::pinned`] in the cache that counts for a tenant with `rights`.
     pub fn cache_pinned_by(&self, rights: &Rights) -> u64 {
         cache_covering(self.cache.claimed_by(rights))
@@ -190,6 +179,11 @@ impl Machine {
     /// The payload of the entry that has the largest subscription of `from` drop about `amount`.
     pub fn give_way_entry(&self, from: Droppable<'_>, amount: u64) -> Vec<u8> {
         self.queues.give_way_entry(from, amount)
+    }
+
+    /// The number of such entries that have dropped a message on this replica.
+    pub fn drops_on_request(&self) -> u64 {
+        self.queues.drops_on_request
     }
 
     /// The memory that the shard's loading subscriptions need.

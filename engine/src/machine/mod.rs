@@ -101,7 +101,7 @@ pub use queues::show::MessageView;
 #[cfg(any(test, feature = "simulator"))]
 pub use queues::topics::BackfillCopy;
 pub use queues::topics::control::control_message_level;
-pub use queues::topics::{BackfillDemand, BackfillTurn, Droppable, Unit};
+pub use queues::topics::{BackfillDemand, BackfillTurn, Droppable, Unit, awaits_backfill};
 pub use sessions::Usage;
 pub use snapshot::backup::{TOKENS_SKIPPED, Times};
 pub use snapshot::digest::Digest;

@@ -183,7 +183,7 @@ impl Machine {
     pub fn raises_foreign_limit(&self, tenant: PrincipalId, op: &Op<'_>) -> bool {
         let setter = match op {
             Op::Queue(QueueOp::Quota(quota)) => self.queues.setter_of_raised(quota),
-            Op::Cache(CacheOp::Configure(it)) if self.pins_without_budget(it) => return true,
+            Op::Cache(CacheOp::Configure(it)) if self.pins_beyond_budget(it) => return true,
             Op::Cache(CacheOp::Configure(Configure { namespace, policy, .. })) => {
                 let is_raised =
                     |before: u64| before > 0 && !(1..=before).contains(&policy.bytes_max);
@@ -195,14 +195,20 @@ impl Machine {
         setter.is_some_and(|it| !it.lets_raise(tenant))
     }
 
-    /// True if a change makes a namespace forbid eviction without a budget, which lets it take most
-    /// of the cache.
-    fn pins_without_budget(&self, change: &Configure<'_>) -> bool {
+    /// True if a change makes a namespace forbid eviction without a budget, or with one far below
+    /// the keys that it has. Either lets it take most of the cache.
+    fn pins_beyond_budget(&self, change: &Configure<'_>) -> bool {
         let before = self.cache.on_full(change.namespace);
         let after = change.eviction.map_or(before, |eviction| eviction.on_full());
         let budget = self.cache.namespace_budget(change.namespace);
         let had_budget = budget.is_some_and(|(bytes, _)| bytes > 0);
-        change.policy.bytes_max == 0 && after == OnFull::Refuse && (had_budget || before != after)
+        match change.policy.bytes_max {
+            _ if after != OnFull::Refuse => false,
+            0 => had_budget || before != after,
+            budget => {
+                before != after && self.cache.estimate_bytes(change.namespace) > budget + budget / 4
+            }
+        }
     }
 }
 

@@ -90,7 +90,7 @@ impl SharedTable {
     pub fn remedy(self) -> &'static str {
         match self {
             SharedTable::QueueMemory => {
-                "Consume or purge messages, or have --queue-memory raised on every node"
+                "Consume or purge messages, or have --queue-memory raised on every node. Dead letters and deduplication ids count too"
             }
             SharedTable::QueueDisk => {
                 "Consume or purge messages, or have --queue-disk raised on every node"

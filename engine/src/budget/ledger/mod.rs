@@ -50,8 +50,8 @@ pub struct Ledger {
     records: BTreeMap<u32, Record>,
     /// The number of reports that have arrived in this term.
     arrivals: u64,
-    /// The time of this term's first plan.
-    began_at: Option<Time>,
+    /// The layout of the last plan, and the time of this term's first plan with it.
+    began_at: Option<(Layout, Time)>,
     /// The meta shard's epoch when the stakes were renewed, or `None` if they are outdated.
     stakes_epoch: Option<u64>,
     /// True once a shard has reported a later term.

@@ -65,7 +65,10 @@ impl Record {
 impl Ledger {
     /// Returns the presence of each shard, or `None` while the plan must wait for a report.
     pub(super) fn presences(&mut self, now: Time, terms: &Terms<'_>) -> Option<Vec<Presence>> {
-        let began_at = *self.began_at.get_or_insert(now);
+        // The new shard of a split also has time for its first report.
+        self.began_at.take_if(|(layout, _)| *layout != terms.layout);
+        let (_, began_at) = *self.began_at.get_or_insert((terms.layout, now));
+
         let mut presences = Vec::new();
         let mut awaits_report = false;
 

@@ -7,7 +7,9 @@
 
 use super::silence::{Presence, Subset};
 use super::{Bound, Ledger, Record, Terms};
-use crate::budget::accounts::{Account, Balance, Details, Limits, Statement, TenantUse, excess};
+use crate::budget::accounts::{
+    Account, Balance, Details, Incoming, Limits, Statement, TenantUse, excess,
+};
 use crate::budget::{PerResource, RESOURCES, scale};
 use crate::limits::TENANTS_COUNTED_MAX;
 use crate::share::Fill;
@@ -137,7 +139,9 @@ fn ceiling_of(details: &[&Details], account: &Account, total: u64) -> Option<(us
     let balances: Vec<_> = balances.collect::<Option<_>>()?;
     let sum = |part: fn(&Balance) -> u64| balances.iter().map(|it| part(it)).sum();
 
-    let excess = excess(total, sum(|it| it.used), sum(|it| it.incoming), sum(|it| it.droppable))?;
+    let largest_write = balances.iter().map(|it| it.incoming.largest).max()?;
+    let incoming = Incoming { sum: sum(|it| it.incoming.sum), largest: largest_write };
+    let excess = excess(total, sum(|it| it.used), incoming, sum(|it| it.droppable))?;
     let (shard, largest) = balances.iter().enumerate().max_by_key(|(_, it)| it.droppable)?;
     Some((shard, largest.used.saturating_sub(excess)))
 }

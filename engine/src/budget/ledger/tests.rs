@@ -92,7 +92,7 @@ impl Shard {
         let balance = Balance {
             allowance,
             used: self.used,
-            incoming: 0,
+            incoming: Default::default(),
             droppable: 0,
             cap: u64::MAX,
             evicts: false,

@@ -2,6 +2,7 @@
 //! reviews a change before it proposes it, so that a refusal can state its reason.
 
 use super::survey::{Findings, Unfit};
+use crate::budget::size;
 use crate::effects::Effects;
 use crate::engine::Engine;
 use crate::engine::clients::Frame;
@@ -340,9 +341,9 @@ impl Engine {
         let reserved = new.capacity.reserved_bytes();
         if reserved > left {
             let text = format!(
-                "the namespaces' totals would reserve {} MiB, but other budgets and keys that never evict leave {} MiB of the cache. Lower the total, delete keys, or raise cache-total",
-                reserved.div_ceil(1 << 20),
-                left >> 20
+                "the namespaces' totals would reserve {}, but other budgets and keys that never evict leave {} of the cache. Lower the total, delete keys, or raise cache-total",
+                size(reserved),
+                size(left)
             );
             return Err(Refusal::new(Code::Unaffordable, text));
         }

@@ -289,7 +289,7 @@ impl Cache {
         if let Err(code) = self.validate_policy(name, policy, eviction, found, forces_pool) {
             return Outcome::refused(code);
         }
-        if registry.rules().reserved_budgets && self.lacks_claim(registry, name, policy, eviction) {
+        if registry.rules().reserved_budgets && self.lacks_claim(registry, name, policy) {
             return Outcome::refused(Code::BudgetUnfit);
         }
 
@@ -367,25 +367,11 @@ impl Cache {
     }
 
     /// True if the shard's limit, or the writer's share, has no room for what a new policy claims.
-    fn lacks_claim(
-        &self,
-        registry: &SessionRegistry,
-        name: &[u8],
-        policy: Policy,
-        eviction: EvictionPolicy,
-    ) -> bool {
+    fn lacks_claim(&self, registry: &SessionRegistry, name: &[u8], policy: Policy) -> bool {
         let added = self.added_claim(name, policy);
         let claimed: u64 = self.pools.iter().map(|it| it.claim(0)).sum();
         let is_lent = claimed + added > self.limit - self.limit / COMMON_PART;
-
-        let is_at_share = registry.shortage.has(Shortage::SHARE);
-        (added > 0 && (is_lent || is_at_share))
-            || (is_at_share && self.begins_pinning(name, Some(eviction)))
-    }
-
-    /// True if the policy forbids eviction in a namespace that allows it so far.
-    fn begins_pinning(&self, name: &[u8], eviction: Option<EvictionPolicy>) -> bool {
-        eviction.is_some_and(|it| !evicts(it.on_full())) && evicts(self.on_full(name))
+        added > 0 && (is_lent || registry.shortage.has(Shortage::SHARE))
     }
 
     /// True if the namespace has a policy already, or may get one. From feature level 24 on, that

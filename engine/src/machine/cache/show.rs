@@ -4,6 +4,7 @@
 //! entries.
 
 use super::changes::LoggedChange;
+use super::namespaces::COMMON_PART;
 use super::{Cache, ChangeKind, Pool};
 use crate::limits::{CACHE_LIST_BYTES_MAX, CACHE_SCANNED_MAX};
 use crate::machine::collections::table::Row as _;
@@ -245,16 +246,10 @@ impl Cache {
         let spare = self.pinned_capacity(&Pool::new(0), 0);
         UsageRow::new(scope::ABSENT, &[], Resource::UnevictableMemory, 0).lent(spare).write(out);
 
-        // The pools without a budget compete for the spare bytes, so these count once.
-        let mut used = 0;
-        let mut capacity = spare;
-        for pool in self.pools.iter().filter(|pool| !pool.evicts) {
-            used += pool.bytes;
-            capacity += match pool.reserved {
-                Some(_) => pool.claim(0),
-                None => self.pinned_capacity(pool, 0) - spare,
-            };
-        }
+        let (evicting, pinned): (Vec<_>, Vec<_>) = self.pools.iter().partition(|it| it.evicts);
+        let used = pinned.iter().map(|pool| pool.bytes).sum();
+        let reserved = evicting.iter().map(|pool| pool.claim(0)).sum();
+        let capacity = (self.limit - self.limit / COMMON_PART).saturating_sub(reserved);
         let row = UsageRow::new(scope::SHARD, &[], Resource::UnevictableMemory, used);
         row.lent(capacity).write(out);
 

@@ -10,7 +10,7 @@ use crate::machine::sessions::QueueId;
 use crate::machine::tenancy::Setter;
 use wire::cluster::Measure;
 use wire::command::QueueOp;
-use wire::queues::{Body, Draft, Quota, Row, SubscriptionAction};
+use wire::queues::{Body, Draft, Quota, Row};
 
 impl QuotaRow {
     /// The row of a namespace that has no limit and no messages.
@@ -45,7 +45,7 @@ impl QuotaRow {
             }
             _ => (self.bytes_allowed, self.bytes, self.quota.bytes_max),
         };
-        Balance { allowance, used, incoming: 0, droppable: 0, cap, evicts: false }
+        Balance { allowance, used, incoming: Default::default(), droppable: 0, cap, evicts: false }
     }
 }
 
@@ -116,7 +116,7 @@ impl Queues {
     }
 
     /// Returns the queue to which an operation pushes, and upper bounds on the messages and bytes
-    /// that this adds to its namespace. A wait for a new subscription stands for its backfill.
+    /// that this adds to its namespace. A new subscription pushes its backfill.
     pub(in crate::machine) fn pushed_by<'a>(
         &self,
         op: &QueueOp<'a>,
@@ -129,16 +129,15 @@ impl Queues {
                 let (count, bytes) = sizes.fold((0, 0), |(count, sum), it| (count + 1, sum + it));
                 (send.name, count, bytes)
             }
-            QueueOp::Subscribe(it) if it.how == SubscriptionAction::Await => {
-                let queue = self.queues.find(it.name).filter(|it| !self.is_temporary(*it))?;
-                let uncopied = self.uncopied(queue);
-                return Some((it.name, uncopied.count as u64, uncopied.bytes));
+            QueueOp::Subscribe(request) => {
+                // Copies that are made already may need a loan too.
+                let copies = self.copies_for(request)?;
+                return Some((request.name, copies.count.max(1) as u64, copies.bytes.max(1)));
             }
             _ => return None,
         };
 
-        let subscriptions = self.queues.find(name).map(|it| self.queues[it].subscriptions().len());
-        let copies = 1 + subscriptions.unwrap_or(0) as u64;
+        let copies = self.queues.find(name).map_or(1, |it| self.counted_copies(it));
         Some((name, count * copies, bytes as u64 * copies))
     }
 }

@@ -146,6 +146,8 @@ pub(super) struct Queues {
     droppers: BTreeMap<(Box<[u8]>, u64), QueueId>,
     /// The number of times that a quota or `droppers` has changed. Not replicated state.
     quota_changes: u64,
+    /// The number of `GIVE_WAY` entries that have dropped a message. Not replicated state.
+    pub(super) drops_on_request: u64,
     /// The copies that backfills have made, once the simulator has asked for them.
     #[cfg(any(test, feature = "simulator"))]
     pub(super) recorded_copies: Option<Vec<topics::BackfillCopy>>,
@@ -358,6 +360,7 @@ impl Queues {
             backfills: BTreeMap::new(),
             droppers: BTreeMap::new(),
             quota_changes: 0,
+            drops_on_request: 0,
             #[cfg(any(test, feature = "simulator"))]
             recorded_copies: None,
             totals: Totals::NONE,

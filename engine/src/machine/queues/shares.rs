@@ -18,7 +18,7 @@ use wire::message::{
     QueueConfigure, QueuePop, QueuePush, QueueReceive, QueueSchedule, QueueSend, QueueSubscribe,
 };
 use wire::queues::subscription::Address;
-use wire::queues::{PolicyAction, SubQueue, SubscriptionAction};
+use wire::queues::{PolicyAction, Row, SubQueue, Subscription, SubscriptionAction};
 
 /// The permissions with which a tenant can increase a queue's usage.
 pub(super) const VERBS_THAT_ADD_USAGE: Verbs =
@@ -183,7 +183,10 @@ impl Queues {
                 let topic = Address::parse(name).and_then(|it| self.coordinator(it.topic));
                 let Some((topic, coordinator)) = topic else { return };
                 add(SharedTable::Partitions, coordinator.policy.partitions.into());
-                add(SharedTable::QueueMemory, self.backfill_bytes_of_new(topic, subscription));
+
+                let settings = Subscription::only(subscription);
+                let copies = settings.map_or(0, |it| self.first_copies(topic, &it).count);
+                add(SharedTable::QueueMemory, HANDLE_BYTES as u64 * copies as u64);
             }
             // An empty quota removes the current one.
             Q::Quota(it) if !it.quota.is_empty() => {

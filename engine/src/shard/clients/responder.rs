@@ -342,7 +342,7 @@ impl Responder<'_> {
     /// principal has set.
     #[cold]
     pub fn deny_raise(&mut self, to: Caller) {
-        let text = "not allowed: raising or removing a quota or budget that another principal has set, or forbidding eviction without a budget, needs the permission cluster:admin";
+        let text = "not allowed: raising or removing a quota or budget that another principal has set, or forbidding eviction without a budget that covers the existing keys, needs the permission cluster:admin";
         self.conns.access.counts.denials += 1;
         self.explain(to, Code::NotAllowed, text);
     }

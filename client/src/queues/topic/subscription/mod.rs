@@ -88,11 +88,7 @@ impl Topic {
                 Err(error) => return Err(error),
             };
 
-            let from_retained = options.from_retained;
             subscription.clone().set_subscription(options, Intent::Declare { partitions }).await?;
-            if from_retained {
-                subscription.await_loaded().await?;
-            }
             Ok(subscription)
         })
     }
@@ -189,12 +185,13 @@ impl Topic {
             let version = written?;
 
             if stored.is_none() && after.from_retained {
-                return self.await_backfill(version).await;
+                return self.await_backfill(version, &after).await;
             }
 
             // Wait for the other partitions. Read their count from the subscription, because the
             // client may have no right to read the topic.
-            return self.await_change(version, CountFrom::Subscription).await;
+            self.await_change(version, CountFrom::Subscription).await?;
+            return if options.from_retained { self.await_loaded().await } else { Ok(()) };
         }
         Err(self.refused(CHANGE, 0, Code::TopicChanged))
     }
@@ -286,18 +283,24 @@ impl Topic {
 
     /// Waits until every partition has applied the change with this version.
     async fn await_change(&self, version: u64, count_from: CountFrom) -> Result<(), Error> {
-        match self.await_partitions(1, version, count_from).await {
-            // The partition has the change, although an earlier backfill waits for room.
-            Err(error) if lacks_room(&error) => Ok(()),
-            waited => waited.map_err(|it| self.partly_changed(&it)),
-        }
+        let waited = self.await_partitions(version, count_from, &Subscription::DEFAULT).await;
+        waited.map_err(|it| self.partly_changed(&it))
     }
 
     /// Waits until every partition of a new subscription has room for its copies of the topic's
-    /// messages. If one has none, deletes the subscription again.
-    async fn await_backfill(self, version: u64) -> Result<(), Error> {
-        match self.await_partitions(0, version, CountFrom::Subscription).await {
-            Err(error) if lacks_room(&error) => {
+    /// messages, and has made them. If one has no room, deletes the subscription again.
+    async fn await_backfill(self, version: u64, settings: &Subscription<'_>) -> Result<(), Error> {
+        let check_room = || self.await_partitions(version, CountFrom::Subscription, settings);
+        let wait = async {
+            check_room().await?;
+            self.await_loaded().await?;
+
+            // The copies that a filter selects are known only now.
+            if settings.filter.is_empty() { Ok(()) } else { check_room().await }
+        };
+
+        match wait.await {
+            Err(error) if matches!(error.code(), Some(Code::QueueMemory | Code::NamespaceFull)) => {
                 let deleted = self.clone().unsubscribe().await;
                 Err(if deleted.is_ok() { error } else { self.partly_changed(&error) })
             }
@@ -305,32 +308,23 @@ impl Topic {
         }
     }
 
-    /// Waits for a change in the partitions from `first` on. They are counted after the change,
-    /// because only those added later fetch the subscriptions before they accept messages.
+    /// Waits for a change in the partitions. They are counted after the change, because only those
+    /// added later fetch the subscriptions before they accept messages. If `settings` begin with
+    /// the retained messages, all partitions also check that their copies have room.
     async fn await_partitions(
         &self,
-        first: u32,
         version: u64,
         count_from: CountFrom,
+        settings: &Subscription<'_>,
     ) -> Result<(), Error> {
         let known = match count_from {
             CountFrom::Subscription => self.read_policy().await?,
             CountFrom::Topic => self.whole_topic().read_policy().await?,
         };
 
-        let how = SubscriptionAction::Await;
-        let wait = |it| self.change_subscription(it, how, version, &Subscription::DEFAULT);
-        let waits = Vec::from_iter((first..known.policy.partitions).map(wait));
-
-        // A lack of room must not end the wait for the remaining partitions.
-        let mut result = Ok(());
-        for wait in waits {
-            match wait.await {
-                Err(error) if !lacks_room(&error) => return Err(error),
-                waited => result = result.and(waited.map(drop)),
-            }
-        }
-        result
+        let first = if settings.from_retained { 0 } else { 1 };
+        let wait = |it| self.change_subscription(it, SubscriptionAction::Await, version, settings);
+        all((first..known.policy.partitions).map(wait)).await.map(drop)
     }
 
     fn partly_changed(&self, error: &Error) -> Error {
@@ -365,9 +359,4 @@ impl Topic {
             _ => unreachable!("the core has checked the answer's kind"),
         })
     }
-}
-
-/// True if a partition has refused a wait because its backfill does not fit.
-fn lacks_room(error: &Error) -> bool {
-    matches!(error.code(), Some(Code::QueueMemory | Code::NamespaceFull))
 }

@@ -286,10 +286,10 @@ fn a_tenant_cannot_pass_its_share_by_forbidding_the_eviction_of_keys_that_it_has
 
     let codes = ["a-large", "a-small"].map(|namespace| {
         let default = wire::cache::namespaces::Policy::DEFAULT;
-        let policy = wire::cache::namespaces::Policy { bytes_max: 1_000, ..default };
+        let policy = wire::cache::namespaces::Policy { bytes_max: 4 << 20, ..default };
         site.ask(A, policy.request_with(OnFull::Refuse, CALL, namespace.as_bytes())).code
     });
-    assert_eq!(codes, [Some(Code::BudgetUnfit), None]);
+    assert_eq!(codes, [DENIED, None]);
 }
 
 #[test]

@@ -222,6 +222,63 @@ fn a_subscription_that_drops_messages_gives_way_to_every_queue_under_its_quota()
 }
 
 #[test]
+fn concurrent_sends_to_subscriptions_that_drop_messages_are_never_refused_at_a_total() {
+    let mut site = Site::new(Cluster::new(1, 1, 3));
+    assert_eq!(site.limit("shop", Measure::QueueBytes, MIB), None);
+    let topics = Vec::from_iter((0..8).map(|it| format!("shop/{it}")));
+    topics.iter().for_each(|it| site.create_dropping_topic(it));
+
+    let drafts = &Draft::of(&[0; 50_000]).to_bytes();
+    let mut codes = Vec::new();
+    for _round in 0..40 {
+        let answered_below = site.sequence + 1;
+        let requests = Vec::from_iter(topics.iter().map(|topic| {
+            let call = Call { answered_below, ..site.call() };
+            let send = QueueSend { call, version: 0, name: topic.as_bytes(), drafts };
+            site.cluster.send(site.group_of(topic), QueueSend::KIND, |b| send.encode(b)).unwrap()
+        }));
+        while !requests.iter().all(|it| site.cluster.answers.contains_key(it)) {
+            site.cluster.step();
+        }
+        codes.extend(requests.iter().map(|it| site.cluster.answers.remove(it).unwrap().code));
+    }
+
+    assert!(codes.iter().flatten().all(|it| *it == Code::Busy), "{codes:?}");
+    assert!(codes.iter().flatten().count() < codes.len() / 4, "{codes:?}");
+}
+
+#[test]
+fn a_backfill_is_refused_if_it_would_pass_its_namespaces_total() {
+    let mut site = Site::new(Cluster::new(1, 1, 3));
+    assert_eq!(site.limit("shop", Measure::QueueMessages, 250), None);
+    site.create_topic("shop/orders", queues::Policy::DEFAULT);
+    assert_eq!(site.send("shop/orders", 100), None);
+
+    let from_retained = Subscription { from_retained: true, ..Subscription::DEFAULT };
+    let codes = ["a", "b"].map(|name| {
+        let code = site.subscribe(("shop/orders", name), SubscriptionAction::Set, from_retained);
+        site.run(100);
+        code
+    });
+    assert_eq!(codes, [None, Some(Code::NamespaceFull)]);
+}
+
+#[test]
+fn a_second_namespace_gets_what_a_full_one_leaves_in_another_shard() {
+    let mut site = Site::new(Cluster::with_cache(1, 1, 3, 16 * MIB));
+    ["first", "second"].iter().for_each(|it| site.forbid_eviction(it));
+    let tags = (0..).map(|number| format!("{{{number}}}"));
+    let other = tags.clone().find(|it| site.group_of(it) != site.group_of("{0}")).unwrap();
+
+    while site.put(&format!("first/{{0}}{}", site.sequence)).is_none() {}
+    site.fill(&format!("second/{other}"));
+
+    let left = 42 * MIB - site.used("first", Measure::CacheBytes);
+    let used = site.used("second", Measure::CacheBytes);
+    assert!(used > left / 3 * 2, "{used} of {left}");
+}
+
+#[test]
 fn the_wait_for_a_backfill_borrows_its_room_or_is_refused() {
     let mut site = Site::new(Cluster::adjusted(1, 1, 8, |_, it| it.queue_budget.rows_bytes = MIB));
     site.create_topic("orders", queues::Policy::DEFAULT);

@@ -12,7 +12,6 @@ use crate::machine::collections::table::Row as _;
 use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
-use wire::cache::namespaces::EvictionPolicy;
 use wire::cache::redis;
 use wire::{Code, name};
 
@@ -36,7 +35,14 @@ impl Cache {
         let pool = &self.pools[namespace.pool];
         let cap = if self.is_absent(&namespace.name) { 0 } else { pool.cap };
         let allowance = namespace.allowance;
-        Balance { allowance, used: pool.bytes, incoming: 0, droppable: 0, cap, evicts: pool.evicts }
+        Balance {
+            allowance,
+            used: pool.bytes,
+            incoming: Default::default(),
+            droppable: 0,
+            cap,
+            evicts: pool.evicts,
+        }
     }
 
     /// Sets or removes a namespace's allowance. It rises only as far as the shard's limit covers
@@ -115,17 +121,8 @@ impl Cache {
         }
     }
 
-    /// The bytes that a namespace would newly claim with this eviction policy, for the keys that it
-    /// has. Those in the common pool are estimated from a sample.
-    pub(in crate::machine) fn bytes_pinned_by(
-        &self,
-        name: &[u8],
-        eviction: Option<EvictionPolicy>,
-    ) -> u64 {
-        if !self.begins_pinning(name, eviction) {
-            return 0;
-        }
-
+    /// The bytes of a namespace's keys. Those in the common pool are estimated from a sample.
+    pub(in crate::machine) fn estimate_bytes(&self, name: &[u8]) -> u64 {
         let stride = self.entries.slots().div_ceil(SHARE_SLOTS_MAX).max(1);
         let slots = (0..self.entries.slots()).step_by(stride as usize);
         let sample = slots.filter_map(|slot| self.entries.get(slot));
@@ -133,9 +130,7 @@ impl Cache {
             sample.filter(|it| usize::from(it.pool) == COMMON && name::namespace(it.key()) == name);
         let common = own.map(|it| it.cost()).sum::<u64>() * u64::from(stride);
 
-        let pool = self.own_pool(name);
-        let unclaimed = pool.map_or(0, |it| it.bytes.saturating_sub(it.claim(0)));
-        common.min(self.pools[COMMON].bytes) + unclaimed
+        common.min(self.pools[COMMON].bytes) + self.own_pool(name).map_or(0, |it| it.bytes)
     }
 
     /// The bytes that are reserved or cannot be evicted, in the namespaces in which a tenant with

@@ -18,7 +18,7 @@ use self::dead_letters::DeadLetters;
 #[cfg(any(test, feature = "simulator"))]
 pub use self::subscriptions::BackfillCopy;
 use self::subscriptions::Subscriber;
-pub use self::subscriptions::{BackfillDemand, BackfillTurn, Droppable, Unit};
+pub use self::subscriptions::{BackfillDemand, BackfillTurn, Droppable, Unit, awaits_backfill};
 use super::NO_POLICY;
 use super::delivery::DeliveryResult;
 use super::{Queue, Queues};

@@ -10,9 +10,8 @@
 
 use super::Admission;
 use super::limits::{Allowed, Limit};
-use super::requests::incoming;
-use super::tenants::queue_use;
-use crate::budget::accounts::{Balance, SPARE_PART, excess};
+use super::requests::{incoming, incoming_under};
+use crate::budget::accounts::{Balance, Incoming, SPARE_PART, excess};
 use crate::budget::{CACHE, Demand, PerResource, RESOURCES};
 use crate::entry::kind;
 use crate::ids::Index;
@@ -25,7 +24,7 @@ use alloc::vec::Vec;
 
 /// The pause after a count that has found too little to drop, for each of its steps.
 const PAUSE_PER_STEP: Duration = Duration::from_millis(10);
-/// The pause after a subscription has dropped nothing. A count is only an estimate.
+/// The pause after a subscription has dropped nothing.
 const STALLED_PAUSE: Duration = Duration::from_secs(1);
 
 /// The leader's search for a subscription that must give way.
@@ -38,8 +37,8 @@ pub(super) struct Dropping {
     count_at: Time,
     /// The bytes that could be dropped at the last complete count.
     droppable: PerResource<u64>,
-    /// The queues' use, and its droppable part, when a subscription was last told to give way.
-    before_drop: Option<(PerResource<u64>, u64)>,
+    /// [`Machine::drops_on_request`] when that entry was proposed.
+    drops_before: Option<u64>,
     stalled_until: Time,
 }
 
@@ -50,7 +49,7 @@ impl Admission {
         &mut self,
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
-        wanted: impl Iterator<Item = (Limit, u64)>,
+        wanted: impl Iterator<Item = (Limit, Incoming)>,
     ) -> bool {
         let machine = cx.replica.state.machine();
         let dropping = &mut self.dropping;
@@ -58,18 +57,20 @@ impl Admission {
             return true;
         }
 
-        // A steady load returns to the same use before each drop.
-        dropping.before_drop.take_if(|(used, _)| *used != queue_use(machine));
-
+        // A count is only an estimate, so the last entry may have dropped nothing.
+        if dropping.drops_before.take() == Some(machine.drops_on_request()) {
+            dropping.stalled_until = step.now + STALLED_PAUSE;
+        }
         if !dropping.may_drop(machine, step.now) {
             return false;
         }
 
         let wanted = Vec::from_iter(wanted);
         let of_owner = self.tenants.take_excess(machine, step, &wanted).or_else(|| {
-            let quota = |at| wanted.iter().find(|(limit, _)| *limit == Limit::Quota(at));
             let mut accounts = self.allowed.iter_mut().enumerate();
-            accounts.find_map(|(at, it)| it.take_excess(machine, quota(at).map_or(0, |it| it.1)))
+            accounts.find_map(|(at, it)| {
+                it.take_excess(machine, incoming_under(&wanted, Limit::Quota(at)))
+            })
         });
         let incoming = incoming(machine, &wanted);
         let demands = machine.demands(incoming);
@@ -88,15 +89,10 @@ impl Admission {
         let chosen = of_owner.or_else(|| dropping.choose(machine, step.now, crowded));
         let Some((droppable, excess)) = chosen else { return dropping.may_find_more() };
 
-        let before = (queue_use(machine), droppable.amount);
-        if dropping.before_drop.replace(before) == Some(before) {
-            dropping.before_drop = None;
-            dropping.stalled_until = step.now + STALLED_PAUSE;
-            return false;
-        }
-
         let entry = machine.give_way_entry(droppable, excess);
+        let drops_before = machine.drops_on_request();
         dropping.proposed = cx.propose_own(step, kind::GIVE_WAY, &entry);
+        dropping.drops_before = dropping.proposed.map(|_| drops_before);
         self.attend_after =
             dropping.proposed.map_or(self.attend_after, |it| it.min(self.attend_after));
         true
@@ -109,7 +105,7 @@ impl Allowed {
     fn take_excess<'a>(
         &mut self,
         machine: &'a Machine,
-        incoming: u64,
+        incoming: Incoming,
     ) -> Option<(Droppable<'a>, u64)> {
         let Balance { used, cap, .. } = self.balance(machine)?;
         let above_ceiling = self.ceiling.take().filter(|it| *it < used).map(|it| used - it);

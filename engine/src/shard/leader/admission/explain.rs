@@ -4,7 +4,7 @@
 use super::Admission;
 use super::limits::Limit;
 use crate::budget::node::Shortage;
-use crate::budget::{CACHE, PerResource, QUEUE_DISK, QUEUE_MEMORY, scale};
+use crate::budget::{CACHE, PerResource, QUEUE_DISK, QUEUE_MEMORY, scale, size};
 use crate::machine::Machine;
 use crate::shard::clients::caller::{CallId, Caller};
 use crate::shard::replica::Replica;
@@ -23,6 +23,9 @@ use wire::text::Readable;
 
 /// The text of a `Busy` for a write whose request for room has had no answer.
 pub(super) const UNANSWERED: &str = "the shard waits for more room, and nothing was done. Retry. If this persists, check in tercet status that every shard has a leader";
+
+/// The remedy at a total of messages.
+const CONSUME: &str = "Consume messages, purge dead letters or retained ones";
 
 /// The number of admitted calls whose lack of room is remembered.
 const CALLS_MAX: usize = 1024;
@@ -166,8 +169,8 @@ impl Admission {
         let total = *step.shared.capacity.totals.get(account)?;
         let (limit, remedy) = match account.measure {
             Measure::CacheBytes => (format!("{} of keys", size(total)), "Delete keys"),
-            Measure::QueueMessages => (format!("{total} messages"), "Consume messages"),
-            _ => (format!("{} of messages", size(total)), "Consume messages"),
+            Measure::QueueMessages => (format!("{total} messages"), CONSUME),
+            _ => (format!("{} of messages", size(total)), CONSUME),
         };
         Some(format!(
             "namespace {} may hold {limit} in total, and has no room for this write. {remedy}, or raise that with tercet cluster limit --{}",
@@ -199,14 +202,4 @@ fn quoted(name: &[u8]) -> String {
     let shown = &name[..name.len().min(NAME_BYTES_SHOWN)];
     let ellipsis = if shown.len() < name.len() { "..." } else { "" };
     format!("\"{}{ellipsis}\"", shown.readable())
-}
-
-/// Formats a number of bytes with one decimal.
-fn size(bytes: u64) -> String {
-    let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    let Some((name, unit)) = units.into_iter().find(|(_, unit)| bytes >= *unit) else {
-        return format!("{bytes} bytes");
-    };
-    let tenths = scale(bytes, 10, unit);
-    format!("{}.{} {name}", tenths / 10, tenths % 10)
 }

@@ -4,7 +4,7 @@ use super::Admission;
 use super::unapplied::Unapplied;
 use crate::budget::accounts::{Account, Balance};
 use crate::budget::{CACHE, PerResource, QUEUE_DISK, QUEUE_MEMORY, cache_covering};
-use crate::machine::{Machine, SharedTable};
+use crate::machine::{Machine, SharedTable, awaits_backfill};
 use crate::shard::clients::access::ShareLimit;
 use crate::shard::leader::base::stage::Proposal;
 use crate::shard::replica::Replica;
@@ -12,7 +12,6 @@ use crate::shard::step::Step;
 use wire::auth::PrincipalId;
 use wire::cluster::Measure;
 use wire::command::{Command, Op, QueueOp};
-use wire::queues::SubscriptionAction;
 
 /// The assumed growth of the cache for each byte of a write that adds keys which cannot be evicted.
 const PINNED_PER_BYTE: u64 = 2;
@@ -87,7 +86,7 @@ impl Admission {
         self.claim(Limit::Shard(QUEUE_MEMORY), pushed);
         self.claim(Limit::Shard(QUEUE_DISK), pushed);
         self.claim(Limit::Reservation, reserved);
-        self.claim(Limit::Backfill, awaits_subscription(command).into());
+        self.claim(Limit::Backfill, awaits_room_for_copies(command).into());
 
         if !self.allowed.is_empty() {
             machine.namespace_growth(command, bytes, &mut |namespace, measure, amount| {
@@ -110,8 +109,7 @@ impl Admission {
 
             // Only a log entry of this level can keep a write from claiming more of the cache.
             if machine.rules().totals {
-                let of_policy = reserved.max(machine.newly_pinned(command));
-                self.claim(Limit::Share(principal, CACHE), cache_covering(pinned) + of_policy);
+                self.claim(Limit::Share(principal, CACHE), cache_covering(pinned) + reserved);
             }
             machine.growth(principal, command, &mut |table, amount| match table {
                 SharedTable::QueueMemory => {
@@ -245,9 +243,8 @@ pub(super) fn bounded(machine: &Machine, mut incoming: PerResource<u64>) -> PerR
     incoming
 }
 
-/// True if the command waits for a change of a subscription, which may have begun a backfill.
-fn awaits_subscription(command: &Command<'_>) -> bool {
-    matches!(&command.op, Op::Queue(QueueOp::Subscribe(it)) if it.how == SubscriptionAction::Await)
+fn awaits_room_for_copies(command: &Command<'_>) -> bool {
+    matches!(&command.op, Op::Queue(QueueOp::Subscribe(it)) if awaits_backfill(it))
 }
 
 /// True if the command, or a write of its batch, adds messages.

@@ -29,6 +29,7 @@ use super::base::Context;
 use super::base::stage::{Awaited, Proposal};
 use super::pressure::Pressure;
 use crate::budget::CACHE;
+use crate::budget::accounts::Incoming;
 use crate::ids::Index;
 use crate::machine::SharedTable;
 use crate::shard::clients::access::ShareLimit;
@@ -190,10 +191,10 @@ impl Admission {
         let mut lacking = Vec::new();
         for at in 0..self.claims.len() {
             let (limit, amount) = self.claims[at];
-            let unapplied = self.unapplied(cx.replica, limit);
-            let lacks_room = self.lacks(cx.replica, step, limit, amount + unapplied);
+            let sum = amount + self.unapplied(cx.replica, limit);
+            let lacks_room = self.lacks(cx.replica, step, limit, sum);
             if lacks_room {
-                lacking.push((limit, amount, unapplied));
+                lacking.push((limit, Incoming { sum, largest: amount }));
             }
         }
         self.explanations.lacking.clear();
@@ -201,19 +202,17 @@ impl Admission {
             return false;
         }
 
-        let wanted = lacking.iter().map(|(limit, amount, more)| (*limit, amount + more));
-        let is_freeing = self.free_room(cx, step, wanted);
-
         let may_get_more =
             |limit: Limit| limit.may_rise(step) && !self.requests.is_denied(step.now, limit);
-        let awaits_room = is_freeing || lacking.iter().any(|(limit, ..)| may_get_more(*limit));
+        let may_borrow = lacking.iter().any(|(limit, _)| may_get_more(*limit));
+        let awaits_room = self.free_room(cx, step, lacking.iter().copied()) || may_borrow;
 
         // The request has the denied limits too. A grant for one limit ends all denials, so
         // separate requests could take turns forever.
-        for (limit, amount, unapplied) in lacking {
+        for (limit, incoming) in lacking {
             if awaits_room {
                 let is_additive = self.is_additive(cx.replica, limit);
-                let wanted = requests::Wanted { amount, unapplied, is_additive };
+                let wanted = requests::Wanted { incoming, is_additive };
                 self.requests.ask(step.now, proposal.sender.principal, limit, wanted);
             }
             self.explanations.lacking.push(limit);

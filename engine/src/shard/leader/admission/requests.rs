@@ -7,7 +7,7 @@
 
 use super::limits::{Limit, ROUNDING_BYTES, bounded};
 use super::{Admission, NEVER};
-use crate::budget::accounts::Statement;
+use crate::budget::accounts::{Incoming, Statement};
 use crate::budget::{CACHE, Demand, Grant, PerResource, QUEUE_MEMORY};
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};
@@ -59,8 +59,8 @@ pub(super) struct Requests {
 
 /// The room that some writes lack.
 struct Request {
-    /// The amount that the writes may add under each limit.
-    wanted: BTreeMap<Limit, u64>,
+    /// The amounts that the writes may add under each limit.
+    wanted: BTreeMap<Limit, Incoming>,
     /// The principals whose writes are held back. Empty once the wait is over.
     principals: BTreeSet<PrincipalId>,
     holds_until: Time,
@@ -70,9 +70,8 @@ struct Request {
 
 /// The room that one write lacks under a limit.
 pub(super) struct Wanted {
-    pub amount: u64,
-    /// The amount of the earlier writes that are proposed.
-    pub unapplied: u64,
+    /// The write, whose sum includes the earlier writes that are proposed.
+    pub incoming: Incoming,
     /// True if it must fit together with the writes that already wait.
     pub is_additive: bool,
 }
@@ -110,13 +109,14 @@ impl Requests {
             request.principals.insert(principal);
         }
 
-        let alone = wanted.amount + wanted.unapplied;
+        let Incoming { sum: alone, largest: amount } = wanted.incoming;
         let before = request.wanted.get(&limit).copied();
-        let after = match before {
-            Some(sum) if is_held && wanted.is_additive => sum + wanted.amount,
-            _ => alone.max(before.unwrap_or(0)),
+        let sum = match before {
+            Some(before) if is_held && wanted.is_additive => before.sum + amount,
+            _ => alone.max(before.map_or(0, |it| it.sum)),
         };
-        request.wanted.insert(limit, after);
+        let largest = amount.max(before.map_or(0, |it| it.largest));
+        request.wanted.insert(limit, Incoming { sum, largest });
 
         // A denial of the request so far would not apply to a further limit.
         if before.is_none() {
@@ -156,8 +156,8 @@ impl Requests {
         }
     }
 
-    /// The limits of the open request, each with its amount.
-    pub fn wanted(&self) -> Vec<(Limit, u64)> {
+    /// The limits of the open request, each with its writes.
+    pub fn wanted(&self) -> Vec<(Limit, Incoming)> {
         self.open.iter().flat_map(|it| &it.wanted).map(|(limit, it)| (*limit, *it)).collect()
     }
 
@@ -229,17 +229,17 @@ impl Admission {
             }
         }
         self.reserve_for_backfills(machine, step, &mut report.demands[QUEUE_MEMORY]);
-        for (limit, amount) in wanted {
+        for (limit, incoming) in wanted {
             match limit {
                 Limit::Reservation => {
                     let demand = &mut report.demands[CACHE];
-                    demand.floor += amount + ROUNDING_BYTES;
-                    demand.need += amount + ROUNDING_BYTES;
+                    demand.floor += incoming.sum + ROUNDING_BYTES;
+                    demand.need += incoming.sum + ROUNDING_BYTES;
                     demand.want = demand.want.max(demand.need);
                 }
                 Limit::Total(at) => {
                     let balance = details.balances.get_mut(&self.allowed[at].account);
-                    balance.into_iter().for_each(|it| it.incoming = amount);
+                    balance.into_iter().for_each(|it| it.incoming = incoming);
                 }
                 Limit::Shard(_) | Limit::Backfill | Limit::Quota(_) | Limit::Share(..) => {}
             }
@@ -356,7 +356,7 @@ impl Admission {
     fn review_request(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         self.follow_allowances(cx.replica.state.machine());
         let mut lacking = self.requests.wanted();
-        lacking.retain(|(limit, amount)| self.lacks(cx.replica, step, *limit, *amount));
+        lacking.retain(|(limit, it)| self.lacks(cx.replica, step, *limit, it.sum));
 
         let is_freeing = self.free_room(cx, step, lacking.iter().copied());
         let may_borrow = lacking.iter().any(|(limit, _)| limit.may_rise(step));
@@ -430,12 +430,17 @@ impl Admission {
 }
 
 /// The bytes of each resource that the `wanted` writes may add.
-pub(super) fn incoming(machine: &Machine, wanted: &[(Limit, u64)]) -> PerResource<u64> {
+pub(super) fn incoming(machine: &Machine, wanted: &[(Limit, Incoming)]) -> PerResource<u64> {
     let mut bytes = [0; 3];
-    for (limit, amount) in wanted {
+    for (limit, incoming) in wanted {
         if let Limit::Shard(resource) = limit {
-            bytes[*resource] = *amount;
+            bytes[*resource] = incoming.sum;
         }
     }
     bounded(machine, bytes)
+}
+
+/// Those of the `wanted` writes that lack room in one limit.
+pub(super) fn incoming_under(wanted: &[(Limit, Incoming)], limit: Limit) -> Incoming {
+    wanted.iter().find(|(it, _)| *it == limit).map(|(_, it)| *it).unwrap_or_default()
 }

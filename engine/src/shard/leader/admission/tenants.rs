@@ -11,8 +11,9 @@
 //! for queues to its own limits.
 
 use super::limits::Limit;
+use super::requests::incoming_under;
 use super::unapplied::Unapplied;
-use crate::budget::accounts::{SPARE_PART, Statement, TenantUse};
+use crate::budget::accounts::{Incoming, SPARE_PART, Statement, TenantUse};
 use crate::budget::{CACHE, PerResource, QUEUE_DISK, QUEUE_MEMORY, RESOURCES};
 use crate::limits::SHARE_SLOTS_MAX;
 use crate::machine::{Droppable, Machine, QueueCount};
@@ -248,7 +249,7 @@ impl Tenants {
         &self,
         machine: &Machine,
         now: Time,
-        wanted: &[(Limit, u64)],
+        wanted: &[(Limit, Incoming)],
     ) -> BTreeMap<PrincipalId, TenantUse> {
         let listed = self.tenants.iter().filter(|(_, it)| it.is_counted_by_all(now));
         let uses = listed.map(|(&principal, tenant)| {
@@ -269,7 +270,7 @@ impl Tenants {
         &mut self,
         machine: &'a Machine,
         step: &Step<'_>,
-        wanted: &[(Limit, u64)],
+        wanted: &[(Limit, Incoming)],
     ) -> Option<(Droppable<'a>, u64)> {
         for resource in [QUEUE_MEMORY, QUEUE_DISK] {
             let fill = self.fill(machine, step, resource)?;
@@ -309,12 +310,11 @@ impl Tenants {
 }
 
 /// The use of the queues' resources in a shard.
-pub(super) fn queue_use(machine: &Machine) -> PerResource<u64> {
+fn queue_use(machine: &Machine) -> PerResource<u64> {
     let (rows_bytes, _) = machine.queue_room();
     [0, rows_bytes, machine.bodies_bytes()]
 }
 
-fn lacking_of(wanted: &[(Limit, u64)], principal: PrincipalId, resource: usize) -> u64 {
-    let found = wanted.iter().find(|(limit, _)| *limit == Limit::Share(principal, resource));
-    found.map_or(0, |(_, amount)| *amount)
+fn lacking_of(wanted: &[(Limit, Incoming)], principal: PrincipalId, resource: usize) -> u64 {
+    incoming_under(wanted, Limit::Share(principal, resource)).sum
 }

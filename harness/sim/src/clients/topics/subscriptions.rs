@@ -91,7 +91,7 @@ impl TopicClient {
         {
             let name = &Place(place.0, self.rng.u32(1..PARTITIONS_MAX)).address();
             let how = SubscriptionAction::Await;
-            self.ask(QueueSubscribe { call: Call::NONE, version, how, name, subscription: b"" });
+            self.ask(QueueSubscribe { call: Call::NONE, version, how, name, ..*it });
         }
     }
 }

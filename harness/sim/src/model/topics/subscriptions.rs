@@ -516,13 +516,12 @@ impl TopicModel {
     ) -> Result<Option<QueueSubscribe<'a>>, String> {
         let Some(request) = step.subscribe else { return Ok(None) };
         let (place, refused) = (Place::of(request.name), step.refused());
-        let subscriber = self.partitions.get(&place).and_then(|it| it.subscriber.as_ref());
-        let is_loading = subscriber.is_some_and(|it| it.backfill.is_some());
+        let copies = Subscription::only(request.subscription).is_ok_and(|it| it.from_retained);
+        let lacks_room = copies && matches!(refused, Some(Code::QueueMemory | Code::NamespaceFull));
         let topic =
             self.partitions.entry(place.topic()).or_insert_with(|| Partition::new(place.topic()));
         if request.how == SubscriptionAction::Await {
-            let lacks_room = matches!(refused, Some(Code::QueueMemory | Code::NamespaceFull));
-            let is_explained = refused == Some(Code::Busy) || (lacks_room && is_loading);
+            let is_explained = refused == Some(Code::Busy) || lacks_room;
             hold!(refused.is_none() || is_explained, "a wait is refused with {refused:?}");
             if refused.is_none() && (topic.version > 0 || topic.is_held) {
                 topic.fan.promised = topic.fan.promised.max(request.version);
@@ -531,6 +530,7 @@ impl TopicModel {
             return Ok(None);
         }
         let is_temporary = Subscription::only(request.subscription).is_ok_and(|it| it.is_temporary);
+        let has_quota = topic.quota < u64::MAX;
         let (has_topic, deletes) = (topic.version > 0, request.how == SubscriptionAction::Delete);
         let it = self.partitions.entry(place).or_insert_with(|| Partition::new(place));
         // A subscription whose session has just expired is gone before the request is applied.
@@ -541,6 +541,7 @@ impl TopicModel {
             _ if place.subscription().is_none() => None,
             None if deletes => Some(Code::SubscriptionUnknown),
             Some(_) if deletes => None,
+            None if lacks_room && has_quota => refused,
             Some(it) if it.owner != is_temporary.then_some(request.call.session) => {
                 Some(Code::SubscriptionOwned)
             }

@@ -211,6 +211,7 @@ impl Queues {
         let most = (count as usize).min(MESSAGES_SCANNED_MAX);
         let has_dropped = self.drop_oldest(registry, queue, most, Queues::has_droppable_in);
         if has_dropped {
+            self.drops_on_request += 1;
             self.serve_and_prune(registry, queue, context);
         }
     }

@@ -90,6 +90,13 @@ impl Queues {
         self.validate_share_of_shard(topic, total.bytes)
     }
 
+    /// The most copies of one message that count towards the limits of a queue's namespace.
+    pub(in crate::machine::queues) fn counted_copies(&self, queue: QueueId) -> u64 {
+        let row = &self.queues[queue];
+        let named = row.subscriptions().iter().filter(|it| !self.subscriber(**it).is_temporary);
+        u64::from(row.has_default() || row.retains_sends()) + named.count() as u64
+    }
+
     /// True if there is room even if every subscription gets all of `total`. No filter then needs
     /// to be evaluated.
     #[inline]

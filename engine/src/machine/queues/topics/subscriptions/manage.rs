@@ -42,7 +42,7 @@ impl Queues {
         let address = address.ok_or(Code::SubscriptionUnfit)?;
         if request.how == SubscriptionAction::Await {
             let version = self.await_change(address, request.version)?;
-            self.validate_backfill(registry, request.name)?;
+            self.validate_backfill(registry, request)?;
             return Ok(version);
         }
 
@@ -78,7 +78,10 @@ impl Queues {
             Some(queue) if deletes => self.apply_deletion(registry, queue, change),
             None if deletes => Err(Code::SubscriptionUnknown),
             Some(queue) => self.apply_update(registry, queue, change, context),
-            None => self.apply_creation(registry, request.name, change, context),
+            None => {
+                self.validate_backfill(registry, request)?;
+                self.apply_creation(registry, request.name, change, context)
+            }
         }
     }
 

@@ -36,7 +36,7 @@ use self::backfill::Backfill;
 pub use self::backfill::BackfillCopy;
 pub use self::backfill::BackfillTurn;
 pub use self::dropping::{Droppable, Unit};
-pub use self::reservation::BackfillDemand;
+pub use self::reservation::{BackfillDemand, awaits_backfill};
 use super::{Partition, PolicyId};
 use crate::machine::ApplyContext;
 use crate::machine::queues::{Queue, Queues};

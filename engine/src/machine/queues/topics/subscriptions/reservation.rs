@@ -5,7 +5,8 @@
 //! copies that it has kept are too many.
 //!
 //! The client waits for a new subscription in each partition. That wait borrows the room for the
-//! backfill, and fails if there is none. The leader then lends none of that room.
+//! backfill, and fails if there is none, or if the copies have taken the namespace past a limit.
+//! The leader then lends none of that room.
 
 use crate::budget::scale;
 use crate::limits::{QUEUE_SHARE_OF_FREE, SHARE_SLOTS_MAX};
@@ -13,7 +14,9 @@ use crate::machine::queues::capacity::HANDLE_BYTES;
 use crate::machine::queues::{Pushed, Queues};
 use crate::machine::sessions::{QueueId, SessionRegistry};
 use wire::Code;
-use wire::queues::{Row, SubQueue, Subscription};
+use wire::message::QueueSubscribe;
+use wire::queues::subscription::Address;
+use wire::queues::{Row, SubQueue, Subscription, SubscriptionAction};
 
 /// The memory that a shard's backfills need.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -51,22 +54,48 @@ impl Queues {
         Pushed { count: (of_live + of_retained) as usize, bytes, copies: 0 }
     }
 
-    /// The least memory for the backfill of a new subscription with the encoded `settings`, in the
-    /// topic's partition 0.
-    pub(in crate::machine::queues) fn backfill_bytes_of_new(
+    /// The fewest copies that a new subscription with these `settings` makes in the topic's
+    /// partition 0.
+    pub(in crate::machine::queues) fn first_copies(
         &self,
         topic: QueueId,
-        settings: &[u8],
-    ) -> u64 {
-        let Some(settings) = Subscription::only(settings).ok().filter(|it| it.from_retained) else {
-            return 0;
-        };
-
+        settings: &Subscription<'_>,
+    ) -> Pushed {
         let sides = [SubQueue::Live, SubQueue::Kept];
-        let messages = sides.map(|it| self.queues[self.side_of(topic, it)].counts.messages());
-        let messages: u64 = messages.iter().sum();
-        let keeps_all = settings.filter.is_empty() && !settings.drops_oldest;
-        HANDLE_BYTES as u64 * if keeps_all { messages } else { messages.min(1) }
+        let counts = sides.map(|it| &self.queues[self.side_of(topic, it)].counts);
+        let count: usize = counts.iter().map(|it| it.messages() as usize).sum();
+        let bytes = counts.iter().map(|it| it.bytes).sum();
+
+        match (settings.from_retained, settings.filter.is_empty() && !settings.drops_oldest) {
+            (false, _) => Pushed::default(),
+            (true, false) => Pushed { count: count.min(1), bytes: 0, copies: 0 },
+            (true, true) => Pushed { count, bytes, copies: 0 },
+        }
+    }
+
+    /// The copies for which a request needs room in its namespace: those of the subscription that
+    /// it creates, or those that remain of the backfill that it waits for.
+    pub(in crate::machine::queues) fn copies_for(
+        &self,
+        request: &QueueSubscribe<'_>,
+    ) -> Option<Pushed> {
+        let settings = Subscription::only(request.subscription).ok();
+        let settings =
+            settings.filter(|it| it.from_retained && !it.is_temporary && !it.drops_oldest)?;
+
+        let queue =
+            self.queues.find(request.name).filter(|it| self.queues[*it].subscription().is_some());
+        match (request.how, queue) {
+            (SubscriptionAction::Await, Some(queue)) => {
+                let uncopied = self.uncopied(queue);
+                (uncopied.count > 0 || self.queues[queue].counts.messages() > 0).then_some(uncopied)
+            }
+            (SubscriptionAction::Set, None) => {
+                let (topic, _) = self.coordinator(Address::parse(request.name)?.topic)?;
+                Some(self.first_copies(topic, &settings)).filter(|it| it.count > 0)
+            }
+            _ => None,
+        }
     }
 
     /// The demand of the loading subscriptions in `queues` together.
@@ -101,25 +130,34 @@ impl Queues {
             && self.demand_of([queue].into_iter()).limit > self.room.rows_bytes
     }
 
-    /// Checks that the subscription's partition `name` has room for its backfill, if it has one.
-    /// The subscription's other partitions in the shard count too, unless there are too many
-    /// backfills to visit.
+    /// Checks that the backfill has room which a request begins or waits for.
     pub(super) fn validate_backfill(
         &self,
         registry: &SessionRegistry,
-        name: &[u8],
+        request: &QueueSubscribe<'_>,
     ) -> Result<(), Code> {
-        let is_copying = |queue: &QueueId| {
-            let backfill = self.queues[*queue].subscription().and_then(|it| it.backfill);
-            backfill.is_some_and(|it| it.source.is_some())
-        };
-        let queue = self.queues.find(name).filter(|_| registry.rules().backfill_windows);
-        let Some(queue) = queue.filter(is_copying) else { return Ok(()) };
+        if !registry.rules().backfill_windows {
+            return Ok(());
+        }
 
-        let Pushed { count, bytes, .. } = self.uncopied(queue);
-        let quota = self.queues[queue].quota.filter(|_| count > 0 && !self.is_temporary(queue));
-        if quota.is_some_and(|at| self.quotas[at].lacks_room_for(count as u64, bytes)) {
+        if let Some(Pushed { count, bytes, .. }) = self.copies_for(request)
+            && let Some(at) = self.quota_of(request.name)
+            && self.quotas[at].lacks_room_for(count as u64, bytes)
+        {
             return Err(Code::NamespaceFull);
+        }
+
+        let queue = self.queues.find(request.name).filter(|_| awaits_backfill(request));
+        queue.map_or(Ok(()), |it| self.validate_backfill_memory(it))
+    }
+
+    /// Checks that a subscription's partition has memory for what it has yet to copy. The
+    /// subscription's other partitions in the shard count too, unless there are too many backfills
+    /// to visit.
+    fn validate_backfill_memory(&self, queue: QueueId) -> Result<(), Code> {
+        let backfill = self.queues[queue].subscription().and_then(|it| it.backfill);
+        if backfill.is_none_or(|it| it.source.is_none()) {
+            return Ok(());
         }
 
         let incarnation = self.partition(queue).incarnation;
@@ -130,4 +168,10 @@ impl Queues {
         };
         if demand.limit > self.room.rows_bytes { Err(Code::QueueMemory) } else { Ok(()) }
     }
+}
+
+/// True if a request waits for a new subscription, and asks whether its backfill has room.
+pub fn awaits_backfill(request: &QueueSubscribe<'_>) -> bool {
+    request.how == SubscriptionAction::Await
+        && Subscription::only(request.subscription).is_ok_and(|it| it.from_retained)
 }

@@ -61,7 +61,8 @@ impl Kit {
 
     fn awaits(&mut self, partition: u32, version: u64) -> Applied {
         let (name, how) = (&name_of("a", partition), SubscriptionAction::Await);
-        self.asks(1, QueueSubscribe { call: Call::NONE, version, how, name, subscription: b"" })
+        let subscription = &FROM_RETAINED.to_bytes();
+        self.asks(1, QueueSubscribe { call: Call::NONE, version, how, name, subscription })
     }
 
     /// Receives the next message of a queue, ends its delivery, and returns its text.
