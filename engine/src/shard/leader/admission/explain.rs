@@ -24,7 +24,7 @@ use wire::text::Readable;
 /// The text of a `Busy` for a write whose request for room has had no answer.
 pub(super) const UNANSWERED: &str = "the shard waits for more room, and nothing was done. Retry. If this persists, check in tercet status that every shard has a leader";
 
-/// The remedy at a total of messages.
+/// The remedy at a limit on messages. An expired message stays as a dead letter.
 const CONSUME: &str = "Consume messages, purge dead letters or retained ones";
 
 /// The number of admitted calls whose lack of room is remembered.
@@ -157,7 +157,7 @@ impl Admission {
                 let flag = if resource == QUEUE_DISK { "--queue-disk" } else { "--queue-memory" };
                 let what = if resource == QUEUE_DISK { "disk space" } else { "memory" };
                 format!(
-                    "the {what} for queues is full: {} of {capacity} are used, and one queue may take 8/9 of what the others leave.{user} Consume messages, or raise {flag} on every node",
+                    "the {what} for queues is full: {} of {capacity} are used, and one queue may take 8/9 of what the others leave.{user} {CONSUME}, or raise {flag} on every node",
                     size(fill.used)
                 )
             }
