@@ -140,6 +140,8 @@ pub struct SnapshotPart {
     pub bytes: Vec<u8>,
     /// True for the snapshot's last part.
     pub last: bool,
+    /// True if clients' writes are slowed until snapshots have freed the WAL.
+    pub is_urgent: bool,
 }
 
 /// An operation that concerns damage.

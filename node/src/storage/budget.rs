@@ -6,7 +6,9 @@
 //! therefore soon has no limit that matters.
 //!
 //! The rate never falls below a multiple of the WALs' own. Each byte in a WAL leads to at most
-//! about one byte of each kind of background write, so these always keep up with the log.
+//! about one byte of each kind of background write, so these always keep up with the log. A WAL
+//! that is slowed until a snapshot is done would slow that snapshot in turn, so the rate is then
+//! kept high.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -17,6 +19,8 @@ const PERIOD: Duration = Duration::from_millis(100);
 const FIRST_RATE: f64 = (64 << 20) as f64;
 /// The lowest rate, in bytes per second.
 const RATE_MIN: f64 = (16 << 20) as f64;
+/// The lowest rate while the WALs wait for a snapshot: a default cloud volume's whole bandwidth.
+const URGENT_RATE: f64 = 2.0 * FIRST_RATE;
 /// The lowest rate, as a multiple of the rate of the WALs.
 const RATE_PER_WAL_RATE_MIN: f64 = 4.0;
 /// The growth of the rate in a period, for each period since the WALs were last slow.
@@ -81,6 +85,12 @@ impl WriteBudget {
         std::thread::sleep(wait);
     }
 
+    /// Raises the rate for a moment, because clients' writes wait for a background write.
+    pub fn hurry(&self) {
+        let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        limiter.hurry(self.created_at.elapsed());
+    }
+
     /// Returns the sum of all callers' waits.
     pub fn total_wait(&self) -> Duration {
         self.limiter.lock().unwrap_or_else(PoisonError::into_inner).total_wait
@@ -93,6 +103,8 @@ struct Limiter {
     spare_rate: f64,
     /// The bytes per second that are allowed in any case, to keep up with the WALs.
     needed_rate: f64,
+    /// The time until which at least [`URGENT_RATE`] is allowed.
+    urgent_until: Duration,
     /// The time at which the writes so far are paid for.
     free_at: Duration,
     /// The start of the current period, and the WAL writes before it.
@@ -113,6 +125,7 @@ impl Limiter {
         Limiter {
             spare_rate: FIRST_RATE,
             needed_rate: 0.0,
+            urgent_until: Duration::ZERO,
             free_at: Duration::ZERO,
             period_start: Duration::ZERO,
             wal_before: WalWrites::default(),
@@ -126,6 +139,10 @@ impl Limiter {
     /// The allowed bytes per second.
     fn rate(&self) -> f64 {
         self.spare_rate.max(self.needed_rate)
+    }
+
+    fn hurry(&mut self, now: Duration) {
+        self.urgent_until = now + PERIOD;
     }
 
     fn is_period_over(&self, now: Duration) -> bool {
@@ -166,8 +183,9 @@ impl Limiter {
 
     /// Charges a write of `bytes`, and returns the time for which it must wait.
     fn reserve(&mut self, now: Duration, bytes: usize) -> Duration {
+        let rate = if now < self.urgent_until { self.rate().max(URGENT_RATE) } else { self.rate() };
         let start = self.free_at.max(now);
-        self.free_at = start + Duration::from_secs_f64(bytes as f64 / self.rate());
+        self.free_at = start + Duration::from_secs_f64(bytes as f64 / rate);
 
         let wait = start - now;
         self.has_limited |= !wait.is_zero();
@@ -259,6 +277,22 @@ mod tests {
 
         limiter.end_period(21 * PERIOD, wal);
         assert_eq!(limiter.rate(), RATE_MIN, "the allowance ends with the WAL's load");
+    }
+
+    #[test]
+    fn a_snapshot_that_the_wal_waits_for_is_not_held_to_the_lowest_rate() {
+        let seconds = [false, true].map(|is_urgent| {
+            let mut limiter = Limiter { spare_rate: RATE_MIN, ..Limiter::new() };
+            let mut now = Duration::ZERO;
+            for _ in 0..(256 << 20) / PIECE_BYTES {
+                if is_urgent {
+                    limiter.hurry(now);
+                }
+                now += limiter.reserve(now, PIECE_BYTES);
+            }
+            now.as_secs_f64().round()
+        });
+        assert_eq!(seconds, [16.0, 2.0]);
     }
 
     #[test]

@@ -193,6 +193,9 @@ impl Writer {
             _ => self.unfinished.remove(&name).ok_or(io::ErrorKind::NotFound)?,
         };
 
+        if part.is_urgent {
+            self.budget.hurry();
+        }
         self.budget.wait_for(part.bytes.len());
         file.add(&part.bytes)?;
         if part.last {

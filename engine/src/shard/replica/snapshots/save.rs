@@ -1,6 +1,7 @@
 //! Makes a snapshot durable: writes its file, records it in the WAL, and frees what it replaces.
 
 use super::Point;
+use crate::controller::Cause;
 use crate::effects::{Note, SnapshotPart};
 use crate::ids::{Index, Position};
 use crate::raft::Configuration;
@@ -45,7 +46,17 @@ impl Replica {
         let Point { index, term } = point;
         assert!(!bytes.is_empty(), "a part has bytes");
         step.shared.rooms.written_bytes += bytes.len() as u64;
-        step.effects.saves.push(SnapshotPart { group, index, term, offset, bytes, last });
+
+        let is_urgent = step.shared.controller.is_in_effect(Cause::Wal);
+        step.effects.saves.push(SnapshotPart {
+            group,
+            index,
+            term,
+            offset,
+            bytes,
+            last,
+            is_urgent,
+        });
     }
 
     /// Lets the WAL free its oldest segment, which still has this replica's entries `first..=last`.
