@@ -52,8 +52,12 @@ impl Findings {
             let Some(largest) = self.of(&shards).max_by_key(|it| it.memory_bytes) else { continue };
 
             let bytes = largest.memory_bytes;
-            let slack_bytes = (bytes / 4).max(bytes.min(SPLIT_SLACK_BYTES));
-            let log = SplitLog::of(announced_memory(meta, node).unwrap_or(0));
+            let memory = announced_memory(meta, node).unwrap_or(0);
+            let log = SplitLog::of(memory);
+
+            // The node begins no copy that would exhaust its memory, so the split would wait.
+            let unusable_bytes = bytes / 8 + memory / 16;
+            let slack_bytes = (bytes / 4).max(bytes.min(SPLIT_SLACK_BYTES)).max(unusable_bytes);
             let needs = NodeCost {
                 id: node.0,
                 memory_bytes: bytes + slack_bytes + log.bytes,

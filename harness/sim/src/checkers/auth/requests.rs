@@ -384,9 +384,8 @@ impl Scope<'_> {
     /// Returns true if the request may leave a namespace that forbids eviction without a budget.
     fn may_pin_without_budget(&self, request: &Request<'_>) -> bool {
         match request {
-            Request::Cache(CacheRequest::CacheSetPolicy(it)) => {
-                it.bytes_max == 0 && it.on_full == OnFull::Refuse
-            }
+            // The checker does not know whether a budget covers the namespace's keys.
+            Request::Cache(CacheRequest::CacheSetPolicy(it)) => it.on_full == OnFull::Refuse,
             Request::Cache(CacheRequest::CacheConfigure(it)) => {
                 it.bytes_max == 0 && self.pinned.contains(it.namespace)
             }
@@ -400,7 +399,7 @@ impl Scope<'_> {
             self.cells.add(&format!("forbidden {}", request.facts().message.name), "denied");
             return Ok(());
         }
-        // Only an administrator may forbid eviction without a budget.
+        // Only an administrator may forbid eviction without a budget that covers the keys.
         if self.may_pin_without_budget(&request)
             && self.ever(asked, |it| !it.allows(&ClusterSplit { shards: 2 }.into()))
         {
