@@ -214,7 +214,9 @@ fn answer(
     mut body: Vec<u8>,
 ) -> Served {
     let asker = step.shared.conns.tenant_of(caller.conn);
-    if let (Read::UsageList { cursor }, State::Data(machine)) = (read, state) {
+    if let Read::UsageList { cursor } = read
+        && let State::Data(machine) = state
+    {
         let tenants = step.shared.roster.shown_to(asker.principal, &asker.rights);
         body = machine.complete_usage(*cursor, &body, &step.shared.capacity, &tenants);
     }
