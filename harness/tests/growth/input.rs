@@ -19,6 +19,11 @@ fn shape(cluster: &Nodes) -> [Value; 4] {
 #[test]
 fn bad_input_is_refused_with_its_reason_and_changes_nothing() {
     let mut cluster = start(3, 3);
+
+    // The last change that a new cluster makes by itself, which raises the epoch.
+    let settings = || succeed(&cluster, "config get");
+    wait::until_seen("the cache is automatic", settings, |it| it["cache-automatic"] == true);
+
     let before = shape(&cluster);
     for (line, status, reason) in [
         ("split --shards 4", 1, "3 shards cannot become 4"),
