@@ -721,6 +721,7 @@ impl Engine {
             wal: self.shared.wal.status(),
             scrub: self.scrub_status(now),
             room: self.shared.rooms.own.into(),
+            shrunk_cache_bytes: self.shared.rooms.relief.cache_max(),
             connections: self.shared.conns.open_count(),
             should_offload_clients: self.should_offload_clients(now),
             peers: self.shared.peers.status(now).collect(),

@@ -303,6 +303,9 @@ pub const DELIVERY_SHARE_OF_FREE: u64 = 4 * QUEUE_SHARE_OF_FREE;
 /// A queue ignores the memory budget for deliveries while fewer than this many messages are in
 /// flight or waiting for a retry.
 pub const QUEUE_IN_FLIGHT_MIN: u64 = 256;
+/// Deliveries and their dead letters may add `1 / DELIVERED_PART` to the memory of a queue or a
+/// tenant that has used its share.
+pub const DELIVERED_PART: u64 = 16;
 /// A session receives no more messages from a shard once it holds this many in-flight messages and
 /// lock grants there, counted together.
 pub const SESSION_IN_FLIGHT_MAX: usize = 16_384;

@@ -27,6 +27,8 @@ pub struct EngineStatus {
     pub scrub: ScrubStatus,
     /// The whole node's use of memory and disk space.
     pub room: alloc::boxed::Box<crate::budget::node::Room>,
+    /// The size to which resident memory limits the node's cache for now, in bytes.
+    pub shrunk_cache_bytes: Option<u64>,
     /// The number of open client connections.
     pub connections: u32,
     /// True if the engine has run out of client connection slots, while another voting node has

@@ -97,7 +97,7 @@ codes! {
     /// The queue has no ready message.
     30 QueueEmpty "queue-empty" "no message is ready. Receive with a wait time, or retry later",
     /// The queue is full.
-    31 QueueFull "queue-full" "the queue is full. Consume messages, then push again",
+    31 QueueFull "queue-full" "the queue is full: a partition has reached its messages-max or bytes-max. Consume messages, purge dead letters or retained ones, or raise that limit with tercet queue configure",
     /// The message does not exist.
     32 MessageUnknown "message-unknown" "the queue no longer has this message: it was dead-lettered, expired, was removed, or was acknowledged through another delivery. Check the dead letters",
     /// The message has been delivered again since this delivery.

@@ -4,7 +4,7 @@ use super::format::{self, HEAD, with_queue_name};
 use super::{Scope, note_if_missing, topic_handle};
 use crate::args::subscription::Subscriptions;
 use crate::output::{Failure, Output, name as json_name};
-use client::topic::{Policy, SubscriptionOptions, SubscriptionStats, Topic};
+use client::topic::{Halt, Policy, QueueState, SubscriptionOptions, SubscriptionStats, Topic};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -104,7 +104,14 @@ fn differences(topic: &Policy, subscription: &Policy) -> Vec<(String, String)> {
 }
 
 pub fn row(subscription: &SubscriptionStats) -> (Value, String) {
-    let (mut document, text) = format::depth_row(&subscription.stats.total, &label(subscription));
+    let total = subscription.stats.total;
+    let label = label(subscription);
+    let (mut document, _) = format::depth_row(&total, &label);
+
+    // A subscription that loads is reported as paused, and its label says why.
+    let only_loads = subscription.is_loading && !total.policy.paused;
+    let halt = if only_loads { Halt::No } else { total.halt };
+    let (_, text) = format::depth_row(&QueueState { halt, ..total }, &label);
 
     let settings = json!({
         "queue": json_name(&subscription.stats.name),

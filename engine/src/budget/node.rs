@@ -78,7 +78,10 @@ impl Shortage {
         let kinds = alloc::vec::Vec::from_iter(kinds).join(", ");
         let (cause, remedy) = match self.has(Shortage::DISK) {
             true => ("has only its reserve of disk space left", "free space on its volume"),
-            false => ("has used its memory budget", "raise --memory"),
+            false => (
+                "has used its memory budget",
+                "raise --memory, or cache-total if the keys exceed it",
+            ),
         };
         format!("{node} {cause}, and accepts no more of these: {kinds}. Delete data, or {remedy}")
     }

@@ -168,6 +168,11 @@ rules! {
     /// A subscription that drops its oldest messages also drops retained and expired ones, never
     /// one in flight, and gives way when a tenant or another queue needs its room.
     full_dropping: FULL_DROPPING = 24,
+    /// A partition whose failed dead letters take much of its memory delivers no new message beyond
+    /// its share.
+    bounded_dead_letters: BOUNDED_DEAD_LETTERS = 24,
+    /// An atomic group of cache operations may use the room of the keys that it deletes.
+    net_growth: NET_GROWTH = 24,
     /// A new backfill has its copies filtered in windows, and not only after the last one.
     backfill_windows: BACKFILL_WINDOWS = 24,
     /// A namespace can have limits for all shards together, a tenant's share spans the shards, and

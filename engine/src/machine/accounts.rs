@@ -135,6 +135,12 @@ impl Machine {
         growing_keys(command).any(|key| self.cache.may_claim(key))
     }
 
+    /// True if a consumer's request would add to a queue whose messages in flight and dead letters
+    /// take much of its memory.
+    pub fn grows_by_delivery(&self, command: &Command<'_>) -> bool {
+        matches!(&command.op, Op::Queue(op) if self.queues.grows_by_delivery(op))
+    }
+
     /// The bytes of the cache's limit that a namespace's new budget would take, or 0.
     pub fn new_reservation(&self, command: &Command<'_>) -> u64 {
         match &command.op {

@@ -5,7 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - A limit is reported with the figure that admission compares with it.
+//! - A limit is reported with the figure that admission compares with it. At a namespace's limits,
+//!   that leaves out the messages that subscriptions would drop.
 //! - A page has rows of the shard's scope exactly if the report starts, or starts again, with it.
 
 use super::meta::Capacity;
@@ -105,8 +106,11 @@ impl Machine {
                 _ => Resource::QueueDisk,
             };
 
+            let droppable = self.droppable_in(account).map_or(0, |it| it.amount);
+            let kept = balance.used.saturating_sub(droppable);
+
             let row = UsageRow::new(scope::TOTAL, &account.namespace, resource, number);
-            UsageRow { evicts: balance.evicts, ..row.capped(balance.used, *total) }.write(out);
+            UsageRow { evicts: balance.evicts, ..row.capped(kept, *total) }.write(out);
         }
     }
 

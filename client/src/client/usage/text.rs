@@ -126,6 +126,9 @@ impl Entry {
             (_, CacheMemory | UnevictableMemory) if limit.shard.is_some() => {
                 "Delete keys, or raise its budget with `tercet cache namespace set`"
             }
+            (Scope::Tenant, UnevictableMemory) => {
+                "Delete keys, lower its budgets, or raise cache-total with `tercet cluster config set`"
+            }
             (_, CacheMemory | UnevictableMemory) => {
                 "Delete keys, or raise cache-total with `tercet cluster config set`"
             }

@@ -24,7 +24,7 @@
 
 use super::entry::cost::Charge;
 use super::namespaces::COMMON_PART;
-use super::{Cache, Pool};
+use super::{Cache, CacheEntry, Pool};
 use crate::budget::node::Shortage;
 use crate::budget::{Demand, cache_covering};
 use crate::level::Level;
@@ -61,6 +61,8 @@ pub(in crate::machine) struct Growth {
     bytes: BTreeMap<usize, u64>,
     /// The entries and bytes that are staged already, and count for every pool.
     staged: Added,
+    /// Maps a pool's index to the bytes that the batch deletes from it, and no write has used yet.
+    freed: BTreeMap<usize, u64>,
 }
 
 impl Growth {
@@ -72,6 +74,20 @@ impl Growth {
     /// The entries and bytes that the counted writes add, without those that were staged before.
     pub(super) fn added_by_writes(&self) -> Added {
         Added { entries: self.entries as u64, bytes: self.bytes.values().sum() }
+    }
+
+    /// Lets the writes use the room of an entry that the batch deletes.
+    pub(super) fn count_deletion(&mut self, entry: &CacheEntry) {
+        *self.freed.entry(entry.pool.into()).or_default() += entry.cost();
+    }
+
+    /// Takes up to `bytes` of the room that deletions free in `pool`. Returns the rest of `bytes`.
+    #[inline]
+    fn take_freed(&mut self, pool: usize, bytes: u64) -> u64 {
+        let Some(freed) = self.freed.get_mut(&pool) else { return bytes };
+        let taken = bytes.min(*freed);
+        *freed -= taken;
+        bytes - taken
     }
 
     /// Counts a write to `pool`. Returns the new totals that the limits apply to: the entries added
@@ -311,13 +327,16 @@ impl Cache {
 
         let pool = self.pool_of_write(key);
         let is_new_key = found.is_none();
-        let this_write = Added {
+        let mut this_write = Added {
             entries: is_new_key.into(),
             bytes: self.bytes_grown(found, key.len() + value_bytes),
         };
 
         let needed = match running_total {
-            Some(total) => self.add_to_batch(registry, total, pool, this_write),
+            Some(total) => {
+                this_write.bytes = total.take_freed(pool, this_write.bytes);
+                self.add_to_batch(registry, total, pool, this_write)
+            }
             None => RoomNeeded::for_single(this_write),
         };
 

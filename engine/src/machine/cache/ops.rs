@@ -303,7 +303,8 @@ impl Cache {
         draft
     }
 
-    /// Like `find_room`, with the running total of the growth starting at 0.
+    /// Like `find_room`, with the running total of the growth starting at 0. The writes may use the
+    /// room of the keys that the group deletes, so that a key can be renamed in a full database.
     #[inline(always)]
     fn find_room_for_group(
         &mut self,
@@ -311,8 +312,16 @@ impl Cache {
         drafts: &[Draft<'_>],
     ) -> Result<(), Failure> {
         // A single write needs no running total of the group's growth.
-        let mut growth = if drafts.len() > 1 { Some(Growth::default()) } else { None };
-        self.find_room(registry, drafts, growth.as_mut())
+        if drafts.len() == 1 {
+            return self.find_room(registry, drafts, None);
+        }
+
+        let mut growth = Growth::default();
+        if registry.rules().net_growth {
+            let deleted = drafts.iter().filter(|it| !it.entry.exists()).filter_map(|it| it.found);
+            deleted.for_each(|slot| growth.count_deletion(&self.entries[slot]));
+        }
+        self.find_room(registry, drafts, Some(&mut growth))
     }
 
     /// Checks that the cache budgets have room for all writes of one atomic group. A Redis database

@@ -9,7 +9,7 @@
 use super::{Queue, Queues};
 use crate::budget::node::Shortage;
 use crate::limits::{
-    DELIVERY_SHARE_OF_FREE, NAMESPACE_ROWS_MAX, NAMESPACES_MAX, PAGE_BYTES_MAX,
+    DELIVERED_PART, DELIVERY_SHARE_OF_FREE, NAMESPACE_ROWS_MAX, NAMESPACES_MAX, PAGE_BYTES_MAX,
     QUEUE_IN_FLIGHT_MIN, QUEUE_SHARE_OF_FREE,
 };
 use crate::machine::sessions::{QueueId, SessionRegistry};
@@ -17,14 +17,16 @@ use crate::machine::tenancy::Setter;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
+use wire::command::QueueOp;
 use wire::message::QueueQuota;
-use wire::queues::{Draft, Policy, Quota, Row, WhenFull};
+use wire::queues::{Draft, Policy, Quota, Row, SubQueue, WhenFull};
 use wire::{Code, name};
 
 /// The memory that is charged for each kind of row, including its entries in tables, indexes and
 /// timers.
 pub(super) const HANDLE_BYTES: i64 = 48;
-pub(super) const MESSAGE_ROW_BYTES: i64 = 384;
+/// The memory of a message that has been delivered, or has a delay, a TTL or a tag.
+pub const MESSAGE_ROW_BYTES: i64 = 384;
 pub(super) const GROUP_BYTES: i64 = 384;
 pub(super) const MEMO_BYTES: i64 = 256;
 pub(super) const SCHEDULE_BYTES: i64 = 5 << 10;
@@ -276,18 +278,60 @@ impl Queues {
     /// True if a queue may allocate the `MessageRow` that another delivery needs.
     ///
     /// A queue that exceeds its share of memory may still have `QUEUE_IN_FLIGHT_MIN` messages in
-    /// flight or awaiting a retry, so that a full queue can drain.
+    /// flight or awaiting a retry, so that a full queue can drain. That ends once it has many
+    /// failed dead letters, because those keep their rows.
     ///
-    /// Returning false never blocks the queue permanently. Each message in flight or awaiting a
-    /// retry is either removed, or becomes ready again when its timer fires. It can then be
-    /// redelivered, because it already has a `MessageRow`.
+    /// Only they can block the queue permanently, until they are removed. Each message in flight or
+    /// awaiting a retry is either removed, or becomes ready again when its timer fires. It can then
+    /// be redelivered, because it already has a `MessageRow`.
     #[inline]
-    pub(super) fn affords_delivery(&self, queue: QueueId) -> bool {
+    pub(super) fn affords_delivery(&self, registry: &SessionRegistry, queue: QueueId) -> bool {
         let free = self.room.rows_bytes.saturating_sub(self.memory);
 
+        // If the whole shard is within the share, so is each queue.
+        self.memory / DELIVERY_SHARE_OF_FREE < free || self.affords_last_rows(registry, queue, free)
+    }
+
+    #[cold]
+    fn affords_last_rows(&self, registry: &SessionRegistry, queue: QueueId, free: u64) -> bool {
         let row = &self.queues[queue];
-        row.counts.in_flight + row.retries < QUEUE_IN_FLIGHT_MIN
+        let has_few_unsettled = row.counts.in_flight + row.retries < QUEUE_IN_FLIGHT_MIN;
+        let has_many_dead = registry.rules().bounded_dead_letters
+            && self.is_large_part(queue, self.failed_dead_letters(row));
+
+        (has_few_unsettled && !has_many_dead)
             || self.sum_sub_queues(Some(queue), |side| side.memory) / DELIVERY_SHARE_OF_FREE < free
+    }
+
+    /// True if a consumer's request would add a row to a queue that deliveries have enlarged much.
+    /// Dead letters can always be received.
+    pub(in crate::machine) fn grows_by_delivery(&self, op: &QueueOp<'_>) -> bool {
+        let found = match op {
+            QueueOp::Pop(pop) => self.queues.find(pop.name),
+            QueueOp::Receive(it) if it.side == SubQueue::Live => self.queues.find(it.name),
+            _ => None,
+        };
+        let Some(queue) = found else { return false };
+
+        let row = &self.queues[queue];
+        let delivered = row.counts.in_flight + row.retries + self.failed_dead_letters(row);
+        self.is_large_part(queue, delivered)
+            && self.next(queue).is_some_and(|it| it.message_row.is_none())
+    }
+
+    /// True if the rows of this many delivered messages are a large part of a queue's memory.
+    fn is_large_part(&self, queue: QueueId, delivered: u64) -> bool {
+        let has = || self.sum_sub_queues(Some(queue), |side| side.memory);
+        delivered >= QUEUE_IN_FLIGHT_MIN
+            && delivered * MESSAGE_ROW_BYTES as u64 > has() / DELIVERED_PART
+    }
+
+    /// The number of a partition's dead letters that have failed. The expired ones have had their
+    /// rows since they were pushed.
+    fn failed_dead_letters(&self, live: &Queue) -> u64 {
+        let Some(partition) = &live.partition else { return 0 };
+        let dead = live.sub_queue(SubQueue::Dead).expect("a partition has dead letters");
+        self.queues[dead].counts.messages() - partition.dead.expired
     }
 
     /// The index in `quotas` of the quota that applies to a name.

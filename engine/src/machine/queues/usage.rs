@@ -5,6 +5,7 @@
 //! that one tenant's topics do not hide another's.
 
 use super::shares::VERBS_THAT_ADD_USAGE;
+use super::topics::Unit;
 use super::{Queue, Queues};
 use crate::budget::scale;
 use crate::limits::USAGE_TOPICS_MAX;
@@ -237,8 +238,12 @@ impl Queues {
 
         for row in &self.quotas {
             let [_, disk, messages] = Amounts::default().rows(scope::NAMESPACE, &row.name);
-            disk.capped(row.bytes, row.quota.bytes_max).write(out);
-            messages.capped(row.messages, row.quota.messages_max).write(out);
+            let kept = |used: u64, unit| {
+                let droppable = self.droppable_in_namespace(&row.name, unit);
+                used.saturating_sub(droppable.map_or(0, |it| it.amount))
+            };
+            disk.capped(kept(row.bytes, Unit::Bodies), row.quota.bytes_max).write(out);
+            messages.capped(kept(row.messages, Unit::Messages), row.quota.messages_max).write(out);
         }
     }
 }

@@ -198,7 +198,7 @@ impl Leader {
         if opens_gateway_session(step, proposal, command) {
             return Ok(());
         }
-        self.admission.charge_tenant(proposal);
+        self.admission.charge_tenant(proposal, command);
 
         let rights = &step.shared.conns.tenant_of(proposal.caller.conn).rights;
         let holder = Holder { principal: proposal.sender.principal, rights };
@@ -394,14 +394,14 @@ impl Leader {
                 step.responder().done(caller, token, replica.applied)
             }
             Applied::Done(Outcome::Refused { code, detail: None }) if is_for_lack_of_room(code) => {
-                match self.admission.explain(replica, step, (caller, call), code) {
+                match self.admission.explain(replica, step, (caller, call, index), code) {
                     Some(text) => step.responder().explain(caller, code, &text),
                     None => step.responder().error(caller, code, Hint::NONE),
                 }
             }
             Applied::Done(Outcome::Receipts(receipts)) => {
                 step.reply_with_receipts(caller, &receipts, |step| {
-                    self.admission.explain(replica, step, (caller, call), Code::StateFull)
+                    self.admission.explain(replica, step, (caller, call, index), Code::StateFull)
                 });
             }
             Applied::Done(outcome) => self.answer(replica, step, caller, outcome),

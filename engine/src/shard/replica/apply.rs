@@ -9,6 +9,7 @@ use crate::ids::Index;
 use crate::level::Kinds;
 use crate::machine::{Completion, LoggedCall};
 use crate::raft::Log;
+use crate::shard::clients::caller::CallId;
 use crate::shard::step::Step;
 use arrayvec::ArrayVec;
 use wire::command::Command;
@@ -71,6 +72,28 @@ impl Replica {
         if kind == kind::STATE_CHECK && !self.is_forming() {
             self.begin_check(step);
         }
+    }
+
+    /// Decodes a call of the entry at `index` again. Also returns the entry's size, in bytes.
+    #[cold]
+    pub(in crate::shard) fn logged_call(
+        &self,
+        kinds: Kinds,
+        index: Index,
+        call: CallId,
+    ) -> Option<(Command<'_>, u64)> {
+        let Entry { header, payload, .. } = self.raft.log().entry(index)?;
+        let is_wanted = |command: &Command<'_>| {
+            command
+                .call
+                .is_some_and(|it| it.session == call.session.0 && it.sequence == call.sequence)
+        };
+
+        let command = match header.kind {
+            kind::RUN => run::commands(payload).find(is_wanted),
+            alone => Command::view(kinds.read(alone), payload).ok(),
+        };
+        Some((command?, payload.len() as u64))
     }
 }
 

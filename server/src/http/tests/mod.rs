@@ -106,6 +106,7 @@ fn gathered(leader: Option<u32>) -> Gathered {
     let mut health = engine::health::Report::default();
     health.verdict.ailment = leader.is_none().then_some(engine::health::Ailment::NoLeader);
     let engine = |engine, groups| EngineStatus {
+        shrunk_cache_bytes: None,
         health,
         clock_ahead_ms: None,
         scrub: Default::default(),

@@ -103,6 +103,14 @@ fn describe_critical_memory(room: &Room) -> Option<String> {
     })
 }
 
+/// Says that the node limits the cache because its memory has run short, if it does.
+fn describe_shrunk_cache(gathered: &Gathered) -> Option<String> {
+    let cache_mib = gathered.engines.iter().filter_map(|it| it.shrunk_cache_bytes).min()? >> 20;
+    Some(format!(
+        "the node's memory ran short, so it limits its cache to {cache_mib} MiB for up to 10 minutes. If this recurs, raise --memory, or lower --engines or the load"
+    ))
+}
+
 impl ResourcesRow {
     pub(super) fn of(gathered: &Gathered) -> ResourcesRow {
         let room = gathered.room();
@@ -114,7 +122,8 @@ impl ResourcesRow {
             pool_bytes: gathered.pool.uses.iter().copied().collect(),
             disk_reserve_bytes: room.disk_reserve(),
             shortage: describe_shortage(room.shortage, room.disk_lacking())
-                .or_else(|| describe_critical_memory(&room)),
+                .or_else(|| describe_critical_memory(&room))
+                .or_else(|| describe_shrunk_cache(gathered)),
             refusals: gathered.refusals().into_iter().filter(|(_, it)| it.count > 0).collect(),
         }
     }

@@ -7,7 +7,10 @@ use crate::machine::SharedTable::{self, *};
 use crate::share::Fill;
 use wire::message::*;
 use wire::queues::subscription::Address;
-use wire::queues::{Draft, Missed, PolicyAction, Row, Subscription, SubscriptionAction};
+use wire::queues::{
+    Draft, Envelope, Label, Missed, PolicyAction, Receipt, Row, Settlement, SubQueue, Subscription,
+    SubscriptionAction,
+};
 
 /// Starts a node on which each tenant may use every namespace that starts with the tenant's name.
 fn site() -> Site {
@@ -274,6 +277,54 @@ fn a_subscription_that_drops_messages_gives_way_to_another_queue() {
 }
 
 #[test]
+fn a_tenants_dead_letters_stop_at_its_share() {
+    const CAPACITY: u64 = 400_000;
+    let mut site = site();
+    let name = &name(A, 0)[..];
+    site.grow(Partitions, A, 0);
+    site.node.answers();
+    site.shrink(QueueMemory, CAPACITY);
+
+    let drafts = &bytes_of(&Draft::of(b"m")).repeat(100);
+    for _ in 0..40 {
+        assert_eq!(site.ask(A, QueueSend { call: CALL, version: 0, name, drafts }).code, None);
+    }
+
+    let receive = QueueReceive {
+        call: CALL,
+        wait_ms: 0,
+        visibility_ms: 60_000,
+        most: 20,
+        side: SubQueue::Live,
+        fill: wire::queues::Fill::Spread,
+        ahead: 0,
+        overflow: 0,
+        name,
+    };
+    let last = loop {
+        let answer = site.ask(A, receive);
+        if answer.code.is_some() {
+            break answer;
+        }
+        let rows = QueueRows::decode(&answer.body).unwrap().rows;
+        let receipts = &Vec::from_iter(Envelope::each(rows).flat_map(|it| {
+            let Label { id, delivery: number, .. } = it.unwrap().label;
+            bytes_of(&Receipt { id, number })
+        }));
+        site.ask(
+            A,
+            QueueSettle { call: CALL, time_ms: 0, how: Settlement::Reject, name, receipts },
+        );
+    };
+
+    assert!(last.text().contains("Dead letters"), "{}", last.text());
+    let percent = site.used(QueueMemory) * 100 / CAPACITY;
+    assert!((79..=83).contains(&percent), "three quarters and a sixteenth of that: {percent}");
+    assert_eq!(site.sends(B, b"b", 10), 10);
+    assert_eq!(site.ask(A, QueueReceive { side: SubQueue::Dead, ..receive }).code, None);
+}
+
+#[test]
 fn a_tenant_cannot_pass_its_share_by_forbidding_the_eviction_of_keys_that_it_has() {
     let mut site = site();
     let value = vec![0; 500_000];
@@ -290,6 +341,22 @@ fn a_tenant_cannot_pass_its_share_by_forbidding_the_eviction_of_keys_that_it_has
         site.ask(A, policy.request_with(OnFull::Refuse, CALL, namespace.as_bytes())).code
     });
     assert_eq!(codes, [DENIED, None]);
+}
+
+#[test]
+fn a_refusal_at_a_budget_names_the_namespace() {
+    let mut site = site();
+    let default = wire::cache::namespaces::Policy::DEFAULT;
+    let policy = wire::cache::namespaces::Policy { bytes_max: 1 << 20, ..default };
+    for namespace in ["a", "b"] {
+        site.ask(ADMIN, policy.request_with(OnFull::Refuse, CALL, namespace.as_bytes())).token();
+    }
+
+    let mut put = |key| site.ask(A, put_of([0; 16], 0, key, &[0; 600_000]));
+    put(b"a/1").token();
+    let refusal = put(b"a/2");
+
+    assert!(refusal.text().starts_with("namespace \"a\" never evicts"), "{}", refusal.text());
 }
 
 #[test]

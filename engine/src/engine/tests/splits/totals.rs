@@ -279,6 +279,33 @@ fn a_second_namespace_gets_what_a_full_one_leaves_in_another_shard() {
 }
 
 #[test]
+fn a_denial_for_one_limit_does_not_keep_a_shard_from_borrowing_for_another() {
+    let cluster = Cluster::adjusted(1, 1, 3, |_, it| it.queue_budget.disk_bytes = 300_000);
+    let mut site = Site::new(cluster);
+    assert_eq!(site.limit("shop", Measure::QueueMessages, 1), None);
+    assert_eq!(site.push("shop/{0}").code, None);
+
+    let group = site.group_of("{0}");
+    let large = &vec![0; 100_000][..];
+    let answered_below = site.sequence + 1;
+    let requests = [(&b"shop/{0}"[..], &b"x"[..]), (b"other/{0}", large)].map(|(name, payload)| {
+        let call = Call { answered_below, ..site.call() };
+        let push = QueuePush { call, priority: 0, name, payload };
+        site.cluster.send(group, QueuePush::KIND, |b| push.encode(b)).unwrap()
+    });
+    while !requests.iter().all(|it| site.cluster.answers.contains_key(it)) {
+        site.cluster.step();
+    }
+    assert_eq!(
+        requests.map(|it| site.cluster.answers[&it].code),
+        [Some(Code::NamespaceFull), None]
+    );
+
+    let push = QueuePush { call: site.call(), priority: 0, name: b"other/{0}", payload: large };
+    assert_eq!(site.ask(group, QueuePush::KIND, &|b| push.encode(b)).code, None);
+}
+
+#[test]
 fn the_wait_for_a_backfill_borrows_its_room_or_is_refused() {
     let mut site = Site::new(Cluster::adjusted(1, 1, 8, |_, it| it.queue_budget.rows_bytes = MIB));
     site.create_topic("orders", queues::Policy::DEFAULT);

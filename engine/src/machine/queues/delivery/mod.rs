@@ -243,7 +243,7 @@ impl Queues {
 
     /// The message that is to be delivered next.
     #[inline(always)]
-    fn next(&self, queue: QueueId) -> Option<QueueMessage> {
+    pub(super) fn next(&self, queue: QueueId) -> Option<QueueMessage> {
         Some(self.message(queue, self.next_id(queue)?))
     }
 
@@ -526,7 +526,7 @@ impl Queues {
     /// kept if the delivery fails, so a redelivery needs no more memory.
     #[inline]
     fn has_room_for(&self, registry: &SessionRegistry, message: &QueueMessage) -> bool {
-        self.affords_delivery(message.queue)
+        self.affords_delivery(registry, message.queue)
             || message.message_row.is_some()
             || !registry.rules().backlog_budgets
     }

@@ -364,6 +364,21 @@ fn the_writes_of_a_group_to_several_databases_must_fit_together() {
 }
 
 #[test]
+fn a_group_may_use_the_room_of_the_keys_that_it_deletes_in_the_same_database() {
+    let large = set(&[0; 300_000]);
+    let rename: Group<'_> = &[("redis0/b", large), ("redis0/a", Op::Delete)];
+    let double: Group<'_> = &[("redis0/b", Op::Delete), ("redis0/c", large), ("redis0/d", large)];
+    let across: Group<'_> = &[("redis0/b", Op::Delete), ("redis1/b", large)];
+
+    let mut kit = shard_at(Level::NET_GROWTH, 1, MIB / 3 * 2);
+    assert_eq!(apply(&mut kit, &[&[("redis0/a", large)], rename]), [Ok(1); 3]);
+    assert_eq!(apply(&mut kit, &[double, across]), [FULL; 5]);
+
+    let mut older = shard_at(Level::SUBSCRIPTIONS, 1, MIB / 3 * 2);
+    assert_eq!(apply(&mut older, &[&[("redis0/a", large)], rename]), [Ok(1), FULL, FULL]);
+}
+
+#[test]
 fn a_full_database_refuses_whole_groups_and_evicts_nothing() {
     let (mut kit, large) = (shard_of(1, MIB / 3 * 2), &[0; 100_000][..]);
     token(kit.put(1, "redis0/older", b"v"));

@@ -3,13 +3,18 @@
 
 use super::Admission;
 use super::limits::Limit;
+use super::tenants::ClusterFill;
+use crate::budget::accounts::Balance;
 use crate::budget::node::Shortage;
 use crate::budget::{CACHE, PerResource, QUEUE_DISK, QUEUE_MEMORY, scale, size};
+use crate::ids::Index;
+use crate::limits::{NAMESPACE_ROWS_MAX, NAMESPACES_MAX};
 use crate::machine::Machine;
 use crate::shard::clients::caller::{CallId, Caller};
 use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use crate::shard::step::{Shared, Step};
+use crate::share::Fill;
 use crate::time::{Duration, Time};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -18,7 +23,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use wire::Code;
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
+use wire::cache::redis;
 use wire::cluster::Measure;
+use wire::command::{CacheOp, Command, Op};
 use wire::text::Readable;
 
 /// The text of a `Busy` for a write whose request for room has had no answer.
@@ -70,14 +77,19 @@ impl Explanations {
         self.calls.remove(at).map(|(_, limit)| limit)
     }
 
-    /// Says who uses the most of a resource in the shard.
+    /// Says who uses the most of a resource in the shard, unless other shards use more of it.
     fn largest_user(
         &mut self,
         machine: &Machine,
         now: Time,
         resource: usize,
+        fill: ClusterFill,
         rights: &Rights,
     ) -> String {
+        if fill.used_elsewhere > fill.whole.used / 2 {
+            return String::from(" Other shards have most of it: tercet usage shows who uses it.");
+        }
+
         if now >= self.search_at {
             let [cache, rows, bodies, _] = machine.holders();
             self.largest = [cache, rows, bodies].map(|it| it.map(|(_, name)| name.into()));
@@ -98,14 +110,14 @@ impl Explanations {
 }
 
 impl Admission {
-    /// The text for a call that the state machine has refused with `code`, or `None` if the code's
-    /// own text says all that is known.
+    /// The text for a call in the entry at `index` that the state machine has refused with `code`,
+    /// or `None` if the code's own text says all that is known.
     #[cold]
     pub fn explain(
         &mut self,
         replica: &Replica,
         step: &Step<'_>,
-        (caller, call): (Caller, CallId),
+        (caller, call, index): (Caller, CallId, Index),
         code: Code,
     ) -> Option<String> {
         let State::Data(machine) = &replica.state else { return None };
@@ -131,37 +143,23 @@ impl Admission {
             (Code::StateFull | Code::BudgetUnfit, Some(Limit::Share(principal, CACHE))) => {
                 let own = scale(self.tenants.use_of(machine, principal, CACHE)?, 7, 8);
                 return Some(format!(
-                    "this principal has used its share of the cache, which is three quarters of what the others leave: its budgets and the keys that never evict take {}. Delete keys, allow eviction, or have cache-total raised",
+                    "this principal has used its share of the cache, which is three quarters of what the others leave: its budgets and the keys that never evict take {}. Delete keys, lower a budget, allow eviction, or have cache-total raised",
                     size(own)
                 ));
             }
             (Code::StateFull, Some(Limit::Shard(CACHE)))
             | (Code::BudgetUnfit, Some(Limit::Reservation)) => CACHE,
+            (Code::StateFull, _) => {
+                let (command, bytes) = replica.logged_call(step.shared.kinds, index, call)?;
+                return explain_in_shard(machine, &command, bytes);
+            }
             _ => return None,
         };
 
-        let fill = self.tenants.fill(machine, step, resource)?.whole;
+        let fill = self.tenants.fill(machine, step, resource)?;
         let rights = &step.shared.conns.tenant_of(caller.conn).rights;
-        let user = self.explanations.largest_user(machine, step.now, resource, rights);
-        let capacity = size(fill.capacity);
-        Some(match resource {
-            CACHE if code == Code::BudgetUnfit => format!(
-                "the cache has no room for this budget in every shard: budgets and keys that never evict take {} of {capacity}, and may take 7/8 of it.{user} Set a smaller budget, raise cache-total, or set one total for all shards with tercet cluster limit",
-                size(scale(fill.used, 7, 8))
-            ),
-            CACHE => format!(
-                "the cache is full: budgets and keys that never evict take {} of {capacity}. They may take 7/8 of it, and one namespace without a budget 7/8 of what the others leave.{user} Delete keys, allow eviction, or raise cache-total",
-                size(scale(fill.used, 7, 8))
-            ),
-            _ => {
-                let flag = if resource == QUEUE_DISK { "--queue-disk" } else { "--queue-memory" };
-                let what = if resource == QUEUE_DISK { "disk space" } else { "memory" };
-                format!(
-                    "the {what} for queues is full: {} of {capacity} are used, and one queue may take 8/9 of what the others leave.{user} {CONSUME}, or raise {flag} on every node",
-                    size(fill.used)
-                )
-            }
-        })
+        let user = self.explanations.largest_user(machine, step.now, resource, fill, rights);
+        Some(explain_full(resource, code, fill.whole, &user))
     }
 
     fn explain_total(&self, step: &Step<'_>, at: usize) -> Option<String> {
@@ -178,6 +176,55 @@ impl Admission {
             account.measure.name()
         ))
     }
+}
+
+/// Words a refusal at the cluster's limit on a resource. `user` says who uses the most.
+fn explain_full(resource: usize, code: Code, fill: Fill, user: &str) -> String {
+    let capacity = size(fill.capacity);
+    match resource {
+        CACHE if code == Code::BudgetUnfit => format!(
+            "the cache has no room for this budget in every shard: budgets and keys that never evict take {} of {capacity}, and may take 7/8 of it.{user} Set a smaller budget, raise cache-total, or set one total for all shards with tercet cluster limit",
+            size(scale(fill.used, 7, 8))
+        ),
+        CACHE => format!(
+            "the cache is full: budgets and keys that never evict take {} of {capacity}. They may take 7/8 of it, and one namespace without a budget 7/8 of what the others leave.{user} Delete keys, allow eviction, or raise cache-total",
+            size(scale(fill.used, 7, 8))
+        ),
+        _ => {
+            let flag = if resource == QUEUE_DISK { "--queue-disk" } else { "--queue-memory" };
+            let what = if resource == QUEUE_DISK { "disk space" } else { "memory" };
+            format!(
+                "the {what} for queues is full: {} of {capacity} are used, and one queue may take 8/9 of what the others leave.{user} {CONSUME}, or raise {flag} on every node",
+                size(fill.used)
+            )
+        }
+    }
+}
+
+/// Names the shard's own limit that a cache request has reached, if that is known.
+fn explain_in_shard(machine: &Machine, command: &Command<'_>, bytes: u64) -> Option<String> {
+    if let Op::Cache(CacheOp::Configure(_)) = command.op {
+        return Some(format!(
+            "the shard has {NAMESPACES_MAX} namespaces with a policy, or {} that have a policy or have ever had a budget or a total. Reset a policy, or use one of those namespaces",
+            NAMESPACE_ROWS_MAX - usize::from(redis::DATABASES)
+        ));
+    }
+
+    let mut found = None;
+    machine.namespace_growth(command, bytes, &mut |namespace, measure, amount| {
+        let is_at_budget = |it: &Balance| !it.evicts && it.used + amount > it.cap;
+        let balance = machine.balance(namespace, measure).filter(is_at_budget);
+        if let Some(balance) = balance.filter(|_| measure == Measure::CacheBytes) {
+            found = Some((quoted(namespace), balance));
+        }
+    });
+
+    let (namespace, Balance { used, cap, .. }) = found?;
+    Some(format!(
+        "namespace {namespace} never evicts, and has used {} of its budget of {} in this shard. Delete keys, allow eviction, or raise the budget with tercet cache namespace set",
+        size(used),
+        size(cap)
+    ))
 }
 
 /// Names the node and the budget, if a node's shortage has caused a refusal.

@@ -111,6 +111,11 @@ impl Admission {
             if machine.rules().totals {
                 self.claim(Limit::Share(principal, CACHE), cache_covering(pinned) + reserved);
             }
+            if machine.grows_by_delivery(command)
+                && !self.tenants.may_deliver(replica, step, principal)
+            {
+                self.claim(Limit::Share(principal, QUEUE_MEMORY), 1);
+            }
             machine.growth(principal, command, &mut |table, amount| match table {
                 SharedTable::QueueMemory => {
                     self.claim(Limit::Share(principal, QUEUE_MEMORY), amount)

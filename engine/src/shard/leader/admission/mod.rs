@@ -31,7 +31,7 @@ use super::pressure::Pressure;
 use crate::budget::CACHE;
 use crate::budget::accounts::Incoming;
 use crate::ids::Index;
-use crate::machine::SharedTable;
+use crate::machine::{MESSAGE_ROW_BYTES, SharedTable};
 use crate::shard::clients::access::ShareLimit;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
@@ -108,8 +108,14 @@ impl Admission {
 
     /// Counts a tenant's write, so that [`Admission::admit`] inspects it if its share may be near.
     #[inline]
-    pub fn charge_tenant(&mut self, proposal: &Proposal<'_>) {
+    pub fn charge_tenant(&mut self, proposal: &Proposal<'_>, command: &Command<'_>) {
         self.tenant_credit -= proposal.body.len() as i64;
+
+        // Each delivery takes memory that the request's size does not show.
+        if let Op::Queue(QueueOp::Receive(receive)) = &command.op {
+            self.tenant_credit -=
+                i64::from(receive.most) * MESSAGE_ROW_BYTES / GROWTH_PER_BYTE as i64;
+        }
         if self.tenant_credit < 0 {
             self.credit = 0;
         }

@@ -341,23 +341,29 @@ impl Admission {
         self.requests.is_report_due |= statement.wants_report;
 
         if self.requests.open.is_some() && statement.denied == self.requests.number {
+            // A limit that has room for the request may still rise for a later one.
+            let lacking = self.still_lacking(cx, step);
             let until = step.now + DENIED_FOR;
-            let wanted = self.requests.wanted();
             self.requests.denied.retain(|_, until| step.now < *until);
-            self.requests.denied.extend(wanted.into_iter().map(|(limit, _)| (limit, until)));
+            self.requests.denied.extend(lacking.into_iter().map(|(limit, _)| (limit, until)));
             self.requests.close();
             self.requests.report_after = cx.replica.applied.next();
         }
         self.review_request(cx, step);
     }
 
-    /// Ends the open request if its limits have room, or if no more room is being freed in a shard
-    /// that cannot borrow.
-    fn review_request(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+    /// The limits of the open request that have no room for its writes.
+    fn still_lacking(&mut self, cx: &Context<'_>, step: &Step<'_>) -> Vec<(Limit, Incoming)> {
         self.follow_allowances(cx.replica.state.machine());
         let mut lacking = self.requests.wanted();
         lacking.retain(|(limit, it)| self.lacks(cx.replica, step, *limit, it.sum));
+        lacking
+    }
 
+    /// Ends the open request if its limits have room, or if no more room is being freed in a shard
+    /// that cannot borrow.
+    fn review_request(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        let lacking = self.still_lacking(cx, step);
         let is_freeing = self.free_room(cx, step, lacking.iter().copied());
         let may_borrow = lacking.iter().any(|(limit, _)| limit.may_rise(step));
         let is_over = lacking.is_empty() || (!is_freeing && !may_borrow);

@@ -15,7 +15,7 @@ use super::requests::incoming_under;
 use super::unapplied::Unapplied;
 use crate::budget::accounts::{Incoming, SPARE_PART, Statement, TenantUse};
 use crate::budget::{CACHE, PerResource, QUEUE_DISK, QUEUE_MEMORY, RESOURCES};
-use crate::limits::SHARE_SLOTS_MAX;
+use crate::limits::{DELIVERED_PART, SHARE_SLOTS_MAX};
 use crate::machine::{Droppable, Machine, QueueCount};
 use crate::shard::replica::Replica;
 use crate::shard::step::Step;
@@ -59,6 +59,8 @@ struct Tenant {
     /// The tenant's use in the other shards, if the last statement lists it.
     elsewhere: Option<TenantUse>,
     active_until: Time,
+    /// The tenant's queue memory in this shard when a delivery first found its share used.
+    memory_at_share: Option<u64>,
 }
 
 impl Tenant {
@@ -99,6 +101,30 @@ impl Tenant {
 
         let used = fill.whole.used.saturating_sub(freed);
         Fill { used, ..fill.whole }.room(own.saturating_sub(freed))
+    }
+
+    /// True if the tenant may not add `amount` to `fill`. Its names are counted only if the answer
+    /// depends on them.
+    fn lacks(
+        &mut self,
+        machine: &Machine,
+        now: Time,
+        resource: usize,
+        fill: ClusterFill,
+        amount: u64,
+    ) -> bool {
+        if amount <= fill.whole.room(fill.whole.used) {
+            return false;
+        }
+
+        self.active_until = now + ACTIVE_FOR;
+        if amount <= self.room(machine, resource, fill, 0) {
+            return false;
+        }
+
+        // The estimate may include the growth of other tenants.
+        self.count(machine, now);
+        amount > self.room(machine, resource, fill, 0)
     }
 
     fn is_counted_by_all(&self, now: Time) -> bool {
@@ -181,8 +207,7 @@ impl Tenants {
         rooms.min().expect("the queues have a fill")
     }
 
-    /// True if a tenant's share has no room for `amount` more. The tenant's names are counted only
-    /// if the answer depends on them.
+    /// True if a tenant's share has no room for `amount` more.
     pub fn lacks(
         &mut self,
         replica: &Replica,
@@ -194,18 +219,31 @@ impl Tenants {
         let machine = replica.state.machine();
         let Some(fill) = self.fill(machine, step, resource) else { return false };
         let Some(tenant) = self.tenants.get_mut(&principal) else { return false };
-        if amount <= fill.whole.room(fill.whole.used) {
-            return false;
-        }
 
-        tenant.active_until = step.now + ACTIVE_FOR;
-        if amount <= tenant.room(machine, resource, fill, 0) {
-            return false;
+        let lacks_room = tenant.lacks(machine, step.now, resource, fill, amount);
+        if resource == QUEUE_MEMORY && !lacks_room {
+            tenant.memory_at_share = None;
         }
+        lacks_room
+    }
 
-        // The estimate may include the growth of other tenants.
-        tenant.count(machine, step.now);
-        amount > tenant.room(machine, resource, fill, 0)
+    /// True unless a tenant has used its share of the queues' memory, and its deliveries have since
+    /// added [`1 / DELIVERED_PART`](DELIVERED_PART). So its consumers can drain its queues, but
+    /// cannot fill the memory with dead letters.
+    pub fn may_deliver(
+        &mut self,
+        replica: &Replica,
+        step: &Step<'_>,
+        principal: PrincipalId,
+    ) -> bool {
+        let is_at_share = self.lacks(replica, step, principal, QUEUE_MEMORY, 1);
+        let Some(tenant) = self.tenants.get_mut(&principal).filter(|_| is_at_share) else {
+            return true;
+        };
+
+        let used = tenant.use_here(replica.state.machine(), QUEUE_MEMORY);
+        let at_share = *tenant.memory_at_share.get_or_insert(used);
+        used <= at_share + at_share / DELIVERED_PART
     }
 
     pub fn unapplied(&mut self, replica: &Replica, principal: PrincipalId, resource: usize) -> u64 {

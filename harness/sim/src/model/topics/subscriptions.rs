@@ -243,6 +243,12 @@ impl Partition {
         if !self.selects(draft) || conflict.is_some() && draft.unique != Unique::Replace {
             return Ok(None);
         }
+
+        let is_too_large = draft.body(0).bytes() as u64 > self.policy.bytes_max;
+        if is_too_large && self.drops_oldest() && self.level >= Level::FULL_DROPPING {
+            return Ok(None);
+        }
+
         let id = self.push(draft, first, claims)?;
         if conflict.is_some() {
             let replaced = claims.take(Event::Removed, conflict)?;

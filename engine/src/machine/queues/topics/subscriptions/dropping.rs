@@ -20,7 +20,7 @@ use crate::machine::sessions::{QueueId, SessionRegistry};
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
 use wire::name;
-use wire::queues::{Event, SubQueue};
+use wire::queues::{Body, Event, SubQueue};
 
 /// A subscription that gives way to its own topic drops one of this many messages at once.
 const GIVES_ONE_IN: u64 = 8;
@@ -84,6 +84,23 @@ impl Queues {
     pub(super) fn has_excess(&self, registry: &SessionRegistry, queue: QueueId) -> bool {
         self.queues[queue].drops_oldest()
             && sides(registry).iter().any(|side| self.has_excess_in(queue, *side))
+    }
+
+    /// True if a subscription drops its oldest messages, and could not keep a new one even by
+    /// dropping all others. It then drops only the new one.
+    #[inline]
+    pub(super) fn is_too_large_to_keep(
+        &self,
+        registry: &SessionRegistry,
+        queue: QueueId,
+        body: &Body<'_>,
+    ) -> bool {
+        if !self.queues[queue].drops_oldest() {
+            return false;
+        }
+
+        let (_, bytes_max) = self.capacity(queue);
+        body.bytes() as u64 > bytes_max && registry.rules().full_dropping
     }
 
     /// True if a message of this sub-queue must go. The history makes room for all messages, but a

@@ -378,6 +378,11 @@ impl Queues {
                 continue;
             }
 
+            if self.is_too_large_to_keep(registry, queue, &shared.body) {
+                self.subscriber_mut(queue).dropped += 1;
+                continue;
+            }
+
             let copy_id = if queue == topic { id } else { registry.issue_number() };
             let body_at = self.store_shared_body(&mut shared);
             self.enqueue_stored(registry, queue, copy_id, body_at, draft);

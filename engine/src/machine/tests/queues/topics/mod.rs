@@ -548,6 +548,30 @@ fn messages_that_all_fail_leave_memory_to_neighbours_and_are_all_delivered_in_th
 }
 
 #[test]
+fn dead_letters_stop_deliveries_before_they_take_the_memory_of_neighbours() {
+    let mut kit = Kit::topic(ONE, "");
+    let rows_bytes = 400_000;
+    kit.verify = Verify::Never;
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes, ..QueueRoom::UNLIMITED }.encode());
+    (0..4).for_each(|_| _ = rows(kit.send(NAME, &vec![draft("-"); 1_000])));
+
+    let last = loop {
+        match kit.asks(1, QueueReceive { most: 20, ..RECEIVE }) {
+            Applied::Done(Outcome::Deliveries(all)) => {
+                kit.ack_or_nack(1, Settlement::Reject, 0, &Vec::from_iter(all.iter()))
+            }
+            last => break last,
+        };
+    };
+    assert_eq!(last, refused(Code::QueueMemory));
+    assert!(kit.machine.queue_room().0 < rows_bytes);
+    token(kit.push(2, "neighbour", 0, b"m"));
+
+    kit.asks(1, QueueChange { side: SubQueue::Dead, ..PURGE });
+    assert_eq!(kit.takes(1, 20).len(), 20);
+}
+
+#[test]
 fn a_run_of_similar_messages_takes_three_snapshot_bytes_each() {
     let (mut kit, mut bytes) = (Kit::topic(ONE, ""), Vec::new());
     kit.apply(kind::QUEUE_ROOM, &QueueRoom { page_bytes: 2_000, ..QueueRoom::UNLIMITED }.encode());

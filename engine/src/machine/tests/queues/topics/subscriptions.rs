@@ -197,6 +197,17 @@ fn dropping_takes_the_oldest_messages_that_are_not_in_flight() {
 }
 
 #[test]
+fn a_message_above_the_capacity_is_dropped_alone() {
+    let mut kit = Kit::topic(ONE, "");
+    let policy = Policy { bytes_max: 500, ..ONE };
+    kit.subscribe("a", Subscription { policy, drops_oldest: true, ..PLAIN });
+
+    rows(kit.send(NAME, &["-1", &"-".repeat(500), "-3"].map(draft)));
+
+    assert_eq!(kit.drain("a"), "-1 -3");
+}
+
+#[test]
 fn dropping_spares_any_number_of_messages_in_flight() {
     let (mut kit, name) = (Kit::topic(ONE, ""), &name_of("a", 0));
     kit.verify = Verify::Never;
@@ -505,4 +516,9 @@ fn a_topic_s_usage_sums_its_subscriptions_and_has_the_limit_of_the_fullest_that_
 
     let expected = UsageRow::new(scope::TOPIC, NAME, Resource::Messages, 9).capped(3, 4);
     assert_eq!(kit.usage(scope::TOPIC, "ns/t", Resource::Messages), [expected]);
+
+    let quota = &Quota { messages_max: 9, ..Quota::NONE }.to_bytes();
+    kit.asks(1, QueueQuota { call: Call::NONE, namespace: b"ns", quota });
+    let at_quota = kit.usage(scope::NAMESPACE, "ns", Resource::Messages)[1];
+    assert_eq!((at_quota.counted, at_quota.limit), (6, 9), "three messages can be dropped");
 }
