@@ -86,19 +86,15 @@ impl Queues {
             && sides(registry).iter().any(|side| self.has_excess_in(queue, *side))
     }
 
-    /// True if a subscription drops its oldest messages, and could not keep a new one even by
-    /// dropping all others. It then drops only the new one.
-    #[inline]
+    /// True if a subscription could not keep a new message even by dropping all others. It then
+    /// drops only the new one.
+    #[inline(never)]
     pub(super) fn is_too_large_to_keep(
         &self,
         registry: &SessionRegistry,
         queue: QueueId,
         body: &Body<'_>,
     ) -> bool {
-        if !self.queues[queue].drops_oldest() {
-            return false;
-        }
-
         let (_, bytes_max) = self.capacity(queue);
         body.bytes() as u64 > bytes_max && registry.rules().full_dropping
     }

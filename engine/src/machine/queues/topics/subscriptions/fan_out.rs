@@ -367,7 +367,9 @@ impl Queues {
         // every message if the topic has a default subscription, and otherwise none.
         for nth in 0..=self.queues[topic].subscriptions().len() {
             let queue = self.nth_subscription(topic, nth);
-            if !self.queues[queue].selects(&headers) {
+            let row = &self.queues[queue];
+            let drops_oldest = row.drops_oldest();
+            if !row.selects(&headers) {
                 continue;
             }
 
@@ -378,7 +380,7 @@ impl Queues {
                 continue;
             }
 
-            if self.is_too_large_to_keep(registry, queue, &shared.body) {
+            if drops_oldest && self.is_too_large_to_keep(registry, queue, &shared.body) {
                 self.subscriber_mut(queue).dropped += 1;
                 continue;
             }
