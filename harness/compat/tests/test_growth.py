@@ -100,7 +100,12 @@ class Growth(unittest.TestCase):
 
             # The node prepares log segments in the background.
             nodes.wait_for("the node's files to stop growing", has_stopped_growing)
-            filler.write_bytes(bytes(shutil.disk_usage(filler.parent).free - (4 << 20)))
+
+            # On a slow machine it may begin another one meanwhile, so measure before each step.
+            with filler.open("wb", buffering=0) as file:
+                while (spare := shutil.disk_usage(filler.parent).free - (4 << 20)) > 0:
+                    file.write(bytes(min(spare, 1 << 20)))
+
             # The node measures its free space once a second.
             time.sleep(3)
             refused = build.run("tercet cluster split")
