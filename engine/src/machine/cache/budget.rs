@@ -246,16 +246,23 @@ impl Cache {
         self.bytes() + self.bytes() / (EVICT_STOP_DIVISOR - 1)
     }
 
-    /// The limits that would suit the cache, if `more` bytes were added to each pool that never
-    /// evicts.
+    /// The limits that would suit the cache, if `more` bytes were added to the pools that never
+    /// evict. Staged bytes count for each pool, as they do when a write is checked.
     pub(in crate::machine) fn demand(&self, more: u64) -> Demand {
-        let more = more + self.holds.growth().bytes;
-        let sum = |claim: &dyn Fn(&Pool) -> u64| cache_covering(self.pools.iter().map(claim).sum());
+        let staged = self.holds.growth().bytes;
+        let sum = |claim: &dyn Fn(&Pool, u64) -> u64| {
+            let claimed: u64 = self.pools.iter().map(|pool| claim(pool, staged)).sum();
+            let added = self.pools.iter().map(|it| claim(it, staged + more) - claim(it, staged));
+
+            // The bytes go to one pool, or are divided among several.
+            let largest = added.clone().max().unwrap_or(0);
+            cache_covering(claimed + added.sum::<u64>().min(largest.max(more)))
+        };
 
         // A Redis database has no pool before its first write.
-        let first = if self.pools.iter().all(|pool| pool.evicts) { more } else { 0 };
-        let floor = first + sum(&|pool| pool.claim(more));
-        let need = 2 * first + sum(&|pool| pool.claim(more + (pool.bytes + more) / 2));
+        let first = if self.pools.iter().all(|pool| pool.evicts) { staged + more } else { 0 };
+        let floor = first + sum(&Pool::claim);
+        let need = 2 * first + sum(&|pool, more| pool.claim(more + (pool.bytes + more) / 2));
         Demand { limit: self.limit, floor, need, want: need.max(2 * self.bytes()) }
     }
 

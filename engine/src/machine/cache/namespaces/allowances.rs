@@ -5,6 +5,7 @@
 
 use super::{COMMON_PART, Namespace};
 use crate::budget::accounts::{Balance, UNLIMITED, ceded};
+use crate::budget::cache_covering;
 use crate::limits::SHARE_SLOTS_MAX;
 use crate::machine::Outcome;
 use crate::machine::cache::{COMMON, Cache, ENTRY_OVERHEAD_BYTES};
@@ -46,7 +47,7 @@ impl Cache {
     }
 
     /// Sets or removes a namespace's allowance. It rises only as far as the shard's limit covers
-    /// it.
+    /// it, beside the other claims and the staged writes.
     pub(in crate::machine) fn set_allowance(
         &mut self,
         registry: &mut SessionRegistry,
@@ -62,7 +63,8 @@ impl Cache {
 
         let pool = self.namespaces[slot].pool;
         let claimed: u64 = self.pools.iter().map(|it| it.claim(0)).sum();
-        let unclaimed = (self.limit - self.limit / COMMON_PART).saturating_sub(claimed);
+        let staged = self.demand(0).floor - cache_covering(claimed);
+        let unclaimed = (self.limit - self.limit / COMMON_PART).saturating_sub(claimed + staged);
         let present = self.namespaces[slot].allowance.filter(|it| *it != UNLIMITED).unwrap_or(0);
         let covered = present.max(self.pools[pool].claim(0) + unclaimed);
         let is_covered = |it: u64| it == UNLIMITED || it.min(self.pools[pool].cap) <= covered;

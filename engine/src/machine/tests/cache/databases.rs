@@ -1,7 +1,8 @@
 //! Tests of the requests of a Redis gateway: conditions, ordered calls, epochs, holds and usage.
 
 use super::ops::{encoded, fetch, restart, results, set, shard_of, value};
-use crate::budget::CACHE;
+use crate::budget::accounts::{Account, Limits};
+use crate::budget::{CACHE, Grant};
 use crate::entry::kind;
 use crate::limits::STAGED_LISTS_PER_ENTRY_MAX;
 use crate::machine::tests::kit::*;
@@ -9,6 +10,7 @@ use crate::machine::{Applied, ShardSettings, View};
 use wire::cache::namespaces::{Policy, read_rows};
 use wire::cache::ops::{Failure, IfValue, Op, Ttl, When};
 use wire::cache::redis::{Epoch, KeyLayout, Phase, Usage};
+use wire::cluster::Measure;
 use wire::limits::HOLD_IDLE_MS;
 use wire::message::*;
 use wire::{Call, Code};
@@ -169,6 +171,38 @@ fn a_hold_stages_only_its_own_keys_and_only_what_fits() {
     let staged = (0..9).take_while(|at| stage(*at) != refused(Code::StateFull)).count() as u64;
     results(step(&mut kit, hold, HoldStep::Commit, &[]));
     assert!((1..4).contains(&staged) && usage(&kit).keys == staged, "{staged}: {:?}", usage(&kit));
+}
+
+#[test]
+fn an_allowance_leaves_the_room_of_staged_writes() {
+    let mut kit = kit();
+    let hold = begin(&mut kit);
+    results(step(&mut kit, hold, HoldStep::Stage, &[(A, set(&vec![0; 300 << 10]))]));
+
+    let grant = Grant {
+        term: 1,
+        after: kit.machine.budget_version(),
+        limits: kit.machine.resource_limits(),
+        allowances: Limits::from([(Account::new(b"n", Measure::CacheBytes), 800 << 10)]),
+    };
+    kit.apply(kind::BUDGET, &grant.encode());
+
+    let demand = kit.machine.demands([0; 3])[CACHE];
+    assert!((demand.limit / 10 * 9..=demand.limit).contains(&demand.floor), "{demand:?}");
+}
+
+#[test]
+fn a_waiting_write_is_asked_for_once_however_many_databases_are_used() {
+    let mut kit = kit();
+    for database in 0..8 {
+        let key = &format!("redis{database}/k");
+        let ops = &encoded(&[&[(key, set(b"v"))]]);
+        results(kit.ask(CacheExecute { name: key.as_bytes(), ops, ..EXECUTE }));
+    }
+
+    let [idle, waiting] = [0, 7_000].map(|more| kit.machine.demands([more, 0, 0])[CACHE].floor);
+
+    assert_eq!(waiting - idle, 8_000, "an eighth stays with the common pool");
 }
 
 #[test]
