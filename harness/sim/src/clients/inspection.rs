@@ -8,7 +8,7 @@
 use super::driver::Client;
 use crate::model::Model;
 use crate::model::compare::Answered;
-use crate::workload::calls::{Action, Seen};
+use crate::workload::calls::{Action, Seen, is_fuzzed};
 use engine::time::Time;
 use wire::WireError;
 use wire::locks::read_rows;
@@ -79,7 +79,9 @@ impl Client {
             true => model.keys_throughout(span).collect(),
             false => model.held_throughout(span).collect(),
         };
-        for name in there {
+
+        // A client that connects as a tenant may not see the fuzzer's names.
+        for name in there.into_iter().filter(|name| !is_fuzzed(name)) {
             let times = reading.names.iter().filter(|listed| *listed == name).count();
             if times != 1 {
                 let name = name.escape_ascii();
