@@ -648,7 +648,8 @@ messages! { PEERS:
     }
 
     /// The leader's query, to every other replica, about a page that the leader cannot read: is
-    /// that replica's copy unreadable too? It is used from feature level 14 on.
+    /// that replica's copy unreadable too? It is used from feature level 14 on. A follower asks its
+    /// leader the same about the pages of a snapshot that no replica has supplied.
     0x142 PageCensus {
         /// The page's number.
         page: u64 = 12,

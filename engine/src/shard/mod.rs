@@ -445,8 +445,9 @@ impl Shard {
 
     /// Records another member's report that it cannot read a page.
     pub fn on_page_missing(&mut self, from: NodeId, reply: PageMissing) {
-        if let Some(leader) = &mut self.leader {
-            leader.services.on_page_missing(from, reply);
+        match &mut self.leader {
+            Some(leader) => leader.services.on_page_missing(from, reply),
+            None => self.replica.on_page_missing(from, reply.page),
         }
     }
 

@@ -145,7 +145,10 @@ const CLIENTS: &[(&str, &[&str])] = &[
     ("page", &["saved", "read", "unreadable", "damaged", "backed up"]),
     ("engines", &["more", "fewer"]),
     ("journal", &["accepted", "declined"]),
-    ("a page that rots", &["loses its messages", "waits for a replica"]),
+    (
+        "a page that rots",
+        &["loses its messages", "waits for a replica", "does not hold a voter back"],
+    ),
     ("scrubbing finds", &["a high-water mark", "a segment", "a snapshot"]),
     ("a reverted majority", &["is refilled", "is reported"]),
     ("a sick node", &["HungDisk", "SlowDisk", "FullDisk", "SlowCpu", "ThinLink", "Distant"]),

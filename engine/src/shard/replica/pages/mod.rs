@@ -24,7 +24,8 @@
 //! # Invariants
 //!
 //! - A copy of a page lacks only bodies that committed entries have removed.
-//! - A snapshot is recorded only once those of its pages that are still in use are on disk.
+//! - A snapshot is recorded only once those of its pages that are still in use are on disk. A voter
+//!   does without those that no replica supplies, and that its leader cannot read.
 //! - At most one operation on a page's file is in progress.
 //! - While a backup is in progress, none of its pages is deleted or loses a body.
 
@@ -104,6 +105,8 @@ pub(in crate::shard) struct PageStore {
     fetches: Fetches,
     /// Maps a page number to the number of consecutive reads that found its file damaged.
     bad_reads: BTreeMap<u64, u8>,
+    /// The pages of an abandoned snapshot that the leader has since reported as unreadable.
+    unreadable_at_leader: BTreeSet<u64>,
     /// The peers that are waiting for this replica to read a page's file, as (page, node) pairs.
     borrowers: BTreeSet<(u64, NodeId)>,
     loads: u64,

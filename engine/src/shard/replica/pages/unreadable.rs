@@ -18,6 +18,9 @@ const BAD_READS_MIN: u8 = 8;
 /// many missing files suggest an incomplete copy of the data directory, or a wrong mount, which an
 /// operator can still correct.
 const MISSING_FILES_MAX: usize = 8;
+/// The most pages about which a follower asks its leader at once. That is more than a leader
+/// deletes in the second for which it may forget its commit index.
+const QUESTIONS_MAX: usize = 4_096;
 
 impl PageStore {
     pub(in crate::shard) fn note_bad_read(&mut self, page: u64) {
@@ -29,6 +32,11 @@ impl PageStore {
     pub(in crate::shard) fn is_unreadable(&self, page: u64) -> bool {
         let is_damaged = self.bad_reads.get(&page).is_some_and(|count| *count >= BAD_READS_MIN);
         self.lacks(page) && (is_damaged || !self.has(page))
+    }
+
+    /// True if the leader has said of each missing page that it cannot read it either.
+    pub(in crate::shard) fn lacks_only_what_leader_lacks(&self) -> bool {
+        self.fetches.lacking.is_subset(&self.unreadable_at_leader)
     }
 
     /// Returns the first page that this replica cannot read, so that the leader can ask the other
@@ -51,7 +59,28 @@ impl Replica {
         }
     }
 
-    /// Handles the leader's query about a page, and replies only if the page is unreadable here.
+    /// Asks the leader which of the missing pages it cannot read, and forgets its earlier answers.
+    pub(in crate::shard) fn ask_leader_what_it_lacks(&mut self, step: &mut Step<'_>) {
+        self.pages.unreadable_at_leader.clear();
+        let Some(leader) = self.raft.leader().filter(|it| *it != self.node) else { return };
+
+        let header = Header { shard: self.group.0, ..Header::new(PageCensus::KIND, 0) };
+        for &page in self.pages.fetches.lacking.iter().take(QUESTIONS_MAX) {
+            let ask = PageCensus { page, sent_at: step.now.0 };
+            wire::frame(step.effects.peers.to(leader.0), &header, |b| ask.encode(b));
+        }
+    }
+
+    /// Notes that a page is unreadable on the node `from`, if that is the leader's.
+    pub fn on_page_missing(&mut self, from: NodeId, page: u64) {
+        let answers = &mut self.pages.unreadable_at_leader;
+        if self.raft.leader() == Some(from) && answers.len() < QUESTIONS_MAX {
+            answers.insert(page);
+        }
+    }
+
+    /// Handles another replica's query about a page, and replies only if the page is unreadable
+    /// here.
     pub fn on_page_census(&mut self, step: &mut Step<'_>, from: NodeId, ask: PageCensus) {
         let PageCensus { page, sent_at } = ask;
         if self.pages.is_unreadable(page) {

@@ -8,6 +8,7 @@ use crate::raft::Configuration;
 use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
+use crate::time::Time;
 use crate::wal::Record;
 use alloc::vec::Vec;
 
@@ -120,8 +121,9 @@ impl Replica {
     ///    So it has not applied them, and cannot supply the pages.
     /// 3. Node 3 can commit nothing without node 2, so each waits for the other.
     pub(in crate::shard) fn record_if_saved(&mut self, step: &mut Step<'_>) {
-        if self.awaits_pages() {
+        if self.awaits_pages() && !self.may_install_without_pages(step.now) {
             if self.pages.is_starved(step.now) {
+                self.ask_leader_what_it_lacks(step);
                 self.give_up_install(step);
             }
         } else if let Some(saving) =
@@ -129,6 +131,19 @@ impl Replica {
         {
             self.record(step, saving);
         }
+    }
+
+    /// True if a voter has waited in vain for pages that its leader lacks too. It then installs the
+    /// snapshot, and goes on fetching them as it would damaged ones.
+    ///
+    /// The leader may need this voter to commit anything, even the entries that have removed those
+    /// pages' messages: it can delete a page, restart, and forget that they are committed. A
+    /// learner keeps waiting, so that it cannot replace a voter that has the pages.
+    fn may_install_without_pages(&self, now: Time) -> bool {
+        let installs = self.snapshots.saving.as_ref().and_then(|it| it.installs.as_ref());
+        let is_voter = installs
+            .is_some_and(|(members, _)| members.is_voter(self.node, self.raft.incarnation()));
+        is_voter && self.pages.is_starved(now) && self.pages.lacks_only_what_leader_lacks()
     }
 
     /// Appends the WAL record of a snapshot that is on disk. A snapshot from the leader also

@@ -50,6 +50,7 @@ impl World {
             6 => self.rig(1, rng).and_then(|rig| replicas::lose_last_batch(rig, cells)),
             7 => self.rig(3, rng).and_then(|rig| replicas::diverge(rig, cells)),
             8..=9 => return self.drill_sick_node(rng.u64(..), cells),
+            10 => self.rig(3, rng).and_then(|rig| pages::catch_up(rig, cells)),
             _ => Ok(()),
         };
         done.map_err(|why| Failure::Safety(format!("a drill: {why}")))

@@ -3,6 +3,8 @@
 //! - *Bit rot*: a page is damaged on every node, or the only node with an intact copy is down.
 //!   Consumers must get all messages of the other pages. A message may be lost only if no intact
 //!   copy remains, and the loss must be logged and counted.
+//! - *Catching up*: the leader's page is damaged, the node with the other copy is down, and the third
+//!   needs a snapshot. The shard must accept writes again.
 //! - *Recovery*: the cluster dies while its nodes' logs differ in length and contents. It is
 //!   rebuilt from the data of two nodes, the *survivors*, whose pages are damaged. No recovered
 //!   body may be wrong, every body that either survivor has intact must be kept, and lost bodies
@@ -128,6 +130,34 @@ pub(super) fn rot(mut rig: Rig, cells: &mut Coverage) -> Result<(), String> {
     } else if lost > 0 {
         cells.add("a page that rots", "loses its messages");
     }
+    Ok(())
+}
+
+pub(super) fn catch_up(mut rig: Rig, cells: &mut Coverage) -> Result<(), String> {
+    let push = QueuePush { call: Call::NONE, priority: 0, name: QUEUES[0], payload: &[7; 8_000] };
+    let status = |rig: &Rig, at| rig.shard(at).status(rig.now);
+
+    let behind = rig.rng.usize(..3);
+    let last_index = status(&rig, behind).last_index;
+    rig.members[behind].crash_at = rig.now;
+
+    // Write until the leader's log no longer has what that node needs.
+    let leader = loop {
+        rig.call(push)?.map_err(|code| code.slug())?;
+        if let Some(at) =
+            rig.leader().filter(|at| status(&rig, *at).first_index > last_index.next())
+        {
+            break at;
+        }
+    };
+
+    let mut rng = rig.rng.fork();
+    damage(rig.files(leader).values_mut().next().ok_or("no page has a file")?, &mut rng);
+    rig.members[3 - leader - behind].crash_at = rig.now;
+    rig.members[behind].start_at = rig.now;
+
+    rig.call(push)?.map_err(|code| code.slug())?;
+    cells.add("a page that rots", "does not hold a voter back");
     Ok(())
 }
 
