@@ -3,8 +3,8 @@
 //! - *Bit rot*: a page is damaged on every node, or the only node with an intact copy is down.
 //!   Consumers must get all messages of the other pages. A message may be lost only if no intact
 //!   copy remains, and the loss must be logged and counted.
-//! - *Catching up*: the leader's page is damaged, the node with the other copy is down, and the third
-//!   needs a snapshot. The shard must accept writes again.
+//! - *Catching up*: the leader's page is damaged, the node with the other copy is down, and the
+//!   third needs a snapshot. The shard must accept writes again.
 //! - *Recovery*: the cluster dies while its nodes' logs differ in length and contents. It is
 //!   rebuilt from the data of two nodes, the *survivors*, whose pages are damaged. No recovered
 //!   body may be wrong, every body that either survivor has intact must be kept, and lost bodies
