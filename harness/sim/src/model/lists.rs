@@ -20,6 +20,8 @@ use wire::message::{CacheLines, OnFull, QueueRows};
 use wire::queues::{Receipt, Row};
 use wire::{Code, name};
 
+/// The feature level from which a group may use the room of the keys that it deletes.
+const NET_GROWTH: u32 = 24;
 const OPERATIONS_MAX: usize = 256;
 /// The divisors that limit the memory budgets of a shard's Redis databases. The nth database gets
 /// at most the shard's cache size divided by the nth divisor. Databases beyond the array use the
@@ -185,12 +187,19 @@ impl Model {
     }
 
     fn find_room(&mut self, drafts: &[Draft<'_>]) -> Result<(), Failure> {
+        let mut freed = self.freed_by(drafts);
         let mut grown = BTreeMap::<_, usize>::new();
         for (key, value) in drafts.iter().filter_map(|it| Some((it.key, it.value.as_ref()?))) {
             if is_database(name::namespace(key)) && self.pool_of(key).is_none() {
                 self.reserve_database(key)?;
             }
-            let (pool, growth) = (self.pool_of(key), self.growth_by(key, value));
+
+            let pool = self.pool_of(key);
+            let unused = freed.entry(pool.clone()).or_default();
+            let added = self.growth_by(key, value);
+            let growth = added.saturating_sub(*unused);
+            *unused -= added - growth;
+
             let pinned_max =
                 self.pinned_max(pool.as_deref(), self.claimed_beside(pool.as_deref(), &grown));
             let together = grown.entry(pool.clone()).or_default();
@@ -203,6 +212,20 @@ impl Model {
             }
         }
         Ok(())
+    }
+
+    /// The bytes that a group's deletions free in each pool, which its writes may use.
+    fn freed_by(&self, drafts: &[Draft<'_>]) -> BTreeMap<Option<Vec<u8>>, usize> {
+        let mut freed = BTreeMap::new();
+        if self.level < NET_GROWTH {
+            return freed;
+        }
+
+        let deleted = drafts.iter().filter(|it| it.value.is_none());
+        for entry in deleted.filter_map(|it| self.entry_of(it.key)) {
+            *freed.entry(entry.pool.clone()).or_default() += entry.cost();
+        }
+        freed
     }
 
     /// Like `find_room`, but follows the shadow's decision.
