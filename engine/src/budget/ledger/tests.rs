@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::budget::Demand;
-use crate::budget::accounts::{Account, Balance};
+use crate::budget::accounts::{Account, Balance, UNLIMITED};
 use crate::time::Duration;
 use wire::cluster::Measure;
 
@@ -217,6 +217,27 @@ fn the_others_lend_to_each_other_until_a_silent_shard_returns() {
         site.change_settings();
         assert!(site.fill(1) > CAPACITY / 100 * 99, "event {number}");
     }
+}
+
+#[test]
+fn no_allowance_rises_while_a_shard_has_none_yet() {
+    let mut site = Site::new();
+    site.shards[0] = Shard { allowance: 1_000, used: 1_000, ..site.shards[0] };
+    site.shards[2].allowance = UNLIMITED;
+    for (number, shard) in (0..).zip(site.shards) {
+        let (report, details) = shard.report();
+        let details = Details { request: u64::from(number == 0), ..details };
+        site.ledger.on_report(site.now, number, report, Some(details));
+    }
+
+    let plan = site.plan();
+
+    for (number, grant) in &plan.grants {
+        site.shards[*number as usize].accept(grant);
+    }
+    assert_eq!(site.shards[0].allowance, 1_000);
+    assert!(site.shards[2].allowance < CAPACITY);
+    assert!(plan.statements.iter().all(|(_, it)| it.denied == 0), "it will rise later");
 }
 
 #[test]

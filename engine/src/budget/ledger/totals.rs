@@ -190,9 +190,13 @@ fn divide_total(
     );
 
     // A shard may have used more than its allowance, which rises to that only once the sum fits.
-    if held.iter().sum::<u64>() > total {
+    // That sum is unknown while a shard has no allowance yet, because its use may have grown.
+    let is_unknown = balances.iter().any(|it| it.limit().is_none());
+    if is_unknown || held.iter().sum::<u64>() > total {
         for (part, balance) in parts.iter_mut().zip(&balances) {
-            part.next = part.next.min(balance.limit().unwrap_or(part.next));
+            let present = balance.limit().unwrap_or(part.next);
+            part.awaits_lenders |= is_unknown && part.next > present;
+            part.next = part.next.min(present);
         }
     }
     Some(balances.into_iter().zip(parts).collect())
