@@ -190,7 +190,9 @@ fn divide_total(
     );
 
     // A shard may have used more than its allowance, which rises to that only once the sum fits.
-    // That sum is unknown while a shard has no allowance yet, because its use may have grown.
+    // The sum is unknown while an answering shard has no allowance yet, because its use may have
+    // grown. A rise then waits for that shard's grant. It does not wait for a silent shard, which
+    // would stop all loans under the total.
     let is_unknown = balances.iter().any(|it| it.limit().is_none());
     if is_unknown || held.iter().sum::<u64>() > total {
         for (part, balance) in parts.iter_mut().zip(&balances) {
