@@ -120,6 +120,18 @@ impl Machine {
         }
     }
 
+    /// Raises a restored shard's limit on the cache to what its keys take. In a cluster with more
+    /// shards, they may be far more than its part of the old limit. The meta shard's leader then
+    /// lowers the limits until their sum fits.
+    pub(super) fn cover_restored_keys(&mut self) {
+        let needed = self.cache.limit_without_eviction();
+        if self.rules().lending && needed > self.cache_limit() {
+            self.allotment.cache_share = self.cache_bytes_max();
+            self.allotment.cache_limit = needed;
+            self.enforce_settings();
+        }
+    }
+
     fn set_limits(&mut self, [cache, rows, bodies]: PerResource<u64>) {
         self.allotment.cache_share = self.cache_bytes_max();
         self.allotment.cache_limit = cache;

@@ -374,6 +374,7 @@ impl Machine {
         self.lift_allowances();
         self.set_shortage(Shortage::NONE);
         self.enter(Phase::Serving);
+        self.cover_restored_keys();
         assert!(self.registry.range().is_none(), "a restored shard owns all that it has");
         Ok(())
     }

@@ -418,6 +418,31 @@ fn a_write_at_the_limit_is_busy_while_a_lender_cannot_answer() {
     assert_eq!(site.put(&keys.next().unwrap()), None);
 }
 
+#[test]
+fn a_shard_that_cannot_ask_for_a_loan_drops_messages_only_for_a_write_that_has_waited() {
+    let cluster = Cluster::adjusted(1, 2, 2, |_, it| it.queue_budget.disk_bytes = 600_000);
+    let mut site = Site::new(cluster);
+    let group = GroupId::of_shard(1);
+    let topic = &(0..).map(|it| format!("t{it}")).find(|it| site.group_of(it) == group).unwrap();
+    site.create_dropping_topic(topic);
+    site.cluster.across_loss = 1;
+    site.run(3_500);
+
+    let drafts = &Draft::of(&[0; 5_000]).to_bytes();
+    let mut send = |count| {
+        for _ in 0..count {
+            let send = QueueSend { call: site.call(), version: 0, name: topic.as_bytes(), drafts };
+            assert_eq!(site.ask(group, QueueSend::KIND, &|b| send.encode(b)).code, None);
+        }
+        site.run(2_000);
+        site.cluster.leader(group).unwrap().state().machine().bodies_bytes()
+    };
+
+    // The shard's limit is 300,000 bytes, so it is nearly full from 240,000.
+    assert!(send(49) > 245_000);
+    assert!(send(20) < 300_000);
+}
+
 /// Three nodes with 256 MiB, 1 GiB and 2 GiB of memory.
 fn with_unequal_memory(node: usize, config: &mut EngineConfig) {
     config.profile.memory_bytes = [256 * MIB, 1_024 * MIB, 2_048 * MIB][node];

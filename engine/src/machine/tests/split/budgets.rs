@@ -208,3 +208,20 @@ fn the_halves_of_a_split_take_only_their_parents_allowance_of_the_cache() {
         assert!((TOTAL - 25_000..=TOTAL).contains(&used), "{used} with a TTL of {ttl_ms}");
     }
 }
+
+#[test]
+fn a_restore_into_more_shards_evicts_no_key_of_a_hash_tag() {
+    let (mut kit, tagged) = (whole(), format!("{{{}}}", name_in(1, "t", 0)));
+    for number in 0..70 {
+        kit.answered_below = kit.sequences.get(&1).copied().unwrap_or(0);
+        token(kit.put(1, &format!("{tagged}{number}"), &[0; 10_000]));
+    }
+
+    let times = Times { taken_us: 1, now_us: 2 };
+    let halved = crate::machine::MachineConfig { cache_bytes_max: MIB / 2, ..CONFIG };
+    let mut machine = Machine::from_backup(CONFIG, halved, times, &kit.snapshot()).unwrap();
+    machine.become_shard(WHOLE, Range { shard: 1, modulus: 2 }).unwrap();
+
+    assert!(machine.status().cache_bytes > machine.cache_bytes_max());
+    assert!(!machine.needs_eviction());
+}

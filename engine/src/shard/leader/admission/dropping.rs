@@ -7,6 +7,9 @@
 //! - At a namespace's total, once the meta shard's leader has chosen this shard.
 //! - While the queues are nearly full, here and in the cluster, and such subscriptions hold more
 //!   than is free. A loan to another shard lowers the limit, so they give way to its queues too.
+//!
+//! A share and the cluster's use are known only from a statement. Without one, the shard's own
+//! limits stand in for them, but only once a write has waited for a loan in vain.
 
 use super::Admission;
 use super::limits::{Allowed, Limit};
@@ -66,7 +69,9 @@ impl Admission {
         }
 
         let wanted = Vec::from_iter(wanted);
-        let of_owner = self.tenants.take_excess(machine, step, &wanted).or_else(|| {
+        let may_judge = self.tenants.knows_cluster(step) || self.requests.is_overdue(step.now);
+        let of_tenant = may_judge.then(|| self.tenants.take_excess(machine, step, &wanted));
+        let of_owner = of_tenant.flatten().or_else(|| {
             let mut accounts = self.allowed.iter_mut().enumerate();
             accounts.find_map(|(at, it)| {
                 it.take_excess(machine, incoming_under(&wanted, Limit::Quota(at)))
@@ -78,7 +83,7 @@ impl Admission {
         // The demand for each resource that is nearly full, unless a loan can change that.
         let crowded = RESOURCES.map(|resource| {
             let Demand { floor, limit, .. } = demands[resource];
-            if resource == CACHE || !is_nearly_full(floor, limit) {
+            if resource == CACHE || !may_judge || !is_nearly_full(floor, limit) {
                 return None;
             }
             let whole = self.tenants.fill(machine, step, resource)?.whole;

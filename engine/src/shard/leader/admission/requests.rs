@@ -130,6 +130,11 @@ impl Requests {
         self.open.as_ref().is_some_and(|it| it.principals.contains(&principal))
     }
 
+    /// True if the open request has had no answer for as long as writes wait.
+    pub fn is_overdue(&self, now: Time) -> bool {
+        self.open.as_ref().is_some_and(|it| now >= it.holds_until)
+    }
+
     pub fn is_denied(&self, now: Time, limit: Limit) -> bool {
         self.denied.get(&limit).is_some_and(|until| now < *until)
     }

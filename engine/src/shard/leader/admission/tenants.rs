@@ -169,6 +169,11 @@ impl Tenants {
         }
     }
 
+    /// True if the shard is alone, or a recent statement describes the others.
+    pub fn knows_cluster(&self, step: &Step<'_>) -> bool {
+        step.shared.layout.count() == 1 || self.elsewhere.is_some_and(|(_, until)| step.now < until)
+    }
+
     /// A resource's capacity and use in the cluster, or else in this shard. Returns `None` for the
     /// cache if the other shards' use is unknown, because a refusal for it is final.
     pub fn fill(&self, machine: &Machine, step: &Step<'_>, resource: usize) -> Option<ClusterFill> {

@@ -4,6 +4,7 @@
 //! The leader also validates new schedules, and warns of queues that are halted or nearly full.
 
 use super::cron::{self, Ticks};
+use crate::budget::Demand;
 use crate::effects::Note;
 use crate::entry::kind;
 use crate::ids::Index;
@@ -239,7 +240,8 @@ impl QueueDuties {
 
         let machine = cx.replica.state.machine();
         let mut entries = Vec::new();
-        if let Some(room) = budget_to_propose(machine, step.shared.queue_share) {
+        let may_borrow = machine.rules().lending && step.shared.layout.count() > 1;
+        if let Some(room) = budget_to_propose(machine, step.shared.queue_share, may_borrow) {
             entries.push((kind::QUEUE_ROOM, room.encode()));
         }
         self.fire_due_schedules(machine, step, &mut entries);
@@ -291,25 +293,37 @@ pub fn refuses_schedule(
 /// Returns the queue budget to propose, given the shard's `share` of the node's resources, or
 /// `None` if no update is needed. A changed limit alone causes no proposal while usage is far below
 /// both the old and the new limit.
-fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom> {
+fn budget_to_propose(machine: &Machine, share: QueueBudget, may_borrow: bool) -> Option<QueueRoom> {
     let (rows, current) = machine.queue_room();
     let page_bytes = (share.pages_bytes / ANSWER_PAGES_MAX as u64)
         .clamp(PAGE_BYTES_MIN.into(), PAGE_BYTES_MAX.into()) as u32;
-    let bodies_bytes = if machine.rules().backlog_budgets { share.disk_bytes } else { u64::MAX };
+    let mut rows_bytes = share.rows_bytes;
+    let mut bodies_bytes = if machine.rules().backlog_budgets { share.disk_bytes } else { u64::MAX };
+    if may_borrow {
+        rows_bytes = limit_before_grant(rows, current.rows_bytes, rows_bytes);
+        bodies_bytes = limit_before_grant(machine.bodies_bytes(), current.bodies_bytes, bodies_bytes);
+    }
 
     let matters = |used: u64, new: u64, old: u64| {
         !machine.has_grant() && new != old && used > new.min(old) / 16
     };
     let bodies_used = || machine.bodies_bytes() + VALUE_BYTES_MAX as u64;
     let is_due = page_bytes != current.page_bytes
-        || matters(rows, share.rows_bytes, current.rows_bytes)
+        || matters(rows, rows_bytes, current.rows_bytes)
         || matters(bodies_used(), bodies_bytes, current.bodies_bytes);
 
     // Do not change the budget during a split. With more shards, each gets a smaller share. But
     // this shard may still store the messages that move to the other shard, and they would count
     // against that smaller budget.
     let is_due = is_due && machine.phase() == Phase::Serving;
-    is_due.then_some(QueueRoom { rows_bytes: share.rows_bytes, page_bytes, bodies_bytes })
+    is_due.then_some(QueueRoom { rows_bytes, page_bytes, bodies_bytes })
+}
+
+/// The limit of a shard that has had no grant yet. A restored shard may need more than its `share`
+/// for what it has `used`. It then keeps its `present` limit, which the first grant corrects.
+fn limit_before_grant(used: u64, present: u64, share: u64) -> u64 {
+    let needs_loan = Demand::of_unevictable(present, used).need > share;
+    if needs_loan && present < u64::MAX { present.max(share) } else { share }
 }
 
 /// Builds the log entry for a schedule whose tick is due, or whose first tick is not computed yet.
@@ -360,5 +374,12 @@ mod tests {
         assert_eq!(at(Missed::Skip, 60_500), (false, 61_000));
         assert_eq!(at(Missed::Once, 60_500), (true, 61_000));
         assert_eq!(at(Missed::All, 60_500), (true, 6_000));
+    }
+
+    #[test]
+    fn a_restored_shard_keeps_the_loan_that_its_messages_need() {
+        assert_eq!(limit_before_grant(45, 90, 33), 90);
+        assert_eq!(limit_before_grant(10, 90, 33), 33, "a loan that is not needed ends");
+        assert_eq!(limit_before_grant(45, u64::MAX, 33), 33, "no limit is no loan");
     }
 }
