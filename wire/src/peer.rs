@@ -526,7 +526,8 @@ messages! { PEERS:
     /// is sent from feature level 24 on.
     0x170 BudgetStatement<'a> {
         /// The denied request, a flag that asks for a report, the use and capacity of each
-        /// resource, and the use of the active tenants.
+        /// resource, the use of the active tenants, and the limits at which the shard must drop
+        /// messages or evict keys.
         statement: bytes = &[0; 61],
     }
 

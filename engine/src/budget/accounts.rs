@@ -4,10 +4,10 @@
 //! and enforce like their other limits. A tenant's share depends on rights, which no shard's state
 //! has. So leaders enforce it, from their own counts and a [`Statement`] of the other shards'.
 
-use super::{Demand, PerResource, take_numbers};
+use super::{Demand, PerResource, keeping_keys, take_numbers};
 use crate::share::Fill;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use wire::auth::PrincipalId;
 use wire::bytes::{Put, Reader};
@@ -95,6 +95,17 @@ pub struct Statement {
     pub tenants: BTreeMap<PrincipalId, TenantUse>,
     /// The use to which the shard's subscriptions should lower each account whose total is reached.
     pub ceilings: Limits,
+    /// The limits on the shard's keys that no loan can raise.
+    pub spent: Spent,
+}
+
+/// The limits at which a shard must evict keys, because the other shards have no unused room.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Spent {
+    /// True for the shard's limit on the cache.
+    pub cache: bool,
+    /// The accounts for whose allowances that holds.
+    pub totals: BTreeSet<Account>,
 }
 
 /// The writes that wait for room under one limit.
@@ -168,6 +179,11 @@ impl Balance {
         self.limit().unwrap_or(0).max(self.pinned())
     }
 
+    /// The lowest allowance at which the shard evicts no more keys than its cap demands.
+    pub fn keys(&self) -> u64 {
+        if self.evicts { keeping_keys(self.used).min(self.cap) } else { 0 }
+    }
+
     /// The allowances that would suit the shard. A value that exceeds the whole `total` is no
     /// reason to evict keys in other shards.
     pub fn demand(&self, total: u64) -> Demand {
@@ -236,6 +252,10 @@ impl Statement {
         }
         write_tenants(&self.tenants, &mut out);
         write_limits(&self.ceilings, &mut out);
+
+        out.put_u8(self.spent.cache.into());
+        put_count(&mut out, self.spent.totals.len());
+        self.spent.totals.iter().for_each(|account| account.write(0, &mut out));
         out
     }
 
@@ -247,7 +267,11 @@ impl Statement {
         let elsewhere = [take_numbers(from)?, take_numbers(from)?, take_numbers(from)?]
             .map(|[used, capacity]| Fill { used, capacity });
         let tenants = read_tenants(from)?;
-        Some(Statement { denied, wants_report, elsewhere, tenants, ceilings: read_limits(from)? })
+        let ceilings = read_limits(from)?;
+
+        let [cache] = take_flags(from)?;
+        let spent = Spent { cache, totals: read_limits(from)?.into_keys().collect() };
+        Some(Statement { denied, wants_report, elsewhere, tenants, ceilings, spent })
     }
 }
 
@@ -315,7 +339,8 @@ mod tests {
 
         let elsewhere = [1, 2, 3].map(|used| Fill { used, capacity: 10 * used });
         let ceilings = Limits::from([(Account::new(b"c", Measure::QueueBytes), 16)]);
-        let statement = Statement { denied: 15, wants_report: true, elsewhere, tenants, ceilings };
+        let spent = Spent { cache: true, totals: [Account::new(b"d", Measure::CacheBytes)].into() };
+        let statement = Statement { denied: 15, wants_report: true, elsewhere, tenants, ceilings, spent };
         let bytes = statement.encode();
         assert_eq!(Statement::decode(&bytes), Some(statement));
         assert_eq!(Statement::decode(&bytes[..bytes.len() - 1]), None);

@@ -64,6 +64,12 @@ impl Demand {
     pub fn edge(&self) -> u64 {
         self.floor + self.need.saturating_sub(self.floor) / 3
     }
+
+    /// The lowest limit at which a shard evicts none of its keys, if that exceeds `need`. A shard
+    /// wants twice what it stores.
+    pub fn keys(&self) -> u64 {
+        keeping_keys(self.want / 2)
+    }
 }
 
 /// A shard's applied limits and its demand, which its leader sends to the meta shard's leader.
@@ -139,6 +145,11 @@ impl Grant {
 /// evicted, and the eighth that stays with the other keys.
 pub(crate) fn cache_covering(claimed: u64) -> u64 {
     claimed.saturating_add(claimed / 7)
+}
+
+/// The limit at which `bytes` of keys cause no eviction, which would free 1/16 of the limit.
+pub(crate) fn keeping_keys(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 15)
 }
 
 /// Returns `value × numerator / denominator`, rounded down, without overflow.

@@ -8,11 +8,15 @@
 //! 3. The headroom without which data that cannot be evicted would soon be refused, first in the
 //!    shards in which writes wait.
 //! 4. 1/16 of each share, so that an idle shard can take its first writes.
-//! 5. Room for that data to grow, and then for all data.
-//! 6. What is left of each share.
+//! 5. Room for that data to grow.
+//! 6. Room for the keys that the shards have. One that has outgrown its limit may double it at
+//!    once, within its share. A bound that has nothing left after this step is *spent*.
+//! 7. Room for all data to grow.
+//! 8. What is left of each share.
 //!
-//! Steps 3 and 5 first raise each shard up to its share, and then beyond. So nothing is lent until
-//! some shard wants more than its share, and one name can hold the same in any number of shards.
+//! Steps 3 and 5 to 7 first raise each shard up to its share, and then beyond. So nothing is lent
+//! until some shard wants more than its share, and one name can hold the same in any number of
+//! shards.
 
 use super::{Demand, scale};
 use alloc::collections::BTreeSet;
@@ -47,6 +51,8 @@ pub(super) struct Part {
     pub next: u64,
     /// True if it must wait for other shards to give up room.
     pub awaits_lenders: bool,
+    /// True if its limit is not about to rise, and could rise only by evicting other keys.
+    pub is_spent: bool,
 }
 
 impl Bound {
@@ -57,10 +63,12 @@ impl Bound {
 
 /// Returns each shard's part. `held` has the highest limit that each shard may have now. An
 /// increase takes only what no shard holds. `weights` has the relative sizes of the shards' ranges,
-/// and `waiting` lists the shards in which writes wait for room.
+/// and `waiting` lists the shards in which writes wait for room. `keys` has the lowest limit at
+/// which each shard evicts nothing.
 pub(super) fn divide(
     bounds: &[Bound],
     demands: &[Demand],
+    keys: &[u64],
     weights: &[u64],
     held: &[u64],
     waiting: &BTreeSet<usize>,
@@ -76,7 +84,7 @@ pub(super) fn divide(
         }
     }
 
-    let targets = targets(bounds, demands, &shares, waiting);
+    let (targets, is_spent) = targets(bounds, demands, keys, &shares, waiting);
     let mut affordable = held.to_vec();
     raise_in_turn(bounds, &mut affordable, |shard| demands[shard].floor.min(targets[shard]));
     raise(bounds, &mut affordable, |shard| targets[shard]);
@@ -102,16 +110,20 @@ pub(super) fn divide(
         let changes = is_far || lends || next == shares[shard] || is_over[shard];
 
         let next = if changes { next } else { limit };
-        Part { target: targets[shard], next, awaits_lenders: awaits_lenders(shard) }
+        let awaits_lenders = awaits_lenders(shard);
+        let is_spent = is_spent[shard] && !awaits_lenders && next <= limit;
+        Part { target: targets[shard], next, awaits_lenders, is_spent }
     }))
 }
 
+/// Returns each shard's target, and whether one of its bounds is spent.
 fn targets(
     bounds: &[Bound],
     demands: &[Demand],
+    keys: &[u64],
     shares: &[u64],
     waiting: &BTreeSet<usize>,
-) -> Vec<u64> {
+) -> (Vec<u64>, Vec<bool>) {
     let kept = |shard: usize| shares[shard] / KEPT_PART;
     let raise_to = |limits: &mut [u64], goal: &dyn Fn(usize) -> u64| {
         raise(bounds, limits, |shard| goal(shard).min(shares[shard]));
@@ -139,9 +151,30 @@ fn targets(
     raise(bounds, &mut limits, kept);
 
     raise_to(&mut limits, &|shard| rounded(shard, demands[shard].need));
+
+    raise(bounds, &mut limits, |shard| keys[shard].min(shares[shard]));
+    raise(bounds, &mut limits, |shard| {
+        let Demand { limit, want, .. } = demands[shard];
+        if keys[shard] > limit { rounded(shard, want).min(shares[shard]) } else { 0 }
+    });
+    raise(bounds, &mut limits, |shard| keys[shard]);
+    let is_spent = in_spent_bounds(bounds, &limits);
+
     raise_to(&mut limits, &|shard| rounded(shard, demands[shard].want));
     raise(bounds, &mut limits, |shard| shares[shard]);
-    limits
+    (limits, is_spent)
+}
+
+/// Returns for each shard whether the `limits` leave next to nothing of one of its bounds.
+fn in_spent_bounds(bounds: &[Bound], limits: &[u64]) -> Vec<bool> {
+    let mut is_spent = alloc::vec![false; limits.len()];
+    for bound in bounds {
+        let free = bound.bytes.saturating_sub(bound.sum(|shard| limits[shard]));
+        for &shard in &bound.shards {
+            is_spent[shard] |= free <= bound.bytes / TOLERANCE_PART;
+        }
+    }
+    is_spent
 }
 
 /// Raises one limit after another as far towards its goal as its bounds allow. Unlike [`raise`],
@@ -201,7 +234,8 @@ mod tests {
 
     fn targets_of(bounds: &[(u64, &[usize])], demands: [Demand; 3]) -> Vec<u64> {
         let bounds = bounds.iter().map(|&(bytes, it)| Bound { bytes, shards: it.to_vec() });
-        targets(&Vec::from_iter(bounds), &demands, &[1_600; 3], &BTreeSet::new())
+        let keys = demands.map(|it| it.keys());
+        targets(&Vec::from_iter(bounds), &demands, &keys, &[1_600; 3], &BTreeSet::new()).0
     }
 
     const ALL: (u64, &[usize]) = (4_800, &[0, 1, 2]);
@@ -213,8 +247,25 @@ mod tests {
         assert_eq!(targets_of(&[ALL], [IDLE; 3]), [1_600; 3]);
         assert_eq!(targets_of(&[ALL], [EVICTING; 3]), [1_600; 3]);
         assert_eq!(targets_of(&[ALL], [EVICTING, IDLE, IDLE]), [4_600, 100, 100]);
-        let half = Demand { want: 800, ..IDLE };
-        assert_eq!(targets_of(&[ALL], [EVICTING, half, IDLE]), [3_900, 800, 100]);
+        let small = Demand { want: 750, ..IDLE };
+        assert_eq!(targets_of(&[ALL], [EVICTING, small, IDLE]), [4_300, 400, 100]);
+    }
+
+    #[test]
+    fn a_shard_whose_keys_outgrow_its_limit_recalls_twice_their_room() {
+        let growing = Demand { limit: 400, want: 800, ..IDLE };
+        assert_eq!(targets_of(&[ALL], [EVICTING, growing, IDLE]), [3_900, 800, 100]);
+    }
+
+    #[test]
+    fn a_bound_is_spent_only_once_keys_fill_it() {
+        let bounds = [Bound { bytes: 4_800, shards: Vec::from_iter(0..3) }];
+        let spent = [1_000, 1_520].map(|bytes| {
+            let demands = [Demand { want: 2 * bytes, ..IDLE }; 3];
+            let keys = demands.map(|it| it.keys());
+            divide(&bounds, &demands, &keys, &[1; 3], &[1_600; 3], &BTreeSet::new())[0].is_spent
+        });
+        assert_eq!(spent, [false, true]);
     }
 
     #[test]
@@ -232,7 +283,8 @@ mod tests {
             demands[0] = Demand::of_unevictable(BYTES, BYTES / 8 * 7);
 
             let shares = alloc::vec![BYTES / shards as u64; shards];
-            let limits = targets(&bounds, &demands, &shares, &BTreeSet::new());
+            let keys = alloc::vec![0; shards];
+            let (limits, _) = targets(&bounds, &demands, &keys, &shares, &BTreeSet::new());
             assert!(limits[0] >= BYTES - BYTES / LEAST_PART, "{shards} shards: {}", limits[0]);
         }
     }
@@ -245,7 +297,7 @@ mod tests {
 
         for _lend_then_borrow in 0..2 {
             let parts =
-                divide(&bounds, &demands, &[1; 3], &demands.map(|it| it.limit), &BTreeSet::new());
+                divide(&bounds, &demands, &[0; 3], &[1; 3], &demands.map(|it| it.limit), &BTreeSet::new());
             demands.iter_mut().zip(parts).for_each(|(demand, part)| demand.limit = part.next);
         }
 
@@ -257,7 +309,7 @@ mod tests {
         let bounds = [Bound { bytes: 4_800, shards: Vec::from_iter(0..2) }];
         let demands = [3_600, 900].map(|used| Demand::of_unevictable(used, used));
 
-        let parts = divide(&bounds, &demands, &[1; 2], &[3_600, 900], &BTreeSet::from([1]));
+        let parts = divide(&bounds, &demands, &[0; 2], &[1; 2], &[3_600, 900], &BTreeSet::from([1]));
 
         assert!(parts[1].next >= demands[1].edge(), "{parts:?}");
     }
@@ -270,7 +322,7 @@ mod tests {
 
         for _lend_then_borrow in 0..2 {
             let held = Vec::from_iter(demands.iter().map(|it| it.limit));
-            let parts = divide(&bounds, &demands, &[1; 96], &held, &BTreeSet::new());
+            let parts = divide(&bounds, &demands, &[0; 96], &[1; 96], &held, &BTreeSet::new());
             demands.iter_mut().zip(parts).for_each(|(demand, part)| demand.limit = part.next);
         }
 

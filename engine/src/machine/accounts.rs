@@ -3,7 +3,7 @@
 
 use super::tenancy::QueueCount;
 use super::{BackfillDemand, Droppable, Machine, Unit};
-use crate::budget::accounts::{Account, Balance, Details, Limits, UNLIMITED};
+use crate::budget::accounts::{Account, Balance, Details, Limits, Spent, UNLIMITED};
 use crate::budget::{PerResource, cache_covering};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -149,6 +149,16 @@ impl Machine {
             }
             _ => 0,
         }
+    }
+
+    /// The cache's pools that need eviction at a limit which is not `spent`.
+    pub fn pools_that_may_borrow(&self, spent: &Spent) -> Vec<usize> {
+        self.cache.pools_that_may_borrow(spent)
+    }
+
+    /// A number of bytes that each loan for keys raises.
+    pub fn room_for_keys(&self) -> u64 {
+        self.cache.room_for_keys()
     }
 
     /// The part of [`Machine::pinned`] in the cache that counts for a tenant with `rights`.

@@ -31,10 +31,10 @@ mod statements;
 mod tests;
 mod totals;
 
-use super::accounts::{Details, Limits, Statement};
+use super::accounts::{Details, Limits, Spent, Statement};
 pub use super::plan::Bound;
 use super::plan::{Part, divide};
-use super::{CACHE, Grant, PerResource, RESOURCES, Report};
+use super::{CACHE, Demand, Grant, PerResource, RESOURCES, Report};
 use crate::time::Time;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -198,7 +198,9 @@ impl Ledger {
             BTreeSet::from_iter((0..records.len()).filter(|it| records[*it].has_request()));
         let parts = RESOURCES.map(|resource| {
             let mut demands = Vec::from_iter(records.iter().map(|it| it.report.demands[resource]));
+            let mut keys = alloc::vec![0; demands.len()];
             if resource == CACHE {
+                keys = demands.iter().map(Demand::keys).collect();
                 allowances.add_reservations(&mut demands);
             }
 
@@ -207,11 +209,12 @@ impl Ledger {
                 answering.narrow(bound, shards.lendable(bound, stake, |it| it.held(resource)))
             }));
             let held = Vec::from_iter(records.iter().map(|it| it.held(resource)));
-            divide(&bounds, &demands, &weights, &held, &waiting)
+            divide(&bounds, &demands, &keys, &weights, &held, &waiting)
         });
         allowances.fit_into(&records, &parts[CACHE]);
 
         let mut expecting = BTreeSet::new();
+        let mut spent = BTreeMap::new();
         for (at, record) in records.iter().enumerate() {
             let limits = record.report.limits();
             let rises = |resource: usize| {
@@ -221,10 +224,13 @@ impl Ledger {
             if RESOURCES.into_iter().any(rises) || allowances.expects_more(at, record) {
                 expecting.insert(answering.shards[at]);
             }
+
+            let totals = allowances.spent_in(at);
+            spent.insert(answering.shards[at], Spent { cache: parts[CACHE][at].is_spent, totals });
         }
 
         let grants = self.open_grants(&answering, &parts, &allowances, !expecting.is_empty());
-        Plan { grants, statements: self.statements(now, terms, &presences, &expecting) }
+        Plan { grants, statements: self.statements(now, terms, &presences, &expecting, spent) }
     }
 
     /// Opens a grant for each `answering` shard whose limits should change. If any limit should

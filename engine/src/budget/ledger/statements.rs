@@ -8,7 +8,7 @@
 use super::silence::{Presence, Subset};
 use super::{Bound, Ledger, Record, Terms};
 use crate::budget::accounts::{
-    Account, Balance, Details, Incoming, Limits, Statement, TenantUse, excess,
+    Account, Balance, Details, Incoming, Limits, Spent, Statement, TenantUse, excess,
 };
 use crate::budget::{PerResource, RESOURCES, scale};
 use crate::limits::TENANTS_COUNTED_MAX;
@@ -57,13 +57,15 @@ impl Correspondence {
 
 impl Ledger {
     /// Returns the statements that are due. `expecting` has the shards in which a limit is about to
-    /// rise. Shards of which no report is current are left out, with the room that they may have.
+    /// rise, and `spent` the limits at which each must evict. Shards of which no report is current
+    /// are left out, with the room that they may have.
     pub(super) fn statements(
         &mut self,
         now: Time,
         terms: &Terms<'_>,
         presences: &[Presence],
         expecting: &BTreeSet<u32>,
+        mut spent: BTreeMap<u32, Spent>,
     ) -> Vec<(u32, Statement)> {
         let recorded = Subset::new(presences, |it| it != Presence::Unknown);
         let records = Vec::from_iter(recorded.shards.iter().map(|it| &self.records[it]));
@@ -79,13 +81,9 @@ impl Ledger {
 
         let active = active_tenants(&details);
         let mut statements = uses_elsewhere(bounds, &details, &active);
-        let mut is_freeing = details.iter().any(|it| it.is_freeing);
-        for (account, total) in terms.totals {
-            if let Some((at, ceiling)) = ceiling_of(&details, account, *total) {
-                statements[at].ceilings.insert(account.clone(), ceiling);
-                is_freeing = true;
-            }
-        }
+        add_ceilings(&mut statements, &details, terms.totals);
+        let is_freeing = details.iter().any(|it| it.is_freeing)
+            || statements.iter().any(|it| !it.ceilings.is_empty());
 
         let has_counts = Vec::from_iter(details.iter().map(|shard| {
             active.keys().all(|it| shard.tenants.get(it).is_some_and(|it| it.is_counted))
@@ -105,6 +103,8 @@ impl Ledger {
         let mut due = Vec::new();
         for (at, mut statement) in statements.into_iter().enumerate() {
             let shard = recorded.shards[at];
+            statement.spent = spent.remove(&shard).unwrap_or_default();
+
             let own = &mut self.records.get_mut(&shard).expect("it has a record").correspondence;
             let is_outdated = Some(own.reported) < newest_request || !has_counts[at];
             let may_poll = own.polled_at.is_none_or(|at| now >= at + POLL_AGAIN_AFTER);
@@ -129,6 +129,15 @@ impl Ledger {
             }
         }
         due
+    }
+}
+
+/// Has the subscriptions of one shard give way at each total that is reached.
+fn add_ceilings(statements: &mut [Statement], details: &[&Details], totals: &Limits) {
+    for (account, total) in totals {
+        if let Some((at, ceiling)) = ceiling_of(details, account, *total) {
+            statements[at].ceilings.insert(account.clone(), ceiling);
+        }
     }
 }
 
@@ -178,7 +187,8 @@ fn uses_elsewhere(
     let elsewhere = [Fill::UNLIMITED; 3];
     let tenants = active.clone();
     let ceilings = Limits::new();
-    let blank = Statement { denied: 0, wants_report: false, elsewhere, tenants, ceilings };
+    let spent = Spent::default();
+    let blank = Statement { denied: 0, wants_report: false, elsewhere, tenants, ceilings, spent };
     let mut statements = alloc::vec![blank; details.len()];
 
     for resource in RESOURCES {
@@ -206,8 +216,8 @@ fn uses_elsewhere(
     statements
 }
 
-/// True if a shard that still has the `old` statement could misjudge a tenant's share, or
-/// would not give way.
+/// True if a shard that still has the `old` statement could misjudge a tenant's share, would not
+/// give way, or would evict at the wrong time.
 fn differs(old: &Statement, new: &Statement) -> bool {
     let is_far = |resource: usize, before: u64, after: u64| {
         let Fill { used, capacity } = new.elsewhere[resource];
@@ -224,5 +234,5 @@ fn differs(old: &Statement, new: &Statement) -> bool {
             || RESOURCES.into_iter().any(|it| is_far(it, before.bytes[it], after.bytes[it]))
     };
     let has_new_ceiling = !new.ceilings.is_empty() && new.ceilings != old.ceilings;
-    has_new_fill || has_new_ceiling || new.tenants.iter().any(has_changed)
+    has_new_fill || has_new_ceiling || new.spent != old.spent || new.tenants.iter().any(has_changed)
 }

@@ -122,6 +122,15 @@ impl<'a> Allowances<'a> {
         record.details.is_some() && self.accounts.values().any(expects)
     }
 
+    /// The accounts at whose allowances a shard must evict keys.
+    pub(super) fn spent_in(&self, shard: usize) -> BTreeSet<Account> {
+        let spent = self.accounts.iter().filter_map(|(account, shards)| {
+            let (balance, part) = shards.as_ref()?[shard];
+            (balance.evicts && part.is_spent).then(|| (*account).clone())
+        });
+        spent.collect()
+    }
+
     /// The allowances for a shard's next grant. Until the ledger `is_fenced`, they only fall.
     pub(super) fn next_of(&self, shard: usize, record: &Record, is_fenced: bool) -> Limits {
         // A shard below feature level 24 would ignore them.
@@ -172,7 +181,7 @@ fn divide_total(
         let parts = balances.into_iter().map(|balance| {
             let target = scale(balance.pinned(), total, pinned);
             let next = target.min(balance.limit().unwrap_or(target));
-            (balance, Part { target, next, awaits_lenders: false })
+            (balance, Part { target, next, awaits_lenders: false, is_spent: true })
         });
         return Some(parts.collect());
     }
@@ -184,6 +193,7 @@ fn divide_total(
     let mut parts = divide(
         &[Bound { bytes: total, shards: Vec::from_iter(0..records.len()) }],
         &Vec::from_iter(demands),
+        &Vec::from_iter(balances.iter().map(Balance::keys)),
         &Vec::from_iter(weights),
         &held,
         &BTreeSet::new(),

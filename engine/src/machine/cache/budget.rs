@@ -26,7 +26,7 @@ use super::entry::cost::Charge;
 use super::namespaces::COMMON_PART;
 use super::{Cache, CacheEntry, Pool};
 use crate::budget::node::Shortage;
-use crate::budget::{Demand, cache_covering};
+use crate::budget::{Demand, cache_covering, keeping_keys};
 use crate::level::Level;
 use crate::machine::sessions::SessionRegistry;
 use alloc::collections::BTreeMap;
@@ -243,7 +243,7 @@ impl Cache {
 
     /// The lowest limit at which the present entries cause no eviction.
     pub(in crate::machine) fn limit_without_eviction(&self) -> u64 {
-        self.bytes() + self.bytes() / (EVICT_STOP_DIVISOR - 1)
+        keeping_keys(self.bytes())
     }
 
     /// The limits that would suit the cache, if `more` bytes were added to the pools that never

@@ -83,6 +83,8 @@ pub struct EvictionRound {
     /// copies. The leader has then seen too few reads to know which entries are in use, so the scan
     /// of older entries pauses.
     pub awaits_readers: bool,
+    /// The pools that wait for a loan, and lose no entry in this round.
+    pub borrowing: Vec<usize>,
     /// The chosen victims, in the format of [`read_victims`].
     pub victims: Vec<u8>,
     /// The keys whose near-cache copies must be invalidated, to find out which of them are fetched
@@ -612,6 +614,7 @@ impl Cache {
         // List the index of each pool that is nearly full, with the bytes to evict from it.
         let surpluses = self.pools.iter().map(|pool| pool.surplus(pool.limit));
         let surpluses = surpluses.enumerate().filter(|(_, wanted)| *wanted > 0);
+        let surpluses = surpluses.filter(|(pool, _)| !round.borrowing.contains(pool));
         let surpluses: Vec<(usize, u64)> = surpluses.collect();
 
         // The pools that need eviction share the round's work limit equally.

@@ -4,6 +4,7 @@
 //! This is the only place that knows which service cares about which event. A service sees a
 //! [`Context`] and its own state, and no other service.
 
+use super::admission::Admission;
 use super::base::Context;
 use super::base::deferred::Wanted;
 use super::base::reads::{Served, serve};
@@ -128,9 +129,9 @@ impl Services {
     /// Proposes cache evictions if they are needed. Returns `Some(Awaited::Room)` if the staged
     /// writes that waited for cache space should be proposed now.
     #[inline]
-    pub fn before_flush(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> Option<Awaited> {
+    pub fn before_flush(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, admission: &mut Admission) -> Option<Awaited> {
         self.evictions
-            .evict_if_needed(cx, step, &mut self.near_caches.directory)
+            .evict_if_needed(cx, step, &mut self.near_caches.directory, admission)
             .then_some(Awaited::Room)
     }
 

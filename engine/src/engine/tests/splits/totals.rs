@@ -443,6 +443,51 @@ fn a_shard_that_cannot_ask_for_a_loan_drops_messages_only_for_a_write_that_has_w
     assert!(send(20) < 300_000);
 }
 
+impl Site {
+    /// Puts `count` keys of 30,000 bytes. Returns the number of keys that the cluster then keeps.
+    fn keys_after_puts(&mut self, prefix: &str, count: usize) -> u64 {
+        (0..count).for_each(|number| assert_eq!(self.put(&format!("{prefix}{number}")), None));
+        self.run(1_500);
+
+        let leaders =
+            (0..self.shards()).filter_map(|it| self.cluster.leader(GroupId::of_shard(it)));
+        leaders.map(|it| it.state().status().cache_entries as u64).sum()
+    }
+}
+
+#[test]
+fn no_key_is_evicted_while_other_shards_have_room_in_the_cache() {
+    let mut site = Site::new(Cluster::with_cache(1, 2, 8, MIB));
+    site.cluster.across_delay = Duration::from_millis(20);
+    assert_eq!(site.keys_after_puts("{a}", 100), 100);
+    assert_eq!(site.keys_after_puts("spread", 90), 190);
+}
+
+#[test]
+fn no_key_is_evicted_while_other_shards_have_room_in_its_total() {
+    for prefix in ["shop/", "shop/{a}"] {
+        let mut site = Site::new(Cluster::with_cache(1, 2, 24, MIB));
+        assert_eq!(site.limit("shop", Measure::CacheBytes, MIB), None);
+        site.run(500);
+        assert_eq!(site.keys_after_puts(prefix, 24), 24, "{prefix}");
+    }
+}
+
+#[test]
+fn a_full_cache_and_a_shard_that_cannot_borrow_evict_without_a_wait_for_each_write() {
+    for across_loss in [0, 1] {
+        let mut site = Site::new(Cluster::with_cache(1, 2, 2, MIB));
+        site.cluster.across_loss = across_loss;
+        site.keys_after_puts("old", 100);
+
+        let began_at = site.cluster.now;
+        let kept = site.keys_after_puts("new", 300);
+        let took = site.cluster.now.since(began_at);
+        assert!((50..70).contains(&kept), "{kept} keys");
+        assert!(took < Duration::from_secs(4), "{took:?}");
+    }
+}
+
 /// Three nodes with 256 MiB, 1 GiB and 2 GiB of memory.
 fn with_unequal_memory(node: usize, config: &mut EngineConfig) {
     config.profile.memory_bytes = [256 * MIB, 1_024 * MIB, 2_048 * MIB][node];

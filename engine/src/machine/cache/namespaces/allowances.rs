@@ -4,7 +4,7 @@
 //! that is set for each shard still caps the pool.
 
 use super::{COMMON_PART, Namespace};
-use crate::budget::accounts::{Balance, UNLIMITED, ceded};
+use crate::budget::accounts::{Account, Balance, Spent, UNLIMITED, ceded};
 use crate::budget::cache_covering;
 use crate::limits::SHARE_SLOTS_MAX;
 use crate::machine::Outcome;
@@ -14,6 +14,7 @@ use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
 use wire::cache::redis;
+use wire::cluster::Measure;
 use wire::{Code, name};
 
 /// The permissions with which a tenant can make a namespace claim more of the cache.
@@ -76,6 +77,32 @@ impl Cache {
             self.size_pools();
             self.pools[pool].tolerated = self.pools[pool].bytes;
         }
+    }
+
+    /// The pools that need eviction at a limit which is not `spent`, so that a loan may raise it.
+    /// No loan lifts a budget that is set for each shard.
+    pub(in crate::machine) fn pools_that_may_borrow(&self, spent: &Spent) -> Vec<usize> {
+        let is_spent = |pool: usize| {
+            let mut namespaces = self.namespaces.iter().map(|(_, it)| it);
+            let owner = namespaces.find(|it| it.has_own_pool() && it.pool == pool);
+            match owner.filter(|it| it.allowance.is_some_and(|bytes| bytes != UNLIMITED)) {
+                Some(it) => spent.totals.contains(&Account::new(&it.name, Measure::CacheBytes)),
+                None => spent.cache,
+            }
+        };
+
+        let mut pools = Vec::new();
+        for (at, (pool, limit)) in self.limits().enumerate() {
+            if pool.surplus(limit) > 0 && pool.surplus(pool.cap) == 0 && !is_spent(at) {
+                pools.push(at);
+            }
+        }
+        pools
+    }
+
+    /// The sum of the shard's limit and its reservations, which each loan for keys raises.
+    pub(in crate::machine) fn room_for_keys(&self) -> u64 {
+        self.pools.iter().filter_map(|it| it.reserved).fold(self.limit, u64::saturating_add)
     }
 
     /// Lowers a namespace's allowance by an entry that is about to be removed, if a split has moved

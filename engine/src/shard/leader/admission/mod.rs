@@ -13,10 +13,13 @@
 //!    refusal.
 //! 5. If no answer arrives in time, the write gets `Busy`, because room may still be found.
 //!
+//! Keys that can be evicted need no room in advance, but their shard borrows first ([`evicting`]).
+//!
 //! Writes are counted against a *credit*, which is a small part of the room under the limits. Only
 //! a write that exhausts the credit is inspected, so the usual write costs one subtraction.
 
 mod dropping;
+mod evicting;
 mod explain;
 mod limits;
 mod requests;
@@ -38,6 +41,7 @@ use crate::shard::step::Step;
 use crate::time::Time;
 use alloc::vec::Vec;
 use dropping::Dropping;
+use evicting::Evicting;
 use explain::Explanations;
 use limits::{Allowed, Limit};
 use requests::Requests;
@@ -71,6 +75,7 @@ pub struct Admission {
     allowed: Vec<Allowed>,
     tenants: Tenants,
     dropping: Dropping,
+    evicting: Evicting,
     explanations: Explanations,
     /// The limits that the inspected write adds to, each with the amount. Empty between writes.
     claims: Vec<(Limit, u64)>,
@@ -101,6 +106,7 @@ impl Admission {
             allowed: Vec::new(),
             tenants: Tenants::default(),
             dropping: Dropping::default(),
+            evicting: Evicting::default(),
             explanations: Explanations::default(),
             claims: Vec::new(),
         }

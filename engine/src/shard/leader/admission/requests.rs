@@ -22,7 +22,7 @@ use wire::auth::{Policy, PrincipalId};
 use wire::peer::BudgetReport;
 
 /// The longest time for which writes wait for room.
-const WAIT_MAX: Duration = Duration::from_millis(250);
+pub(super) const WAIT_MAX: Duration = Duration::from_millis(250);
 /// The interval at which an open request is repeated. It may have been lost, or overtaken by an
 /// older report.
 const REPEAT_EVERY: Duration = Duration::from_millis(50);
@@ -133,6 +133,11 @@ impl Requests {
     /// True if the open request has had no answer for as long as writes wait.
     pub fn is_overdue(&self, now: Time) -> bool {
         self.open.as_ref().is_some_and(|it| now >= it.holds_until)
+    }
+
+    /// True if the last report may have been lost.
+    pub fn is_repeat_due(&self, now: Time) -> bool {
+        now >= self.reported_at + REPEAT_EVERY
     }
 
     pub fn is_denied(&self, now: Time, limit: Limit) -> bool {
@@ -343,6 +348,7 @@ impl Admission {
         for allowed in &mut self.allowed {
             allowed.ceiling = statement.ceilings.get(&allowed.account).copied();
         }
+        self.evicting.on_statement(statement.spent);
         self.requests.is_report_due |= statement.wants_report;
 
         if self.requests.open.is_some() && statement.denied == self.requests.number {

@@ -4,12 +4,14 @@
 //! Only one eviction entry is in flight at a time. If writes fill the cache faster than eviction
 //! frees it, the leader delays them in its [stage](crate::shard::leader::base::stage), in their
 //! order of arrival. So writes cannot outrun the eviction policy. Memory use exceeds a budget by at
-//! most 1/16 of it, plus the writes that were already proposed.
+//! most 1/16 of it, plus the writes that were already proposed. A pool for which the shard can
+//! [borrow](Admission::borrow_for_keys) waits for the loan in the same way, and loses no key.
 
 use super::near::Directory;
 use crate::entry::kind;
 use crate::ids::Index;
 use crate::machine::EvictionRound;
+use crate::shard::leader::admission::Admission;
 use crate::shard::leader::base::Context;
 use crate::shard::leader::base::stage::{Awaited, Proposal};
 use crate::shard::replica::Replica;
@@ -125,8 +127,9 @@ impl Evictions {
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         directory: &mut Directory,
+        admission: &mut Admission,
     ) -> bool {
-        self.is_active() && self.make_room(cx, step, directory)
+        self.is_active() && self.make_room(cx, step, directory, admission)
     }
 
     #[cold]
@@ -135,11 +138,12 @@ impl Evictions {
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         directory: &mut Directory,
+        admission: &mut Admission,
     ) -> bool {
         assert!(self.proposed <= cx.replica.raft.last_index(), "a leader's log is never cut");
 
         if self.next_round(cx.replica).is_some_and(|at| at <= step.now) {
-            let evicts_more = self.evict(cx, step, directory);
+            let evicts_more = self.evict(cx, step, directory, admission);
             let adopts_more = self.adopt(cx, step);
             self.round_at =
                 if evicts_more || adopts_more { step.now } else { step.now + ROUND_RETRY };
@@ -158,12 +162,15 @@ impl Evictions {
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         directory: &mut Directory,
+        admission: &mut Admission,
     ) -> bool {
         assert!(self.proposed <= cx.replica.applied, "one round is under way at a time");
 
         let awaits_readers = step.now < self.readers_due;
+        let borrowing = admission.borrow_for_keys(cx, step, self.has_waiters);
         let mut choice = EvictionRound {
             awaits_readers,
+            borrowing,
             victims: self.begin_payload(cx.replica, step),
             ..EvictionRound::default()
         };
