@@ -145,8 +145,9 @@ pub mod kind {
     /// Makes a subscription that drops its oldest messages drop some, because a limit lacks room.
     /// The payload is described in `machine/queues/topics/subscriptions/dropping.rs`.
     pub const GIVE_WAY: Kind = Kind(0x8022);
-    /// Encloses the write of a tenant that has used its share of the cache. Between two of these,
-    /// no write may claim more of the cache. Payload: 1 before the write, and 0 after it.
+    /// Encloses the write of a tenant that has used its share. Between two of these, no write may
+    /// claim more of the cache, and a receive gets one message at most. Payload: 1 before the
+    /// write, and 0 after it.
     pub const AT_SHARE: Kind = Kind(0x8023);
 }
 

@@ -171,6 +171,8 @@ rules! {
     /// A partition whose failed dead letters take much of its memory delivers no new message beyond
     /// its share.
     bounded_dead_letters: BOUNDED_DEAD_LETTERS = 24,
+    /// A receive gets one message at most if the leader has marked it as beyond its tenant's share.
+    single_redeliveries: SINGLE_REDELIVERIES = 24,
     /// An atomic group of cache operations may use the room of the keys that it deletes.
     net_growth: NET_GROWTH = 24,
     /// A new backfill has its copies filtered in windows, and not only after the last one.

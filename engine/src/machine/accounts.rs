@@ -2,7 +2,7 @@
 //! use, the allowances that grants set, and what a write would add.
 
 use super::tenancy::QueueCount;
-use super::{BackfillDemand, Droppable, Machine, Unit};
+use super::{BackfillDemand, DeliveryGrowth, Droppable, Machine, Unit};
 use crate::budget::accounts::{Account, Balance, Details, Limits, Spent, UNLIMITED};
 use crate::budget::{PerResource, cache_covering};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -135,10 +135,10 @@ impl Machine {
         growing_keys(command).any(|key| self.cache.may_claim(key))
     }
 
-    /// True if a consumer's request would add to a queue whose messages in flight and dead letters
-    /// take much of its memory.
-    pub fn grows_by_delivery(&self, command: &Command<'_>) -> bool {
-        matches!(&command.op, Op::Queue(op) if self.queues.grows_by_delivery(op))
+    /// The memory that a consumer's request may take, if any.
+    pub fn delivery_growth(&self, command: &Command<'_>) -> Option<DeliveryGrowth> {
+        let Op::Queue(op) = &command.op else { return None };
+        self.queues.delivery_growth(op)
     }
 
     /// The bytes of the cache's limit that a namespace's new budget would take, or 0.

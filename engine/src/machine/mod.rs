@@ -94,7 +94,7 @@ pub use collections::table::PREFETCH_MAX;
 pub(crate) use collections::table::Probe;
 pub use queues::bodies::lost::{LossCursor, LostMessages, PageLoss};
 pub use queues::bodies::{Bodies, BodyAt, BodyPage, PageEvent, PageUse};
-pub use queues::capacity::{MESSAGE_ROW_BYTES, QueueRoom};
+pub use queues::capacity::{DeliveryGrowth, MESSAGE_ROW_BYTES, QueueRoom};
 pub use queues::delivery::receipts::Receipts;
 pub use queues::schedules::ScheduleTick;
 pub use queues::show::MessageView;

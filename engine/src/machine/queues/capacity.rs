@@ -94,6 +94,15 @@ pub(in crate::machine) struct Pushed {
     pub(in crate::machine) copies: usize,
 }
 
+/// The memory that one request of a consumer may take.
+#[derive(Clone, Copy, Debug)]
+pub struct DeliveryGrowth {
+    /// An upper bound on the new rows, in bytes.
+    pub bytes: u64,
+    /// True if even the first message needs a new row.
+    pub needs_row: bool,
+}
+
 /// The reason why messages are refused.
 #[derive(Clone, Copy)]
 pub(super) struct Refusal {
@@ -303,20 +312,20 @@ impl Queues {
             || self.sum_sub_queues(Some(queue), |side| side.memory) / DELIVERY_SHARE_OF_FREE < free
     }
 
-    /// True if a consumer's request would add a row to a queue that deliveries have enlarged much.
-    /// Dead letters can always be received.
-    pub(in crate::machine) fn grows_by_delivery(&self, op: &QueueOp<'_>) -> bool {
-        let found = match op {
-            QueueOp::Pop(pop) => self.queues.find(pop.name),
-            QueueOp::Receive(it) if it.side == SubQueue::Live => self.queues.find(it.name),
-            _ => None,
+    /// The rows that a consumer's request may add, or `None` if it adds none. Dead letters have
+    /// theirs already.
+    pub(in crate::machine) fn delivery_growth(&self, op: &QueueOp<'_>) -> Option<DeliveryGrowth> {
+        let (name, most) = match op {
+            QueueOp::Pop(pop) => (pop.name, 1),
+            QueueOp::Receive(it) if it.side == SubQueue::Live => (it.name, u64::from(it.most)),
+            _ => return None,
         };
-        let Some(queue) = found else { return false };
+        let queue = self.queues.find(name)?;
 
-        let row = &self.queues[queue];
-        let delivered = row.counts.in_flight + row.retries + self.failed_dead_letters(row);
-        self.is_large_part(queue, delivered)
-            && self.next(queue).is_some_and(|it| it.message_row.is_none())
+        let needs_row = self.next(queue)?.message_row.is_none();
+        let messages = most.min(self.queues[queue].counts.ready);
+        let rows = messages.saturating_sub((!needs_row).into());
+        (rows > 0).then_some(DeliveryGrowth { bytes: rows * MESSAGE_ROW_BYTES as u64, needs_row })
     }
 
     /// True if the rows of this many delivered messages are a large part of a queue's memory.

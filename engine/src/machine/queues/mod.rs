@@ -434,7 +434,13 @@ impl Queues {
                     registry.forget_ended_deliveries(call.session, |it| self.is_in_flight(it));
                 }
 
-                let request = WaitRequest::Receive(ReceiveOptions::of(receive));
+                // The leader has checked only that the first message needs no more memory.
+                let mut options = ReceiveOptions::of(receive);
+                if self.shortage.has(Shortage::SHARE) && registry.rules().single_redeliveries {
+                    options.most = options.most.min(1);
+                }
+
+                let request = WaitRequest::Receive(options);
                 let wait_ms = receive.wait_ms;
                 return self.receive(registry, call, receive.name, wait_ms, request, context);
             }

@@ -290,17 +290,7 @@ fn a_tenants_dead_letters_stop_at_its_share() {
         assert_eq!(site.ask(A, QueueSend { call: CALL, version: 0, name, drafts }).code, None);
     }
 
-    let receive = QueueReceive {
-        call: CALL,
-        wait_ms: 0,
-        visibility_ms: 60_000,
-        most: 20,
-        side: SubQueue::Live,
-        fill: wire::queues::Fill::Spread,
-        ahead: 0,
-        overflow: 0,
-        name,
-    };
+    let receive = receive(name, 20);
     let last = loop {
         let answer = site.ask(A, receive);
         if answer.code.is_some() {
@@ -322,6 +312,96 @@ fn a_tenants_dead_letters_stop_at_its_share() {
     assert!((79..=83).contains(&percent), "three quarters and a sixteenth of that: {percent}");
     assert_eq!(site.sends(B, b"b", 10), 10);
     assert_eq!(site.ask(A, QueueReceive { side: SubQueue::Dead, ..receive }).code, None);
+}
+
+const SMALL_QUEUES_CAPACITY: u64 = 400_000;
+
+impl Site {
+    /// Has tenant `a` fill its share of the queues' memory with queues of 20 messages. Returns
+    /// their names.
+    fn fill_small_queues(&mut self) -> Vec<Vec<u8>> {
+        self.shrink(QueueMemory, SMALL_QUEUES_CAPACITY);
+        let drafts = &bytes_of(&Draft::of(b"m")).repeat(20);
+        let names = (0..).map(|nth| name(A, nth));
+        let filled = names.take_while(|name| {
+            self.ask(A, QueueSend { call: CALL, version: 0, name, drafts }).code.is_none()
+        });
+        filled.collect()
+    }
+
+    /// Has tenant `a` receive up to `most` messages, and returns their receipts.
+    fn receipts(&mut self, name: &[u8], most: u16) -> Vec<Receipt> {
+        let answer = self.ask(A, receive(name, most));
+        if answer.code.is_some() {
+            return Vec::new();
+        }
+
+        let rows = QueueRows::decode(&answer.body).unwrap().rows;
+        let labels = Envelope::each(rows).map(|it| it.unwrap().label);
+        labels.map(|it| Receipt { id: it.id, number: it.delivery }).collect()
+    }
+
+    fn settle(&mut self, name: &[u8], how: Settlement, receipts: &[Receipt]) {
+        let receipts = &Vec::from_iter(receipts.iter().flat_map(|it| bytes_of(it)));
+        self.ask(A, QueueSettle { call: CALL, time_ms: 0, how, name, receipts });
+    }
+}
+
+fn receive(name: &[u8], most: u16) -> QueueReceive<'_> {
+    QueueReceive {
+        call: CALL,
+        wait_ms: 0,
+        visibility_ms: 60_000,
+        most,
+        side: SubQueue::Live,
+        fill: wire::queues::Fill::Spread,
+        ahead: 0,
+        overflow: 0,
+        name,
+    }
+}
+
+#[test]
+fn a_tenants_deliveries_from_many_small_queues_stop_near_its_share() {
+    for is_pipelined in [false, true] {
+        let mut site = site();
+        for name in site.fill_small_queues() {
+            site.send(A, receive(&name, 20));
+            if !is_pipelined {
+                site.node.answers();
+            }
+        }
+        site.node.answers();
+
+        let percent = site.used(QueueMemory) * 100 / SMALL_QUEUES_CAPACITY;
+        assert!((79..=84).contains(&percent), "pipelined: {is_pipelined}, {percent} %");
+        assert_eq!(site.sends(B, b"b", 10), 10);
+    }
+}
+
+#[test]
+fn a_redelivery_beyond_the_share_brings_no_new_message_with_it() {
+    let mut site = site();
+    let names = site.fill_small_queues();
+    let first = site.receipts(&names[0], 1);
+    names[1..].iter().for_each(|name| _ = site.receipts(name, 20));
+    assert_eq!(site.receipts(&names[0], 20), []);
+
+    site.settle(&names[0], Settlement::Nack, &first);
+    let again = site.receipts(&names[0], 20);
+
+    assert_eq!(again, [Receipt { number: 2, ..first[0] }]);
+}
+
+#[test]
+fn a_tenant_at_its_share_that_acknowledges_drains_its_queues() {
+    let mut site = site();
+    for name in site.fill_small_queues() {
+        let receipts = site.receipts(&name, 20);
+        assert_eq!(receipts.len(), 20);
+        site.settle(&name, Settlement::Ack, &receipts);
+    }
+    assert_eq!(site.used(QueueMemory), 0);
 }
 
 #[test]

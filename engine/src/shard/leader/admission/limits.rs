@@ -4,7 +4,7 @@ use super::Admission;
 use super::unapplied::Unapplied;
 use crate::budget::accounts::{Account, Balance};
 use crate::budget::{CACHE, PerResource, QUEUE_DISK, QUEUE_MEMORY, cache_covering};
-use crate::machine::{Machine, SharedTable, awaits_backfill};
+use crate::machine::{DeliveryGrowth, Machine, SharedTable, awaits_backfill};
 use crate::shard::clients::access::ShareLimit;
 use crate::shard::leader::base::stage::Proposal;
 use crate::shard::replica::Replica;
@@ -78,6 +78,7 @@ impl Admission {
         let machine = replica.state.machine();
         let bytes = proposal.body.len() as u64;
         self.follow_allowances(machine);
+        self.delivers_one = false;
 
         let pinned = if machine.may_claim(command) { PINNED_PER_BYTE * bytes } else { 0 };
         let pushed = if pushes(command) { bytes } else { 0 };
@@ -111,10 +112,8 @@ impl Admission {
             if machine.rules().totals {
                 self.claim(Limit::Share(principal, CACHE), cache_covering(pinned) + reserved);
             }
-            if machine.grows_by_delivery(command)
-                && !self.tenants.may_deliver(replica, step, principal)
-            {
-                self.claim(Limit::Share(principal, QUEUE_MEMORY), 1);
+            if let Some(growth) = machine.delivery_growth(command) {
+                self.claim_delivery(replica, step, principal, growth);
             }
             machine.growth(principal, command, &mut |table, amount| match table {
                 SharedTable::QueueMemory => {
@@ -123,6 +122,24 @@ impl Admission {
                 SharedTable::QueueDisk => self.claim(Limit::Share(principal, QUEUE_DISK), amount),
                 _ => {}
             });
+        }
+    }
+
+    /// Counts a tenant's delivery. Far beyond its share, the tenant gets only messages that were
+    /// delivered before, so that it can still acknowledge them.
+    fn claim_delivery(
+        &mut self,
+        replica: &Replica,
+        step: &Step<'_>,
+        principal: PrincipalId,
+        growth: DeliveryGrowth,
+    ) {
+        if self.tenants.may_deliver(replica, step, principal) {
+            self.tenants.charge(replica, principal, QUEUE_MEMORY, growth.bytes);
+        } else if growth.needs_row {
+            self.claim(Limit::Share(principal, QUEUE_MEMORY), 1);
+        } else {
+            self.delivers_one = replica.rules().single_redeliveries;
         }
     }
 

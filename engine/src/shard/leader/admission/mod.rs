@@ -79,6 +79,8 @@ pub struct Admission {
     explanations: Explanations,
     /// The limits that the inspected write adds to, each with the amount. Empty between writes.
     claims: Vec<(Limit, u64)>,
+    /// True if the inspected write is a receive that may get only its first message.
+    delivers_one: bool,
 }
 
 /// The decision on a write.
@@ -86,8 +88,8 @@ pub struct Admission {
 pub enum Verdict {
     /// The write goes on.
     Admitted,
-    /// The write goes on, but may claim no more of the cache, because its tenant has used its
-    /// share.
+    /// The write goes on, but may claim no more of the cache and receive only one message, because
+    /// its tenant has used its share.
     AtShare,
     /// The write was held back or refused.
     Intercepted,
@@ -109,19 +111,14 @@ impl Admission {
             evicting: Evicting::default(),
             explanations: Explanations::default(),
             claims: Vec::new(),
+            delivers_one: false,
         }
     }
 
     /// Counts a tenant's write, so that [`Admission::admit`] inspects it if its share may be near.
     #[inline]
     pub fn charge_tenant(&mut self, proposal: &Proposal<'_>, command: &Command<'_>) {
-        self.tenant_credit -= proposal.body.len() as i64;
-
-        // Each delivery takes memory that the request's size does not show.
-        if let Op::Queue(QueueOp::Receive(receive)) = &command.op {
-            self.tenant_credit -=
-                i64::from(receive.most) * MESSAGE_ROW_BYTES / GROWTH_PER_BYTE as i64;
-        }
+        self.tenant_credit -= weight(proposal, command);
         if self.tenant_credit < 0 {
             self.credit = 0;
         }
@@ -250,7 +247,7 @@ impl Admission {
             self.explanations.note_lacking(proposal.call);
             self.charge_claims(cx.replica);
         }
-        verdict
+        if verdict == Verdict::Admitted && self.delivers_one { Verdict::AtShare } else { verdict }
     }
 
     /// Refuses a write as `Busy` if the state machine's answer would be premature, or if only the
@@ -309,7 +306,7 @@ impl Admission {
 
         // A new policy can change the demand, so the write after it reviews that again.
         let changes_policy = changes_limits(command);
-        self.until_review -= request_bytes as i64;
+        self.until_review -= weight(proposal, command);
         if self.until_review >= 0 && !changes_policy {
             return;
         }
@@ -326,6 +323,16 @@ impl Admission {
             self.credit = core::mem::take(&mut self.until_review);
         }
     }
+}
+
+/// The credit that a write uses. Each delivery takes memory that the request's size does not show.
+#[inline]
+fn weight(proposal: &Proposal<'_>, command: &Command<'_>) -> i64 {
+    let deliveries = match &command.op {
+        Op::Queue(QueueOp::Receive(receive)) => i64::from(receive.most),
+        _ => 0,
+    };
+    proposal.body.len() as i64 + deliveries * MESSAGE_ROW_BYTES / GROWTH_PER_BYTE as i64
 }
 
 /// True if a command may claim far more than its request's size, or change what others may claim.

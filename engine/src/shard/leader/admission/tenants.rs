@@ -59,8 +59,9 @@ struct Tenant {
     /// The tenant's use in the other shards, if the last statement lists it.
     elsewhere: Option<TenantUse>,
     active_until: Time,
-    /// The tenant's queue memory in this shard when a delivery first found its share used.
-    memory_at_share: Option<u64>,
+    /// The queue memory in this shard up to which the tenant gets new messages. It is set when a
+    /// delivery first finds the share used.
+    delivery_limit: Option<u64>,
 }
 
 impl Tenant {
@@ -125,6 +126,20 @@ impl Tenant {
         // The estimate may include the growth of other tenants.
         self.count(machine, now);
         amount > self.room(machine, resource, fill, 0)
+    }
+
+    /// The limit on the deliveries of a tenant that has just reached its share. They may add
+    /// `1 / DELIVERED_PART` of its use here, or of its average use of the `shards` if that is more.
+    /// In all shards, that is at most twice this part.
+    fn new_delivery_limit(&self, machine: &Machine, fill: ClusterFill, shards: u64) -> u64 {
+        let here = self.use_here(machine, QUEUE_MEMORY);
+        let own = here + self.elsewhere.map_or(0, |it| it.bytes[QUEUE_MEMORY]);
+        let allowance = here.max(own / shards) / DELIVERED_PART;
+
+        // Each new leader sets the limit again. That must not add up beyond the largest share.
+        let largest_share = Fill { used: 0, ..fill.whole }.room(0);
+        let own_max = largest_share.saturating_add(largest_share / DELIVERED_PART * 2);
+        here + allowance.min(own_max.saturating_sub(own))
     }
 
     fn is_counted_by_all(&self, now: Time) -> bool {
@@ -227,28 +242,35 @@ impl Tenants {
 
         let lacks_room = tenant.lacks(machine, step.now, resource, fill, amount);
         if resource == QUEUE_MEMORY && !lacks_room {
-            tenant.memory_at_share = None;
+            tenant.delivery_limit = None;
         }
         lacks_room
     }
 
     /// True unless a tenant has used its share of the queues' memory, and its deliveries have since
-    /// added [`1 / DELIVERED_PART`](DELIVERED_PART). So its consumers can drain its queues, but
-    /// cannot fill the memory with dead letters.
+    /// added their [allowance](Tenant::new_delivery_limit). So its consumers can drain its queues,
+    /// but cannot fill the memory with messages in flight or dead letters.
     pub fn may_deliver(
         &mut self,
         replica: &Replica,
         step: &Step<'_>,
         principal: PrincipalId,
     ) -> bool {
-        let is_at_share = self.lacks(replica, step, principal, QUEUE_MEMORY, 1);
-        let Some(tenant) = self.tenants.get_mut(&principal).filter(|_| is_at_share) else {
+        let machine = replica.state.machine();
+        let unapplied = self.unapplied(replica, principal, QUEUE_MEMORY);
+        let is_at_share = self.lacks(replica, step, principal, QUEUE_MEMORY, unapplied + 1);
+        if !is_at_share {
             return true;
-        };
+        }
 
-        let used = tenant.use_here(replica.state.machine(), QUEUE_MEMORY);
-        let at_share = *tenant.memory_at_share.get_or_insert(used);
-        used <= at_share + at_share / DELIVERED_PART
+        let fill = self.fill(machine, step, QUEUE_MEMORY).expect("the queues have a fill");
+        let tenant = self.tenants.get_mut(&principal).expect("only a known tenant lacks room");
+        let shards = step.shared.layout.count().into();
+        let limit =
+            tenant.delivery_limit.unwrap_or_else(|| tenant.new_delivery_limit(machine, fill, shards));
+        tenant.delivery_limit = Some(limit);
+
+        tenant.use_here(machine, QUEUE_MEMORY) + unapplied <= limit
     }
 
     pub fn unapplied(&mut self, replica: &Replica, principal: PrincipalId, resource: usize) -> u64 {

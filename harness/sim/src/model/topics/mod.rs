@@ -451,6 +451,8 @@ impl TopicModel {
                 overflow,
                 ..
             } = it;
+            let is_at_share = self.shadow.shortage().has(engine::budget::node::Shortage::SHARE);
+            let most = if is_at_share { most.min(1) } else { most };
             #[rustfmt::skip]
             let ask = QueueReceive { call, wait_ms, visibility_ms, most, side: sub_queue, fill, ahead, overflow, name: b"" };
             let receive = ((call.session, call.sequence), ask);
