@@ -24,6 +24,8 @@ pub struct ShownTenant<'a> {
     pub name: &'a str,
     /// The tenant's permissions, which determine the names that count for it.
     pub rights: &'a Rights,
+    /// True if the tenant is the caller, and may see no other.
+    pub sees_only_itself: bool,
 }
 
 impl Roster {
@@ -43,7 +45,7 @@ impl Roster {
         let visible = self.0.iter().filter(|(principal, ..)| sees_all || *principal == caller);
         let shown = visible.map(|(principal, name, rights)| {
             let name = if sees_names || *principal == caller { name.as_str() } else { "" };
-            ShownTenant { principal: *principal, name, rights }
+            ShownTenant { principal: *principal, name, rights, sees_only_itself: !sees_all }
         });
         shown.collect()
     }

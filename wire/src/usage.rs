@@ -31,6 +31,9 @@ pub mod scope {
     /// The shard's part of a resource of which each tenant has a share. The sums of `used` and
     /// `limit` over all shards are the arguments of [`share_room`](super::share_room).
     pub const SHARED: u8 = 8;
+    /// Like [`TENANT`], for a caller that may see no other tenant. Its share also limits the
+    /// namespaces that it sees.
+    pub const CALLER: u8 = 9;
 }
 
 /// `1 / RESERVE_PART` of a shared capacity is reserved for administrators.

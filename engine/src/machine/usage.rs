@@ -137,11 +137,14 @@ impl Machine {
             }
 
             uses.sort_by_key(|(_, bytes)| Reverse(bytes[at]));
-            let largest = uses.iter().take(USAGE_TENANTS_MAX).filter(|(_, bytes)| bytes[at] > 0);
-            for (tenant, bytes) in largest {
-                let id = tenant.principal.0.into();
-                let row = UsageRow::new(scope::TENANT, tenant.name.as_bytes(), resource, id);
-                UsageRow { counted: shown(bytes[at]), ..row }.write(out);
+            for (tenant, bytes) in uses.iter().take(USAGE_TENANTS_MAX) {
+                // A caller learns its own share even while it uses none of it.
+                let scope = if tenant.sees_only_itself { scope::CALLER } else { scope::TENANT };
+                if bytes[at] > 0 || (is_first_page && tenant.sees_only_itself) {
+                    let id = tenant.principal.0.into();
+                    let row = UsageRow::new(scope, tenant.name.as_bytes(), resource, id);
+                    UsageRow { counted: shown(bytes[at]), ..row }.write(out);
+                }
             }
         }
     }

@@ -223,7 +223,8 @@ fn a_share_warns_at_80_percent_and_only_administrators_see_the_tenants_name() {
     assert!(String::from_utf8_lossy(&metrics).contains(ratio));
 
     let (status, foreign) = tool_as(&secure, &other, "usage");
-    assert!(status == Some(0) && !foreign.contains("tenant"), "{foreign}");
+    assert!(status == Some(0) && !foreign.contains("shop"), "{foreign}");
+    assert!(!foreign.contains("a tenant that you may not see"), "{foreign}");
 }
 
 #[test]

@@ -342,7 +342,8 @@ row::rows! {
         /// 0 = the shard, 1 = a namespace, 2 = a topic or plain queue, 3 = a namespace whose name
         /// the caller may not see, 4 = any namespace that never evicts, has no budget, and has no
         /// row in this shard, 5 = a namespace's total, 6 = an automatic size, 7 = a tenant, whose
-        /// id is in `used` and whose use is in `counted`, 8 = the room that the tenants share.
+        /// id is in `used` and whose use is in `counted`, 8 = the room that the tenants share,
+        /// 9 = like 7, for a caller that may see no other tenant.
         scope: u8,
         /// The number of a `usage::Resource`. 0 = cache memory, 1 = its unevictable part, 2 = queue
         /// memory, 3 = queue disk space, 4 = messages. Higher numbers are the shard's tables.

@@ -26,6 +26,8 @@ pub(super) struct Sums {
     tenants: BTreeMap<(u64, Resource), Entry>,
     /// The room of which each tenant has a share.
     shared: BTreeMap<Resource, SharedRoom>,
+    /// True if the only tenant is the caller.
+    is_callers_view: bool,
 }
 
 /// The use of a resource by all principals, and its capacity.
@@ -53,6 +55,10 @@ impl Sums {
             match row.scope {
                 scope::TOTAL => self.add_total(row, resource),
                 scope::TENANT => self.add_tenant(row, resource),
+                scope::CALLER => {
+                    self.is_callers_view = true;
+                    self.add_tenant(row, resource);
+                }
                 scope::SHARED => self.add_shared(row, resource),
                 scope::AUTOMATIC => {
                     self.entry(Scope::Cluster, &[], resource).origin = Origin::Automatic
@@ -156,6 +162,10 @@ impl Sums {
             entry.total = entry.total.filter(|total| total.max < UNLIMITED);
         }
 
+        if self.is_callers_view {
+            limit_namespaces_to_share(&mut entries);
+        }
+
         let tenants = select_tenants(&entries);
         entries.retain(|it| it.scope != Scope::Tenant || tenants.contains(&it.name));
 
@@ -204,6 +214,23 @@ impl Entry {
             Scope::Cluster | Scope::Tenant | Scope::Hidden => None,
             Scope::Namespace => Some(&self.name),
             Scope::Topic => Some(name::namespace(&self.name)),
+        }
+    }
+}
+
+/// Lowers the room of each namespace that never evicts and has no reservation to what is left of
+/// the caller's share.
+fn limit_namespaces_to_share(entries: &mut [Entry]) {
+    let is_unevictable = |it: &Entry| it.resource == Resource::UnevictableMemory;
+    let caller = entries.iter().find(|it| it.scope == Scope::Tenant && is_unevictable(it));
+    let Some(share) = caller.and_then(|it| it.total) else { return };
+
+    for entry in entries.iter_mut().filter(|it| is_unevictable(it)) {
+        if let Some(total) = &mut entry.total
+            && (entry.scope, entry.origin) == (Scope::Namespace, Origin::Shared)
+        {
+            total.max = total.max.min(total.used + share.max - share.used);
+            total.full_at = total.full_at.min(total.max);
         }
     }
 }
@@ -326,6 +353,22 @@ mod tests {
 
         let total = Limit { used: 90, max: 145, full_at: 145, shard: None };
         assert_eq!(usage.entries[0].total, Some(total));
+    }
+
+    #[test]
+    fn a_tenant_sees_no_room_in_its_namespace_that_its_share_lacks() {
+        let row = |scope, name, used| UsageRow::new(scope, name, Resource::UnevictableMemory, used);
+        let limits = [scope::TENANT, scope::CALLER].map(|scope| {
+            let usage = sum(&[&[
+                row(scope::SHARED, b"", 6_300).lent(6_400),
+                row(scope, b"dave", 5),
+                row(scope::NAMESPACE, b"redis3", 0).lent(87),
+            ]]);
+            Vec::from_iter(usage.entries.iter().map(|it| (it.scope, it.total.unwrap().max)))
+        });
+
+        assert_eq!(limits[0], [(Scope::Tenant, 0), (Scope::Namespace, 87)]);
+        assert_eq!(limits[1], [(Scope::Tenant, 0), (Scope::Namespace, 0)]);
     }
 
     #[test]

@@ -315,12 +315,18 @@ impl Responder<'_> {
     }
 
     fn refuse_at_share(&mut self, to: Caller, table: &str, remedy: &str, retry_ms: u32) {
-        self.conns.access.counts.quota_refusals.shares += 1;
-        self.conns.count_refusals(Reason::Share, 1);
         let text = format!(
             "this principal has used its share of the {table}: three quarters of what the others leave. {remedy}"
         );
-        self.error_with(to, Code::Busy, Hint::retry(retry_ms), &text);
+        self.lacks_share(to, &text, retry_ms);
+    }
+
+    /// Refuses a request for which its principal's share has no room. `text` says why.
+    #[cold]
+    pub fn lacks_share(&mut self, to: Caller, text: &str, retry_ms: u32) {
+        self.conns.access.counts.quota_refusals.shares += 1;
+        self.conns.count_refusals(Reason::Share, 1);
+        self.error_with(to, Code::Busy, Hint::retry(retry_ms), text);
     }
 
     /// Asks the caller to retry a write for which a node has no room now.

@@ -99,6 +99,12 @@ pub(crate) struct Worker {
     rng: Random,
 }
 
+/// True if an error's text says that the caller's share has no room.
+fn is_for_share(text: &[u8]) -> bool {
+    text.starts_with(b"this principal has used its share")
+        || text.starts_with(b"other principals have filled")
+}
+
 impl Worker {
     pub fn new(id: u8, service: Service, namespace: &'static str, seed: u64) -> Worker {
         let prefix = format!("{namespace}/{{{seed:x}}}");
@@ -150,8 +156,7 @@ impl Worker {
 
         let error = Error::decode(body).ok().filter(|_| header.kind == Error::KIND);
         let code = error.and_then(|it| Code::from_number(it.code));
-        let is_at_share = self.heeds_share
-            && error.is_some_and(|it| it.text.starts_with(b"this principal has used its share"));
+        let is_at_share = self.heeds_share && error.is_some_and(|it| is_for_share(it.text));
         let is_retried = matches!(
             code,
             Some(

@@ -405,6 +405,36 @@ fn a_tenant_at_its_share_that_acknowledges_drains_its_queues() {
 }
 
 #[test]
+fn a_tenant_that_others_leave_no_queue_memory_is_not_told_that_it_has_used_its_share() {
+    let mut site = site();
+    site.grow(QueueMemory, B, 0);
+    (0..100).for_each(|nth| site.grow(QueueMemory, ADMIN, nth));
+    site.node.answers();
+    site.shrink(QueueMemory, site.used(QueueMemory) / 2);
+
+    site.grow(QueueMemory, B, 0);
+    let text = site.only_answer().text().to_string();
+
+    assert!(text.starts_with("other principals have filled the queue memory"), "{text}");
+    assert!(text.contains("this principal 48 bytes") && text.contains("--queue-memory"), "{text}");
+}
+
+#[test]
+fn a_tenant_without_keys_is_told_that_others_have_filled_the_cache() {
+    let mut site = site();
+    let default = wire::cache::namespaces::Policy::DEFAULT;
+    site.ask(ADMIN, default.request_with(OnFull::Refuse, CALL, b"b")).token();
+    let nearly_all = wire::cache::namespaces::Policy { bytes_max: (56 << 20) - 500_000, ..default };
+    site.ask(ADMIN, nearly_all.request_with(OnFull::Refuse, CALL, b"x")).token();
+
+    let refusal = site.ask(B, put(b"b/key"));
+
+    let text = refusal.text();
+    assert_eq!(refusal.code, Some(Code::StateFull));
+    assert!(text.starts_with("other principals have filled the cache"), "{text}");
+}
+
+#[test]
 fn a_tenant_cannot_pass_its_share_by_forbidding_the_eviction_of_keys_that_it_has() {
     let mut site = site();
     let value = vec![0; 500_000];

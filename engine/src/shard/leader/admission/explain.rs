@@ -22,7 +22,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use wire::Code;
-use wire::auth::{Need, Rights, Scope, Verb, Verbs};
+use wire::auth::{Need, PrincipalId, Rights, Scope, Verb, Verbs};
 use wire::cache::redis;
 use wire::cluster::Measure;
 use wire::command::{CacheOp, Command, Op};
@@ -141,11 +141,8 @@ impl Admission {
                 return self.explain_total(step, at);
             }
             (Code::StateFull | Code::BudgetUnfit, Some(Limit::Share(principal, CACHE))) => {
-                let own = scale(self.tenants.use_of(machine, principal, CACHE)?, 7, 8);
-                return Some(format!(
-                    "this principal has used its share of the cache, which is three quarters of what the others leave: its budgets and the keys that never evict take {}. Delete keys, lower a budget, allow eviction, or have cache-total raised",
-                    size(own)
-                ));
+                let of_others = self.explain_filled_by_others(machine, step, principal, CACHE);
+                return of_others.or_else(|| self.explain_share_of_cache(machine, principal));
             }
             (Code::StateFull, Some(Limit::Shard(CACHE)))
             | (Code::BudgetUnfit, Some(Limit::Reservation)) => CACHE,
@@ -160,6 +157,48 @@ impl Admission {
         let rights = &step.shared.conns.tenant_of(caller.conn).rights;
         let user = self.explanations.largest_user(machine, step.now, resource, fill, rights);
         Some(explain_full(resource, code, fill.whole, &user))
+    }
+
+    fn explain_share_of_cache(&self, machine: &Machine, principal: PrincipalId) -> Option<String> {
+        let own = scale(self.tenants.use_of(machine, principal, CACHE)?, 7, 8);
+        Some(format!(
+            "this principal has used its share of the cache, which is three quarters of what the others leave: its budgets and the keys that never evict take {}. Delete keys, lower a budget, allow eviction, or have cache-total raised",
+            size(own)
+        ))
+    }
+
+    /// Words the refusal of a tenant whose share lacks room because of what the others use. Returns
+    /// `None` if its own use is the cause.
+    pub(super) fn explain_filled_by_others(
+        &self,
+        machine: &Machine,
+        step: &Step<'_>,
+        principal: PrincipalId,
+        resource: usize,
+    ) -> Option<String> {
+        let Fill { used, capacity } = self.tenants.fill(machine, step, resource)?.whole;
+        let own = self.tenants.use_of(machine, principal, resource)?.min(used);
+        let others = used - own;
+
+        let is_full_for_all = Fill { used, capacity }.room(0) == 0;
+        let share = Fill { used: others, capacity }.room(0);
+        if own >= others || (own > share / 2 && !is_full_for_all) {
+            return None;
+        }
+
+        // A claim on the cache is counted as the size of the cache that covers it.
+        let shown = |bytes| size(if resource == CACHE { scale(bytes, 7, 8) } else { bytes });
+        let (what, setting) = match resource {
+            CACHE => ("cache's room for budgets and keys that never evict", "cache-total"),
+            QUEUE_MEMORY => ("queue memory", "--queue-memory"),
+            _ => ("queue disk space", "--queue-disk"),
+        };
+        Some(format!(
+            "other principals have filled the {what}: they use {} of {}, and this principal {}. The last 1/64 is for administrators. Have room freed, or {setting} raised",
+            shown(others),
+            shown(capacity),
+            shown(own)
+        ))
     }
 
     fn explain_total(&self, step: &Step<'_>, at: usize) -> Option<String> {

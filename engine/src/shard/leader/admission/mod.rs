@@ -275,9 +275,13 @@ impl Admission {
         for limit in &self.explanations.lacking {
             match *limit {
                 Limit::Share(_, CACHE) => verdict = Verdict::AtShare,
-                Limit::Share(_, resource) => {
+                Limit::Share(principal, resource) => {
+                    let caller = proposal.caller;
                     let table = SharedTable::of_queue_resource(resource);
-                    step.responder().over_share_of(proposal.caller, table, SHARE_RETRY_MS);
+                    match self.explain_filled_by_others(machine, step, principal, resource) {
+                        Some(text) => step.responder().lacks_share(caller, &text, SHARE_RETRY_MS),
+                        None => step.responder().over_share_of(caller, table, SHARE_RETRY_MS),
+                    }
                     return Verdict::Intercepted;
                 }
                 _ => {}
