@@ -10,7 +10,7 @@ use crate::budget::{CACHE, RESOURCES, SHARE_OF_CACHE};
 use crate::engine::Engine;
 use crate::ids::NodeId;
 use crate::machine::meta::Meta;
-use alloc::collections::BTreeSet;
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -84,11 +84,13 @@ impl Findings {
     }
 
     /// The largest [holder](Findings::holder) of `resource` in the shards of `bound`, if the
-    /// holders of those shards together need more than the bound allows.
-    fn largest_holder_if_exceeded(&self, bound: &Bound, resource: usize) -> Option<&Holder> {
+    /// holders of those shards together need more than the bound allows. Also returns the bytes
+    /// that they lack.
+    fn largest_holder_if_exceeded(&self, bound: &Bound, resource: usize) -> Option<(&Holder, u64)> {
         let holders = || bound.shards.iter().filter_map(|shard| self.holder(*shard, resource));
         let needed_bytes: u64 = holders().map(|it| it.bytes).sum();
-        if needed_bytes > bound.bytes { holders().max() } else { None }
+        let lacking = needed_bytes.saturating_sub(bound.bytes);
+        holders().max().filter(|_| lacking > 0).map(|largest| (largest, lacking))
     }
 
     fn size_of(&self, shards: &[usize]) -> Size {
@@ -110,10 +112,11 @@ impl Engine {
     pub(super) fn change_cost(&self, findings: &Findings, before: &Meta, after: &Meta) -> Cost {
         let mut cost = findings.empty_cost_with_survey_warning(after);
 
-        // Warn of the queues and namespaces that only this change would fill.
+        // Warn of the queues and namespaces that this change would fill, or leave with even less.
         let full_before = self.full_names(findings, before);
-        let full_after = self.full_names(findings, after);
-        cost.warnings.extend(full_after.difference(&full_before).take(WARNINGS_MAX).cloned());
+        let mut full_after = self.full_names(findings, after);
+        full_after.retain(|warning, lacking| full_before.get(warning) < Some(lacking));
+        cost.warnings.extend(full_after.into_keys().take(WARNINGS_MAX));
 
         let placement_before = shards_by_node(before);
         for (node, new_shards) in shards_by_node(after) {
@@ -173,25 +176,31 @@ impl Engine {
     }
 
     /// Returns a warning for each queue or namespace that its present data would fill under the
-    /// placement and settings of `meta`. Each exceeded limit names only its largest one.
-    pub(super) fn full_names(&self, findings: &Findings, meta: &Meta) -> BTreeSet<String> {
-        let mut full = BTreeSet::new();
+    /// placement and settings of `meta`, with the bytes that it would lack. Each exceeded limit
+    /// names only its largest one.
+    pub(super) fn full_names(&self, findings: &Findings, meta: &Meta) -> BTreeMap<String, u64> {
+        let mut full = BTreeMap::<String, u64>::new();
+        let mut add = |resource, holder: &Holder, lacking: u64| {
+            let most = full.entry(describe_full(resource, &holder.name)).or_default();
+            *most = lacking.max(*most);
+        };
 
         // A bound limits how much of a resource a set of shards may use together.
         for (resource, bounds) in RESOURCES.into_iter().zip(self.bounds(meta)) {
             for bound in bounds {
-                if let Some(largest) = findings.largest_holder_if_exceeded(&bound, resource) {
-                    full.insert(describe_full(resource, &largest.name));
+                if let Some((largest, lacking)) = findings.largest_holder_if_exceeded(&bound, resource) {
+                    add(resource, largest, lacking);
                 }
             }
         }
 
         // The budgets of namespaces must also fit each shard's own share of the cache.
         for shard in 0..meta.layout().count() as usize {
+            let share = cache_share(meta, &[shard]);
             if let Some(namespace) = findings.holder(shard, SHARE_OF_CACHE)
-                && namespace.bytes > cache_share(meta, &[shard])
+                && namespace.bytes > share
             {
-                full.insert(describe_full(CACHE, &namespace.name));
+                add(CACHE, namespace, namespace.bytes - share);
             }
         }
         full

@@ -411,7 +411,7 @@ impl Engine {
         let full_before = self.full_names(findings, meta);
         let full_after = self.full_names(findings, &after);
         let lack_of_room = self.change_cost(findings, meta, &after).refusal;
-        lack_of_room.or_else(|| full_after.difference(&full_before).next().cloned())
+        lack_of_room.or_else(|| full_after.into_keys().find(|it| !full_before.contains_key(it)))
     }
 
     /// Replaces the reason for which a new node was last refused, which a preview reports. Also

@@ -5,7 +5,7 @@ use crate::budget::accounts::Account;
 use wire::cache::namespaces::Policy;
 use wire::cluster::{Change, Measure, Total};
 use wire::message::{
-    CacheSetPolicy, ClusterConfigure, OnFull, QueueConfigure, QueuePush, QueueQuota, QueueSend,
+    CacheSetPolicy, ClusterConfigure, ClusterPreview, OnFull, QueueConfigure, QueuePush, QueueQuota, QueueSend,
     QueueSubscribe,
 };
 use wire::queues::subscription::Address;
@@ -486,6 +486,25 @@ fn a_full_cache_and_a_shard_that_cannot_borrow_evict_without_a_wait_for_each_wri
         assert!((50..70).contains(&kept), "{kept} keys");
         assert!(took < Duration::from_secs(4), "{took:?}");
     }
+}
+
+#[test]
+fn a_preview_of_a_smaller_cache_names_a_namespace_although_it_is_full_already() {
+    let mut site = Site::new(Cluster::with_cache(1, 1, 2, 2 * MIB));
+    for namespace in ["first", "second"] {
+        site.forbid_eviction(namespace);
+        site.fill(&format!("{namespace}/"));
+    }
+
+    let warnings = [Change::CacheTotal(2 * MIB), Change::LocksMax(1_000)].map(|change| {
+        let changes = &Change::encode_all(&[change]);
+        let preview = ClusterPreview { shards: 0, joining: 0, removed: &[], changes };
+        let answer = site.ask(GroupId::META, ClusterPreview::KIND, &|b| preview.encode(b));
+        answer.body.escape_ascii().to_string()
+    });
+
+    assert!(warnings[0].contains("first\\\" would be full"), "{}", warnings[0]);
+    assert!(!warnings[1].contains("would be full"), "{}", warnings[1]);
 }
 
 /// Three nodes with 256 MiB, 1 GiB and 2 GiB of memory.
