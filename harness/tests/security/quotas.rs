@@ -212,7 +212,8 @@ fn a_share_warns_at_80_percent_and_only_administrators_see_the_tenants_name() {
     assert!(own.contains(&named), "{own}");
 
     let page = secure.is(200, secure.admin(), "GET /console/usage", "").body;
-    assert!(String::from_utf8_lossy(&page).contains("tenant shop"));
+    let page = String::from_utf8_lossy(&page);
+    assert!(page.contains("tenant shop") && !page.contains("tercet tercet"), "{page}");
 
     let (_, monitored) = tool_as(&secure, &monitor, "usage");
     assert!(monitored.contains(&format!("a tenant that you may not see {warning}")), "{monitored}");

@@ -27,7 +27,7 @@ pub async fn sheet(cx: &Sources<'_>) -> Sheet {
     let omitted = (usage.namespaces_omitted > 0)
         .then(|| format!("{} smaller namespaces are not shown.", usage.namespaces_omitted));
 
-    let mut cards = vec![card("Cluster", &[Scope::Cluster]).cli_command("tercet usage")];
+    let mut cards = vec![card("Cluster", &[Scope::Cluster]).cli_command("usage")];
     if usage.entries.iter().any(|it| it.scope == Scope::Tenant) {
         let rule = "A tenant's share is three quarters of what the others leave";
         cards.push(card("Tenants", &[Scope::Tenant]).note(rule));
