@@ -26,6 +26,7 @@ mod split;
 pub mod table;
 
 use crate::Done;
+use crate::args::growth::Config;
 use crate::args::{Cluster, Common, Leader};
 use crate::output::{Failure, Output, exit, hex};
 use crate::probes::probe_all;
@@ -39,6 +40,7 @@ use std::num::NonZeroUsize;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+use wire::auth::Verb;
 
 /// The interval at which a waiting command polls the cluster.
 const POLL_EVERY: Duration = Duration::from_millis(250);
@@ -52,6 +54,41 @@ const STABLE_FOR: Duration = Duration::from_secs(1);
 const STABLE_FOR_UNKNOWN_PLACEMENT: Duration = Duration::from_secs(5);
 
 pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
+    let mut done = run(common, command, output);
+
+    // A change begins by reading the cluster's state. A principal that is denied that would be
+    // denied again after it has obtained `cluster:read`.
+    if let Err(Failure::Client(Error::Refused { code: Code::NotAllowed, text, .. })) = &mut done
+        && needs_administrator(command)
+    {
+        *text = text.replace(Verb::ClusterRead.name(), Verb::ClusterAdmin.name());
+    }
+    done
+}
+
+/// True if a command changes the cluster, or previews a change.
+fn needs_administrator(command: &Cluster) -> bool {
+    match command {
+        Cluster::Status
+        | Cluster::Locate { .. }
+        | Cluster::Plan
+        | Cluster::CanStop { .. }
+        | Cluster::Backup { .. } => false,
+        Cluster::Config(config) => matches!(config, Config::Set { .. }),
+        Cluster::RespLayout(command) => command.layout.is_some(),
+        Cluster::Split(_)
+        | Cluster::Limit(_)
+        | Cluster::AddNode { .. }
+        | Cluster::RemoveNode { .. }
+        | Cluster::ReplaceNode { .. }
+        | Cluster::MoveNode { .. }
+        | Cluster::TransferLeader { .. }
+        | Cluster::Cordon { .. }
+        | Cluster::Uncordon { .. } => true,
+    }
+}
+
+fn run(common: &Common, command: &Cluster, output: &Output) -> Done {
     let mut tool = Tool {
         output,
         transport: &common.transport,

@@ -249,6 +249,17 @@ fn a_push_at_the_share_names_the_limit_and_the_remedy() {
     }
 }
 
+#[test]
+fn a_tenant_that_sets_a_limit_is_told_the_permission_that_suffices() {
+    let secure = Secure::start(Setup::one_node());
+    let shop = secure.tenant("shop");
+
+    for line in ["cluster limit shop --cache 1MiB", "cluster config set locks-max 1000"] {
+        let (_, text) = tool_as(&secure, &shop, line);
+        assert!(text.contains("needs the permission cluster:admin"), "{text}");
+    }
+}
+
 /// Returns a tenant's own entry in the usage.
 fn share_of(client: &client::Client, resource: Resource) -> Entry {
     let mut entries = client.usage().wait().expect("the shards have leaders").entries.into_iter();
