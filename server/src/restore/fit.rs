@@ -5,8 +5,8 @@ use super::sections::{self, Piece};
 use super::{Backup, RestoreError, undecodable, unix_us};
 use crate::config::REPLICATION;
 use engine::ids::{ClusterId, GroupId, NodeId};
-use engine::machine::Times;
-use engine::restore::Restoration;
+use engine::machine::{Corrupt, Times};
+use engine::restore::{Decoder, Restoration};
 use node::host::environment::{disk_free_bytes, random_secret};
 use node::storage::data_dir::DataDir;
 
@@ -32,25 +32,50 @@ impl Share<'_> {
     }
 }
 
+/// A state that is decoded only to learn its size.
+struct Trial<'a> {
+    decoder: Decoder<'a>,
+    /// The bytes of the snapshot that have arrived, and the part of them that was decoded.
+    snapshot_bytes: u64,
+    decoded_bytes: u64,
+}
+
+impl<'a> Trial<'a> {
+    fn new(decoder: Decoder<'a>) -> Trial<'a> {
+        Trial { decoder, snapshot_bytes: 0, decoded_bytes: 0 }
+    }
+
+    /// Decodes the next piece of the snapshot, unless the state has outgrown `state_max`.
+    fn feed(&mut self, piece: &[u8], state_max: u64) -> Result<(), Corrupt> {
+        self.snapshot_bytes += piece.len() as u64;
+        if self.decoder.state_bytes() > state_max {
+            return Ok(());
+        }
+
+        self.decoded_bytes = self.snapshot_bytes;
+        self.decoder.feed(piece)
+    }
+
+    /// The memory of the whole state. The part that was not decoded is assumed to be like the rest.
+    fn state_bytes(&self) -> u64 {
+        let scaled = u128::from(self.decoder.state_bytes()) * u128::from(self.snapshot_bytes);
+        (scaled / u128::from(self.decoded_bytes.max(1))) as u64
+    }
+}
+
 impl Backup {
     /// Decodes the states that a node with `memory` bytes gets, and checks that it can load them
-    /// all. It stops as soon as they no longer fit.
+    /// all. They are decoded one at a time, and each only as far as it fits.
     ///
     /// # Errors
     /// [`RestoreError::NoMemory`], or the error of a state that cannot be decoded.
     pub fn check_memory(&self, memory: u64, share: &Share<'_>) -> Result<(), RestoreError> {
-        let check = |state: u64| match state <= memory - memory / 8 {
-            true => Ok(()),
-            false => Err(RestoreError::NoMemory {
-                file: self.file.clone(),
-                memory_mib: memory / MIB,
-                state_mib: state / MIB,
-            }),
-        };
-
+        let state_max = memory - memory / 8;
         let conversion = self.trial_conversion(share);
-        let mut decoder = None;
-        let mut earlier_bytes = 0;
+        let mut trial = None;
+        let mut own_bytes = 0;
+        let mut largest_bytes = 0;
+
         sections::read(self, &mut |section, piece| {
             let group = GroupId(section.group);
             if group == GroupId::META || conversion.own_successors(share.node, group).is_empty() {
@@ -58,19 +83,30 @@ impl Backup {
             }
 
             match piece {
-                Piece::Page(..) => Ok(()),
-                // A group is in memory as a whole while it is divided.
+                Piece::Page(..) => {}
                 Piece::Snapshot(bytes) => {
-                    let decoder = decoder.get_or_insert_with(|| conversion.decoder(group));
-                    decoder.feed(bytes).map_err(|why| undecodable(&self.file, group, why))?;
-                    check(decoder.state_bytes())
+                    let trial = trial.get_or_insert_with(|| Trial::new(conversion.decoder(group)));
+                    trial.feed(bytes, state_max).map_err(|why| undecodable(&self.file, group, why))?;
                 }
                 Piece::End(_) => {
-                    let decoder = decoder.take().expect("a snapshot precedes the end");
-                    earlier_bytes += share.part_of(&conversion, group, decoder.state_bytes());
-                    check(earlier_bytes)
+                    let bytes = trial.take().expect("a snapshot precedes the end").state_bytes();
+                    own_bytes += share.part_of(&conversion, group, bytes);
+
+                    // A group is in memory as a whole while it is divided.
+                    largest_bytes = largest_bytes.max(bytes);
                 }
             }
+            Ok(())
+        })?;
+
+        let state_bytes = own_bytes.max(largest_bytes);
+        if state_bytes <= state_max {
+            return Ok(());
+        }
+        Err(RestoreError::NoMemory {
+            file: self.file.clone(),
+            memory_mib: memory / MIB,
+            state_mib: state_bytes.div_ceil(MIB),
         })
     }
 

@@ -196,3 +196,18 @@ fn the_shards_must_fit_in_memory_together() {
     assert!(refused.to_string().starts_with("E156 "), "{refused}");
     backup.check_memory(1 << 20, &alone).unwrap();
 }
+
+#[test]
+fn the_memory_that_a_refusal_advises_suffices_for_all_shards() {
+    let temp = TempDir::new();
+    let mut shards = vec![filled(0, CACHE), filled(1, CACHE)];
+    shards.iter_mut().zip(0..).for_each(|(machine, shard)| add_many_messages(machine, shard));
+    let backup = Backup::open(&backup_of(temp.path(), shards), &[]).unwrap();
+    let alone = Share { shards: 2, node: NodeId(1), nodes: &[NodeId(1)] };
+
+    let refusal = backup.check_memory(1 << 20, &alone).unwrap_err().to_string();
+
+    let (_, advised) = refusal.rsplit_once("at least ").unwrap();
+    let advised_mib: u64 = advised.strip_suffix("MiB").unwrap().parse().unwrap();
+    backup.check_memory(advised_mib << 20, &alone).unwrap();
+}

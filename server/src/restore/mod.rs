@@ -96,14 +96,15 @@ pub enum RestoreError {
     },
     /// The node could not load the state.
     #[error(
-        "E156 the backup {file:?} does not fit in {memory_mib} MiB of memory: this node's shards need over {state_mib} MiB, and may take 7/8 of it. Start more nodes with --restore-from, or give this one more --memory"
+        "E156 the backup {file:?} does not fit in {memory_mib} MiB of memory: this node's shards need about {state_mib} MiB, and may take 7/8 of it. Start more nodes with --restore-from, or give this one a --memory of at least {}MiB",
+        (state_mib * 8).div_ceil(7)
     )]
     NoMemory {
         /// The path of the backup.
         file: PathBuf,
         /// The node's memory.
         memory_mib: u64,
-        /// The memory of the state that was decoded until it no longer fitted.
+        /// The memory that the node's shards need. It is extrapolated for one that alone is too large.
         state_mib: u64,
     },
     /// The data directory's file system is too small.
