@@ -32,7 +32,8 @@ pub enum Error {
     },
     /// The deadline passed, and the call was not applied.
     #[error(
-        "{subject}: timed out after {waited:?} and was not applied; last error: {last}. Retry, or raise the deadline"
+        "{subject}: timed out after {waited:?} and was not applied; last error: {last}{}",
+        advice_after(last)
     )]
     Deadline {
         /// The operation, and the name of the lock, queue or key that it addressed.
@@ -264,4 +265,23 @@ impl Error {
 /// for the error code.
 pub(crate) fn text_of(refusal: &Refusal<'_>) -> String {
     NodeError::of(&(*refusal).into()).to_string()
+}
+
+/// The advice that ends a timeout's text, unless its `last` error already says when to retry.
+fn advice_after(last: &str) -> &'static str {
+    if last.contains(". Retry") { "" } else { ". Retry, or raise the deadline" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_advises_a_retry_once() {
+        for last in ["no leader", "nothing was done. Retry, lower the load, or raise --memory"] {
+            let waited = Duration::from_secs(1);
+            let text = Error::Deadline { subject: "put".into(), waited, last: last.into() }.to_string();
+            assert_eq!(text.matches("Retry").count(), 1, "{text}");
+        }
+    }
 }
