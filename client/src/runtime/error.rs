@@ -280,7 +280,8 @@ mod tests {
     fn a_timeout_advises_a_retry_once() {
         for last in ["no leader", "nothing was done. Retry, lower the load, or raise --memory"] {
             let waited = Duration::from_secs(1);
-            let text = Error::Deadline { subject: "put".into(), waited, last: last.into() }.to_string();
+            let text =
+                Error::Deadline { subject: "put".into(), waited, last: last.into() }.to_string();
             assert_eq!(text.matches("Retry").count(), 1, "{text}");
         }
     }

@@ -340,7 +340,8 @@ mod tests {
         let elsewhere = [1, 2, 3].map(|used| Fill { used, capacity: 10 * used });
         let ceilings = Limits::from([(Account::new(b"c", Measure::QueueBytes), 16)]);
         let spent = Spent { cache: true, totals: [Account::new(b"d", Measure::CacheBytes)].into() };
-        let statement = Statement { denied: 15, wants_report: true, elsewhere, tenants, ceilings, spent };
+        let statement =
+            Statement { denied: 15, wants_report: true, elsewhere, tenants, ceilings, spent };
         let bytes = statement.encode();
         assert_eq!(Statement::decode(&bytes), Some(statement));
         assert_eq!(Statement::decode(&bytes[..bytes.len() - 1]), None);

@@ -296,8 +296,14 @@ mod tests {
             [(99, 98), (1, 1), (0, 1)].map(|(it, used)| Demand::of_unevictable(it, used));
 
         for _lend_then_borrow in 0..2 {
-            let parts =
-                divide(&bounds, &demands, &[0; 3], &[1; 3], &demands.map(|it| it.limit), &BTreeSet::new());
+            let parts = divide(
+                &bounds,
+                &demands,
+                &[0; 3],
+                &[1; 3],
+                &demands.map(|it| it.limit),
+                &BTreeSet::new(),
+            );
             demands.iter_mut().zip(parts).for_each(|(demand, part)| demand.limit = part.next);
         }
 
@@ -309,7 +315,8 @@ mod tests {
         let bounds = [Bound { bytes: 4_800, shards: Vec::from_iter(0..2) }];
         let demands = [3_600, 900].map(|used| Demand::of_unevictable(used, used));
 
-        let parts = divide(&bounds, &demands, &[0; 2], &[1; 2], &[3_600, 900], &BTreeSet::from([1]));
+        let parts =
+            divide(&bounds, &demands, &[0; 2], &[1; 2], &[3_600, 900], &BTreeSet::from([1]));
 
         assert!(parts[1].next >= demands[1].edge(), "{parts:?}");
     }

@@ -86,7 +86,9 @@ impl Backup {
                 Piece::Page(..) => {}
                 Piece::Snapshot(bytes) => {
                     let trial = trial.get_or_insert_with(|| Trial::new(conversion.decoder(group)));
-                    trial.feed(bytes, state_max).map_err(|why| undecodable(&self.file, group, why))?;
+                    trial
+                        .feed(bytes, state_max)
+                        .map_err(|why| undecodable(&self.file, group, why))?;
                 }
                 Piece::End(_) => {
                     let bytes = trial.take().expect("a snapshot precedes the end").state_bytes();

@@ -197,11 +197,21 @@ fn the_shards_must_fit_in_memory_together() {
     backup.check_memory(1 << 20, &alone).unwrap();
 }
 
+/// Adds queues that take about 2 MiB of memory to one of two shards.
+fn add_many_queues(machine: &mut Machine, shard: u32) {
+    let names = (0..).map(|number| format!("many{number}"));
+    let own = names.filter(|it| wire::name::shard(it.as_bytes(), 2) == shard);
+    for (sequence, name) in (QUEUES + 1..).zip(own.take(3_000)) {
+        let call = Call { session: [1; 16], sequence, answered_below: sequence };
+        request(machine, QueuePush { call, priority: 0, name: name.as_bytes(), payload: b"" });
+    }
+}
+
 #[test]
 fn the_memory_that_a_refusal_advises_suffices_for_all_shards() {
     let temp = TempDir::new();
     let mut shards = vec![filled(0, CACHE), filled(1, CACHE)];
-    shards.iter_mut().zip(0..).for_each(|(machine, shard)| add_many_messages(machine, shard));
+    shards.iter_mut().zip(0..).for_each(|(machine, shard)| add_many_queues(machine, shard));
     let backup = Backup::open(&backup_of(temp.path(), shards), &[]).unwrap();
     let alone = Share { shards: 2, node: NodeId(1), nodes: &[NodeId(1)] };
 

@@ -188,7 +188,9 @@ impl Engine {
         // A bound limits how much of a resource a set of shards may use together.
         for (resource, bounds) in RESOURCES.into_iter().zip(self.bounds(meta)) {
             for bound in bounds {
-                if let Some((largest, lacking)) = findings.largest_holder_if_exceeded(&bound, resource) {
+                if let Some((largest, lacking)) =
+                    findings.largest_holder_if_exceeded(&bound, resource)
+                {
                     add(resource, largest, lacking);
                 }
             }

@@ -131,7 +131,8 @@ impl Leader {
         self.base.with(replica).propose_due_entries(step);
 
         // Propose cache evictions, and then the writes that waited for the space that they free.
-        let released = self.services.before_flush(&mut self.base.with(replica), step, &mut self.admission);
+        let released =
+            self.services.before_flush(&mut self.base.with(replica), step, &mut self.admission);
         if let Some(awaited) = released {
             self.propose_staged(replica, step, awaited);
         }

@@ -129,7 +129,12 @@ impl Services {
     /// Proposes cache evictions if they are needed. Returns `Some(Awaited::Room)` if the staged
     /// writes that waited for cache space should be proposed now.
     #[inline]
-    pub fn before_flush(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, admission: &mut Admission) -> Option<Awaited> {
+    pub fn before_flush(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        admission: &mut Admission,
+    ) -> Option<Awaited> {
         self.evictions
             .evict_if_needed(cx, step, &mut self.near_caches.directory, admission)
             .then_some(Awaited::Room)

@@ -330,7 +330,7 @@ impl Site {
     }
 
     /// Has tenant `a` receive up to `most` messages, and returns their receipts.
-    fn receipts(&mut self, name: &[u8], most: u16) -> Vec<Receipt> {
+    fn receipts(&mut self, name: &[u8], most: u32) -> Vec<Receipt> {
         let answer = self.ask(A, receive(name, most));
         if answer.code.is_some() {
             return Vec::new();
@@ -342,12 +342,12 @@ impl Site {
     }
 
     fn settle(&mut self, name: &[u8], how: Settlement, receipts: &[Receipt]) {
-        let receipts = &Vec::from_iter(receipts.iter().flat_map(|it| bytes_of(it)));
+        let receipts = &Vec::from_iter(receipts.iter().flat_map(bytes_of));
         self.ask(A, QueueSettle { call: CALL, time_ms: 0, how, name, receipts });
     }
 }
 
-fn receive(name: &[u8], most: u16) -> QueueReceive<'_> {
+fn receive(name: &[u8], most: u32) -> QueueReceive<'_> {
     QueueReceive {
         call: CALL,
         wait_ms: 0,

@@ -5,8 +5,8 @@ use crate::budget::accounts::Account;
 use wire::cache::namespaces::Policy;
 use wire::cluster::{Change, Measure, Total};
 use wire::message::{
-    CacheSetPolicy, ClusterConfigure, ClusterPreview, OnFull, QueueConfigure, QueuePush, QueueQuota, QueueSend,
-    QueueSubscribe,
+    CacheSetPolicy, ClusterConfigure, ClusterPreview, OnFull, QueueConfigure, QueuePush,
+    QueueQuota, QueueSend, QueueSubscribe,
 };
 use wire::queues::subscription::Address;
 use wire::queues::{self, Draft, PolicyAction, Quota, Row, Subscription, SubscriptionAction};

@@ -4,7 +4,7 @@
 use super::*;
 use crate::budget::Grant;
 use crate::budget::accounts::{Account, Limits};
-use crate::machine::ShardSettings;
+use crate::machine::{MachineConfig, ShardSettings, Times};
 use crate::machine::tests::cache::eviction::lead;
 use wire::Code;
 use wire::cache::namespaces::{Policy, read_rows};
@@ -218,7 +218,7 @@ fn a_restore_into_more_shards_evicts_no_key_of_a_hash_tag() {
     }
 
     let times = Times { taken_us: 1, now_us: 2 };
-    let halved = crate::machine::MachineConfig { cache_bytes_max: MIB / 2, ..CONFIG };
+    let halved = MachineConfig { cache_bytes_max: MIB / 2, ..CONFIG };
     let mut machine = Machine::from_backup(CONFIG, halved, times, &kit.snapshot()).unwrap();
     machine.become_shard(WHOLE, Range { shard: 1, modulus: 2 }).unwrap();
 

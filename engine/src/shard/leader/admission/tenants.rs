@@ -266,8 +266,9 @@ impl Tenants {
         let fill = self.fill(machine, step, QUEUE_MEMORY).expect("the queues have a fill");
         let tenant = self.tenants.get_mut(&principal).expect("only a known tenant lacks room");
         let shards = step.shared.layout.count().into();
-        let limit =
-            tenant.delivery_limit.unwrap_or_else(|| tenant.new_delivery_limit(machine, fill, shards));
+        let limit = tenant
+            .delivery_limit
+            .unwrap_or_else(|| tenant.new_delivery_limit(machine, fill, shards));
         tenant.delivery_limit = Some(limit);
 
         tenant.use_here(machine, QUEUE_MEMORY) + unapplied <= limit

@@ -298,10 +298,12 @@ fn budget_to_propose(machine: &Machine, share: QueueBudget, may_borrow: bool) ->
     let page_bytes = (share.pages_bytes / ANSWER_PAGES_MAX as u64)
         .clamp(PAGE_BYTES_MIN.into(), PAGE_BYTES_MAX.into()) as u32;
     let mut rows_bytes = share.rows_bytes;
-    let mut bodies_bytes = if machine.rules().backlog_budgets { share.disk_bytes } else { u64::MAX };
+    let mut bodies_bytes =
+        if machine.rules().backlog_budgets { share.disk_bytes } else { u64::MAX };
     if may_borrow {
         rows_bytes = limit_before_grant(rows, current.rows_bytes, rows_bytes);
-        bodies_bytes = limit_before_grant(machine.bodies_bytes(), current.bodies_bytes, bodies_bytes);
+        bodies_bytes =
+            limit_before_grant(machine.bodies_bytes(), current.bodies_bytes, bodies_bytes);
     }
 
     let matters = |used: u64, new: u64, old: u64| {
