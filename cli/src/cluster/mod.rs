@@ -61,7 +61,7 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
     if let Err(Failure::Client(Error::Refused { code: Code::NotAllowed, text, .. })) = &mut done
         && needs_administrator(command)
     {
-        *text = text.replace(Verb::ClusterRead.name(), Verb::ClusterAdmin.name());
+        *text = text.replace(Verb::ClusterRead.slug(), Verb::ClusterAdmin.slug());
     }
     done
 }
