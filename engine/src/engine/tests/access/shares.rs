@@ -317,6 +317,15 @@ fn a_tenants_dead_letters_stop_at_its_share() {
 const SMALL_QUEUES_CAPACITY: u64 = 400_000;
 
 impl Site {
+    /// Sends a call of tenant `a` that acknowledges all but its last 100 replies.
+    fn send_in_window<'a>(&mut self, request: impl Into<Request<'a>>) {
+        self.sequence += 1;
+        let answered_below = self.sequence.saturating_sub(100).max(1);
+        let mut request = request.into();
+        request.set_call(Call { session: [A; 16], sequence: self.sequence, answered_below });
+        self.send_raw(A, request);
+    }
+
     /// Has tenant `a` fill its share of the queues' memory with queues of 20 messages. Returns
     /// their names.
     fn fill_small_queues(&mut self) -> Vec<Vec<u8>> {
@@ -324,14 +333,16 @@ impl Site {
         let drafts = &bytes_of(&Draft::of(b"m")).repeat(20);
         let names = (0..).map(|nth| name(A, nth));
         let filled = names.take_while(|name| {
-            self.ask(A, QueueSend { call: CALL, version: 0, name, drafts }).code.is_none()
+            self.send_in_window(QueueSend { call: CALL, version: 0, name, drafts });
+            self.only_answer().code.is_none()
         });
         filled.collect()
     }
 
     /// Has tenant `a` receive up to `most` messages, and returns their receipts.
     fn receipts(&mut self, name: &[u8], most: u32) -> Vec<Receipt> {
-        let answer = self.ask(A, receive(name, most));
+        self.send_in_window(receive(name, most));
+        let answer = self.only_answer();
         if answer.code.is_some() {
             return Vec::new();
         }
@@ -343,7 +354,8 @@ impl Site {
 
     fn settle(&mut self, name: &[u8], how: Settlement, receipts: &[Receipt]) {
         let receipts = &Vec::from_iter(receipts.iter().flat_map(bytes_of));
-        self.ask(A, QueueSettle { call: CALL, time_ms: 0, how, name, receipts });
+        self.send_in_window(QueueSettle { call: CALL, time_ms: 0, how, name, receipts });
+        assert_eq!(self.only_answer().code, None);
     }
 }
 
@@ -363,18 +375,15 @@ fn receive(name: &[u8], most: u32) -> QueueReceive<'_> {
 
 #[test]
 fn a_tenants_deliveries_from_many_small_queues_stop_near_its_share() {
-    for is_pipelined in [false, true] {
+    for at_once in [1, 50] {
         let mut site = site();
-        for name in site.fill_small_queues() {
-            site.send(A, receive(&name, 20));
-            if !is_pipelined {
-                site.node.answers();
-            }
+        for names in site.fill_small_queues().chunks(at_once) {
+            names.iter().for_each(|name| site.send_in_window(receive(name, 20)));
+            site.node.answers();
         }
-        site.node.answers();
 
         let percent = site.used(QueueMemory) * 100 / SMALL_QUEUES_CAPACITY;
-        assert!((79..=84).contains(&percent), "pipelined: {is_pipelined}, {percent} %");
+        assert!((79..=84).contains(&percent), "{at_once} at once: {percent} %");
         assert_eq!(site.sends(B, b"b", 10), 10);
     }
 }
