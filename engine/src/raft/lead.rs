@@ -13,6 +13,8 @@ use wire::{Kind, peer};
 
 /// The in-memory log is trimmed once it exceeds its limit by `limit / LOG_SLACK_DIVISOR` bytes.
 const LOG_SLACK_DIVISOR: usize = 16;
+/// A group's only member keeps `1 / ALONE_DIVISOR` of the applied entries that others keep.
+const ALONE_DIVISOR: usize = 16;
 
 /// The time for which a long log is kept for a follower that does not answer.
 const LONG_LOG_SILENCE_MAX: core::time::Duration = core::time::Duration::from_secs(30);
@@ -394,21 +396,29 @@ impl Raft {
         // Trimming causes CPU cache misses, so wait until it frees a worthwhile amount.
         let held_bytes = self.log.bytes_after(self.log.first_index().prev());
         let slack_bytes = self.limits.log_kept / LOG_SLACK_DIVISOR;
-        if held_bytes <= (self.limits.log_kept + slack_bytes) as u64 {
+        if held_bytes <= (self.kept_bytes() + slack_bytes) as u64 {
             return;
         }
 
         self.log.drop_to(self.last_droppable(held_bytes));
     }
 
+    /// The bytes of the newest entries that stay in memory for followers. A node with many groups
+    /// would spend much memory on that, so a group without followers keeps little.
+    #[inline]
+    fn kept_bytes(&self) -> usize {
+        let is_alone = self.configuration().members().len() == 1;
+        if is_alone { self.limits.log_kept / ALONE_DIVISOR } else { self.limits.log_kept }
+    }
+
     /// Returns the highest index up to which entries may be dropped from memory. `held_bytes` is
     /// the size of the log in memory. Each step is one more reason to keep entries.
     #[inline]
     fn last_droppable(&self, held_bytes: u64) -> Index {
-        // Keep the newest `log_kept` bytes, and all entries that are not yet applied or not yet
+        // Keep the newest `kept_bytes`, and all entries that are not yet applied or not yet
         // handed to the WAL.
         let emitted = self.durability.emitted();
-        let mut drop_to = self.log.kept_from(self.limits.log_kept).min(self.applied).min(emitted);
+        let mut drop_to = self.log.kept_from(self.kept_bytes()).min(self.applied).min(emitted);
 
         // A log may be configured to keep a longer run of its newest entries (its *tail*), so that
         // a change of leader causes no snapshot.

@@ -99,3 +99,16 @@ fn a_writer_slows_down_gradually_while_a_snapshot_is_late() {
     assert!(micros.windows(2).all(|it| (it[0]..=2 * it[0]).contains(&it[1])), "{micros:?}");
     assert!(micros.last() > Some(&2_000), "{micros:?}");
 }
+
+#[test]
+fn a_shard_without_followers_keeps_little_of_its_log_in_memory() {
+    let mut node = Node::new();
+    for sequence in 1..=90 {
+        let put = put_of(SESSION, sequence, b"key", &[0; 10_000]);
+        node.send(CachePut::KIND, 0, |b| put.encode(b));
+        assert_eq!(node.codes(), [None]);
+    }
+
+    let held_bytes = node.engine.shards()[1].raft().log().bytes_after(crate::ids::Index::ZERO);
+    assert!(held_bytes < 200_000, "{held_bytes}");
+}

@@ -4,8 +4,8 @@
 use super::*;
 use crate::budget::Grant;
 use crate::budget::accounts::{Account, Limits};
-use crate::machine::{MachineConfig, ShardSettings, Times};
 use crate::machine::tests::cache::eviction::lead;
+use crate::machine::{MachineConfig, ShardSettings, Times};
 use wire::Code;
 use wire::cache::namespaces::{Policy, read_rows};
 use wire::cluster::Measure;
