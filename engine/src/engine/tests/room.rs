@@ -1,4 +1,5 @@
-//! Tests of which entries a full WAL still accepts, and when it writes them.
+//! Tests of which entries a full WAL still accepts, when it writes them, and how much of a log
+//! stays in memory.
 
 use super::*;
 use crate::engine::pacing::FULL_WRITE_EVERY;

@@ -384,6 +384,9 @@ fn a_tenants_deliveries_from_many_small_queues_stop_near_its_share() {
 
         let percent = site.used(QueueMemory) * 100 / SMALL_QUEUES_CAPACITY;
         assert!((79..=84).contains(&percent), "{at_once} at once: {percent} %");
+
+        // Each session numbers its own calls.
+        site.sequence = 1;
         assert_eq!(site.sends(B, b"b", 10), 10);
     }
 }
