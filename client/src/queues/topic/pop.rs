@@ -35,6 +35,10 @@ use wire::Code;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::queues::QueueReport;
 
+/// The number of partitions whose receives may time out before a pop gives up. Each takes a whole
+/// deadline, and all time out for a tenant beyond its share.
+const TIMEOUTS_MAX: u32 = 2;
+
 struct Pop {
     topic: Topic,
     options: ConsumerOptions,
@@ -45,6 +49,8 @@ struct Pop {
     batch_bytes: usize,
     /// The last transient error.
     last_error: Option<Error>,
+    /// The number of calls that have timed out.
+    timeouts: u32,
 }
 
 /// The concurrent calls of a waiting pop: a long poll in each partition, and one call that rereads
@@ -89,7 +95,8 @@ pub(super) async fn run(
     demand: Demand,
 ) -> Result<Vec<Received>, Error> {
     let batch = Deliveries { messages: VecDeque::new(), fresh_until: Moment::MAX };
-    let mut pop = Pop { topic, options, demand, batch, batch_bytes: 0, last_error: None };
+    let mut pop =
+        Pop { topic, options, demand, batch, batch_bytes: 0, last_error: None, timeouts: 0 };
     let result = pop.receive().await;
 
     if pop.is_empty() {
@@ -136,7 +143,10 @@ impl Pop {
         match result {
             Ok(it) => return Ok(Some(it)),
             Err(Error::Refused { code: Code::QueueEmpty, .. }) => {}
-            Err(error) if self.topic.is_transient(&error) => self.last_error = Some(error),
+            Err(error) if self.topic.is_transient(&error) => {
+                self.timeouts += u32::from(matches!(error, Error::Deadline { .. }));
+                self.last_error = Some(error);
+            }
             Err(error) => return Err(error),
         }
         Ok(None)
@@ -216,6 +226,7 @@ impl Pop {
     /// receives a message or rules out a partition.
     async fn take_most_urgent(&mut self, mut backlogs: Vec<Backlog>) -> Result<(), Error> {
         let rotation = self.next_rotation();
+        let timeouts_max = self.timeouts + TIMEOUTS_MAX;
 
         // Send the first receive on its own. It may return a message that must be delivered alone,
         // and it gives an estimate of the message size.
@@ -224,7 +235,7 @@ impl Pop {
                 return Ok(());
             };
             let is_complete = self.start_batch(most_urgent, &mut backlogs).await?;
-            if is_complete {
+            if is_complete || self.timeouts >= timeouts_max {
                 return Ok(());
             }
         }
