@@ -104,7 +104,7 @@ pub enum RestoreError {
         file: PathBuf,
         /// The node's memory.
         memory_mib: u64,
-        /// The memory that the node's shards need. It is extrapolated for one that alone is too large.
+        /// The memory that the node's shards need, extrapolated for one that alone is too large.
         state_mib: u64,
     },
     /// The data directory's file system is too small.
