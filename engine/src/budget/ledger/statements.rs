@@ -113,9 +113,8 @@ impl Ledger {
                 own.polled_at = Some(now);
             }
 
-            let request = requests[at];
             let denied =
-                request.filter(|(_, number)| is_conclusive && Some(*number) <= oldest_report);
+                requests[at].filter(|(_, number)| is_conclusive && Some(*number) <= oldest_report);
             statement.denied = denied.map_or(0, |(request, _)| request);
             if denied.is_some() {
                 own.request = None;
